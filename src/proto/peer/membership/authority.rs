@@ -101,7 +101,8 @@ impl Authority {
             Self::Seeds(seeds) => {
                 seeds.check_quorum(cx);
                 seeds.connections_mut().dial_overdue(cx);
-                // Only the default overlay lets its timers fire together with the pings.
+                // A poll that is nearly due runs together with the pings. The other overlays are
+                // for benchmarks, and keep their timers apart.
                 if cx.is_scale_free() {
                     seeds.polling.refresh_with_pings(cx);
                 }
@@ -109,6 +110,7 @@ impl Authority {
             Self::Peers(seedless) => {
                 if seedless.absence() != Some(Absence::Removed) && !cx.own.is_leaving() {
                     seedless.reachability.check(cx);
+                    // Named peers that have started need no further time to start.
                     detector.forget_started(&cx.members);
                     seedless.call_lost(cx);
                 }
@@ -211,13 +213,13 @@ fn react_with_seeds(seeds: &mut SeedClient, cx: &mut Context, event: &PeerEvent)
         }
         // Only the seeds can show now that this peer is still connected.
         PeerEvent::NeighboursSilent => seeds.ping_all(cx),
-        // The result of a probe may settle a member that the seeds have forgotten.
+        // If the seeds have lost a member's record, a probe decides whether it stays listed here.
         PeerEvent::Answered(member) => {
             seeds.probed(cx, member.peer, Probed::Answered(member.incarnation));
         }
         PeerEvent::NotFound(peer) => seeds.probed(cx, *peer, Probed::NotFound),
         PeerEvent::DeathWitnessed { member, text } => seeds.report_death(cx, *member, text),
-        // A member suspects this peer, which may have missed news of the seeds.
+        // A member suspects this peer, which may therefore have missed updates of the seeds.
         PeerEvent::FirstAccusation => seeds.polling.refresh_now(cx),
         PeerEvent::SeedReported { seed, report } => seeds.apply_report(cx, *seed, report),
         PeerEvent::PollAnswered(seed) => seeds.poll_answered(cx, *seed),

@@ -27,7 +27,7 @@ const MAX_ADDRESSES: usize = 16;
 /// The host names in the settings.
 #[derive(Debug, Default)]
 pub(super) struct HostNames {
-    /// The peer address last found for each host name.
+    /// The names and addresses to probe, each with the address of the peer that has last answered.
     found: SortedMap<Addr, Option<Addr>>,
     /// The addresses of each name that are in `found` themselves.
     resolved: SortedMap<Addr, Vec<Addr>>,
@@ -51,10 +51,10 @@ impl HostNames {
         self.wait_until = wait_until;
     }
 
-    /// Takes the present addresses of a host name from DNS. Each address that is no member will be
-    /// probed like a name of its own. Returns whether one of them is new.
+    /// Takes the present addresses of a host name in the settings from DNS. The name may stand for
+    /// many peers, so each address that is no member will be probed. Returns whether one is new.
     pub fn resolved(&mut self, cx: &mut Context, name: Addr, mut addresses: Vec<Addr>) -> bool {
-        // The probe of the name itself covers a single address.
+        // A name without a member is probed itself. That reaches its only address already.
         let is_probed_by_name = self.missing(&cx.members).contains(&name) && addresses.len() == 1;
         if is_probed_by_name {
             addresses.clear();
@@ -72,6 +72,7 @@ impl HostNames {
 
         let new: Vec<Addr> =
             addresses.iter().copied().filter(|address| !self.found.contains_key(address)).collect();
+        // `found` has all that is probed. None means that no peer has answered there yet.
         self.found.extend(new.iter().map(|address| (*address, None)));
         self.untried.extend(&new);
         self.resolved.insert(name, addresses);

@@ -105,6 +105,8 @@ impl Lifecycle {
     }
 
     /// Decides how to react when the member `by` suspects this peer, and records the accusation.
+    /// This peer only answers that it is alive, or also polls the seeds for changes, or *refutes*
+    /// the suspicion with a higher incarnation.
     fn accused(&mut self, cx: &Context, by: Addr) -> Defence {
         if !cx.own.is_registered() || cx.own.is_leaving() {
             return Defence::Answer;
@@ -114,8 +116,8 @@ impl Lifecycle {
 
         if cx.seeds_decide() {
             // With seeds, a higher incarnation makes all seeds probe this peer, and the new record
-            // goes to all peers. That is costly, so this peer waits for a second accuser, as a
-            // death report does.
+            // goes to all peers. That is costly, so this peer waits for a second accuser. The seeds
+            // need two as well before they vote on a death.
             let recent =
                 self.last_accusation.filter(|accusation| now.since(accusation.at) < window);
             if recent.is_some_and(|accusation| accusation.by == by) {

@@ -160,22 +160,25 @@ impl Lineage {
         Ok(lineage)
     }
 
-    /// Reads one line: a kind, an address, and for some kinds a number. Returns None if the line is
-    /// damaged.
+    /// Reads one line of the file in which a peer without seeds remembers its network: a kind, an
+    /// address, and for some kinds a number. Returns None if the line is damaged.
     fn read_line(&mut self, line: &str) -> Option<()> {
         let mut words = line.split_whitespace();
         let kind = words.next()?;
         let peer = words.next()?.parse().ok()?;
 
         match kind {
+            // The peer that has started the network, and when.
             "founded" => {
                 let at = words.next()?.parse().ok()?;
                 self.add(Founding { at, by: peer });
             }
+            // An address that an operator has named, and its incarnation at the first contact.
             "met" => {
                 let incarnation = words.next()?.parse().ok()?;
                 self.met.insert(peer, incarnation);
             }
+            // A present or former member.
             "knew" => self.remembered.push(peer),
             // A later release may know more about an address. So an unknown kind is skipped if it
             // looks like a word.

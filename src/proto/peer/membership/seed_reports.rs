@@ -263,8 +263,9 @@ impl SeedViews {
         accepted.get(peer).into_iter().chain(reported).find(|known| *known == record)
     }
 
-    /// Adds a seed's record of `peer`, or its report that it has none. Returns false if the
-    /// accepted record cannot change: all reports agree, or too few seeds have reported.
+    /// Notes a seed's record of `peer`, or its report that it has none. `accepted` is the record in
+    /// this peer's member list. Returns false if that cannot change: all reports agree with it, or
+    /// too few seeds have reported.
     fn add(
         &mut self,
         accepted: Option<&Record>,
@@ -272,8 +273,8 @@ impl SeedViews {
         peer: Addr,
         record: Option<Record>,
     ) -> bool {
-        // A seed that has sent its whole list needs no entry for a record on which it agrees with
-        // the accepted list.
+        // Once a seed has sent its whole list, only its differences from the member list are kept.
+        // If it agrees here, the record can change only if some seed differs or has just differed.
         let view = self.by_seed.entry(seed).or_default();
         if view.complete && is_same_transition(record.as_ref(), accepted) {
             let differed = view.differs.remove(&peer).is_some();
@@ -291,8 +292,12 @@ impl SeedViews {
         accepted.is_some() || reporting.count() >= self.quorum
     }
 
-    /// Replaces all earlier reports of a seed by its whole list. Only the differences from the
-    /// accepted list are kept, and the accepted list does not change yet.
+    /// Replaces all earlier reports of a seed by its whole list. Only the differences from this
+    /// peer's member list (`accepted`) are kept, and that list does not change yet.
+    ///
+    /// Returns the members whose records have to be decided anew (`touched`). Also returns the
+    /// seed's records that differ only in a detail such as the time, and take precedence
+    /// (`better`).
     fn add_list<'a>(
         &mut self,
         accepted: &Registry,
@@ -304,7 +309,7 @@ impl SeedViews {
         let reporting = self.by_seed.len() + usize::from(!self.by_seed.contains_key(&seed));
         let can_decide = reporting >= self.quorum || !accepted.is_empty();
 
-        // The members on which this seed has differed so far need a new verdict.
+        // The seed's earlier differences end here, which may change what a quorum reports.
         let view = self.by_seed.entry(seed).or_default();
         let mut touched: Vec<Addr> = std::mem::take(&mut view.differs).keys().collect();
         view.complete = true;
@@ -379,7 +384,9 @@ impl SeedViews {
         }
     }
 
-    /// Decides from the reports of all seeds what becomes of the accepted record of `peer`.
+    /// Decides from the reports of all seeds what becomes of the record of `peer` in this peer's
+    /// member list (`accepted`). `Forgotten` means that the seeds have lost that record, as after a
+    /// restore. It then stays until a probe of the member shows who is right.
     fn verdict(&self, accepted: &Registry, peer: &Addr) -> Verdict {
         // There is one entry for each seed that has reported: its record, or `None` if it has none.
         let known = accepted.get(peer);
@@ -387,7 +394,6 @@ impl SeedViews {
         let reported: SmallVec<[Option<&Record>; 8]> = reported.collect();
 
         // The latest record that a quorum supports is accepted, unless it would undo a later one.
-        // The seeds have then forgotten that later record, as after a restore.
         let records = reported.iter().copied().flatten();
         let supported = records.filter(|record| count_support(&reported, record) >= self.quorum);
         if let Some(best) = supported.max_by(|one, other| one.precedence(other)) {
@@ -404,7 +410,7 @@ impl SeedViews {
             return Verdict::Keep;
         }
 
-        // Forgetting is no decision, so a living member stays until a probe or a vote ends it.
+        // Too many seeds lack a record. That is no vote on a death, so a living member stays.
         match known {
             Some(known) if known.status == Status::Alive => Verdict::Forgotten(None),
             Some(_) => Verdict::Drop,
@@ -449,11 +455,11 @@ impl SeedViews {
 
     /// Adds the report of one seed, and updates `members` to what a quorum of seeds reports now.
     ///
-    /// A change of incarnation or status needs a quorum. A record that only wins the tie-break
-    /// against the accepted one is taken at once (see [`is_better_detail`]), and may change the
+    /// A change of incarnation or status needs a quorum. A record that takes precedence only by a
+    /// detail, such as an earlier time of joining, is taken from one seed: it can only change the
     /// order of joining.
     pub fn apply(&mut self, members: &mut Registry, seed: Addr, report: &SeedReport) -> Changes {
-        // The members that need a new verdict.
+        // The members whose records have to be decided anew.
         let mut touched = Vec::new();
         let mut reordered = false;
 
@@ -481,6 +487,7 @@ impl SeedViews {
                     reordered = true;
                 }
             }
+            // The seed has confirmed that its list is equal to `members`.
             SeedReport::Same => touched = self.add_same(seed),
             SeedReport::Absent(peers) => {
                 for peer in peers.iter() {
@@ -510,8 +517,9 @@ impl SeedViews {
         self.enact(members, verdicts.collect(), reordered)
     }
 
-    /// Updates `members` by these verdicts, which are sorted by address. Returns the changes, to
-    /// which `reordered` is passed on.
+    /// Updates `members` by these verdicts on the seeds' reports, which are sorted by address.
+    /// Returns the changes, with the identities (keys) that members no longer have. `reordered` is
+    /// whether the caller has changed a time of joining, and is only passed on.
     fn enact(
         &mut self,
         members: &mut Registry,
@@ -521,7 +529,8 @@ impl SeedViews {
         let mut replacements = Vec::with_capacity(verdicts.len());
         let mut previous_identities = Vec::new();
         for (peer, verdict) in verdicts {
-            // A member counts as forgotten by the seeds only while that is its latest verdict.
+            // `forgotten` has the members whose records the seeds have lost. They stay listed until
+            // a probe or a later verdict decides.
             self.forgotten.remove(&peer);
             let replacement = match verdict {
                 Verdict::Keep => continue,
@@ -539,8 +548,8 @@ impl SeedViews {
             replacements.push(replacement);
         }
 
-        // The reports of the seeds are kept as differences from the accepted list, so they have to
-        // follow it.
+        // The reports of the seeds are kept as differences from `members`, so they have to follow
+        // it.
         self.accepted_changed(&replacements);
 
         let members = replacements.into_iter().filter_map(Replacement::into_change).collect();

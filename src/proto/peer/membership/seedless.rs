@@ -179,8 +179,8 @@ impl Seedless {
         let record = record_now(cx, cx.own.incarnation(), Status::Alive);
         cx.members.edit().merge(me, record);
 
-        // A contact with an IP address is listed at once. Incarnation 0 marks a peer of which only
-        // the address is known. Its real incarnation is higher.
+        // A contact with an IP address is listed at once, with incarnation 0 until it is seen to
+        // run. It may link whatever its network, and the failure detector gives it time to start.
         let others = contacts.into_iter().filter(|peer| *peer != me);
         let (names, contacts): (Vec<Addr>, Vec<Addr>) = others.partition(Addr::is_of_name);
         for peer in &contacts {
@@ -258,6 +258,8 @@ impl Seedless {
         foundings: Vec<Founding>,
     ) {
         let (records, reply) = match message {
+            // The first two are whole lists: an opening one, and the answer to this peer's. The
+            // answer also names the writes of the neighbour's store.
             Members::Handshake(records) => (records, AwaitedReply::SendList),
             Members::Peers { records, context, caught_up } => {
                 (records, AwaitedReply::Fetch { context, caught_up })
@@ -371,7 +373,8 @@ impl Seedless {
                 continue;
             }
 
-            // Incarnation 0 marks a peer that was named, and has not been seen to run.
+            // Incarnation 0 marks a peer that an operator has named, and that has not been seen to
+            // run. The failure detector gives it time to start.
             if record.incarnation == 0 && record.status == Status::Alive {
                 cx.report(PeerEvent::Expected(peer));
             }
@@ -381,6 +384,7 @@ impl Seedless {
                 merge_record(cx, link, peer, record, &mut learned);
             }
         }
+        // A named address may link from any network only until a member is seen to run there.
         cx.lineage.end_invitations(&cx.members);
 
         // Past members give way to present ones. A record that is dropped here is not forwarded.
@@ -389,7 +393,7 @@ impl Seedless {
             learned.history.retain(|(peer, _)| cx.members.get(peer).is_some());
         }
 
-        // Both kinds of records are forwarded, but only those about living members cause events.
+        // All new records are forwarded. Only `news` concerns living members, and causes events.
         send_changes(cx, learned.history, Some(link.conn));
         self.spread(cx, learned.news, Some(link.conn));
 
@@ -399,7 +403,7 @@ impl Seedless {
         }
     }
 
-    /// Whether a neighbour's record of `peer` is plausible and was not dropped at this peer.
+    /// Whether a neighbour's record of `peer` may be merged into the member list.
     fn is_acceptable(
         &self,
         cx: &Context,
@@ -411,8 +415,9 @@ impl Seedless {
             return false;
         }
 
-        // A suspect gets only one later incarnation in a suspect timeout. Otherwise a liar could
-        // protect it forever.
+        // A later incarnation makes the suspicion of a peer begin anew. That is allowed only once
+        // in a suspect timeout, or a liar could keep a dead peer listed by reporting ever higher
+        // ones.
         let known = cx.members.get(peer);
         let is_later = record.incarnation > known.map_or(0, |known| known.incarnation);
         if is_later && record.status != Status::Left && detector.was_renewed(cx, peer) {
@@ -478,18 +483,18 @@ impl Seedless {
         cx.report(PeerEvent::MembersChanged);
     }
 
-    /// Handles a record of this peer itself. The record may show that an operator has removed this
-    /// peer, or admitted it again. Returns whether the caller should check it against this peer's
-    /// incarnation.
+    /// Handles a neighbour's record of this peer itself, which may show that an operator has
+    /// removed this peer, or admitted it again. Returns whether the caller may refute the record,
+    /// by raising this peer's incarnation above it.
     pub fn own_record(&mut self, cx: &mut Context, record: &Record) -> bool {
-        // Unless this peer is leaving, such a record means that an operator has removed it.
+        // A leave that this peer has not announced itself is its removal by an operator.
         if record.status == Status::Left && record.incarnation >= cx.own.incarnation() {
             self.withdraw(cx, record.clone());
             return false;
         }
 
-        // A peer that is no member does not refute its death. If its address is lost, only a
-        // connection brings it back.
+        // A peer that is no member does not refute its death. If no neighbour could reach its
+        // address, only an incoming connection brings it back.
         if self.absence == Some(Absence::Unreachable) {
             return false;
         }
@@ -619,8 +624,9 @@ impl Seedless {
 
     // Finding peers.
 
-    /// Probes the lost peers that are most likely to come back: contacts that do not run, and then
-    /// the latest losses.
+    /// Probes the lost peers that are most likely to come back: those that an operator has named
+    /// (*contacts*), and then the latest losses. A peer that restarts without data founds a new
+    /// network unless it is found at once. Only the oldest members search, to bound the cost.
     fn search(&mut self, cx: &mut Context) {
         if cx.own.is_leaving() || !search::is_searcher(cx) {
             return;
@@ -667,9 +673,10 @@ impl Seedless {
         }
     }
 
-    /// Dials one of the dead members or absent contacts, and probes one of the members that have
-    /// left. It runs once in a ping interval, so that two halves of a network that took each other
-    /// for dead join again.
+    /// Dials one of the dead members or of the absent peers that an operator has named
+    /// (*contacts*). It runs once in a ping interval, so that two halves of a network that took
+    /// each other for dead join again. It also probes one member that has left, which may have
+    /// restarted.
     pub fn call_lost(&mut self, cx: &mut Context) {
         self.drop_long_gone(cx.now(), cx.members.edit());
 
@@ -729,16 +736,16 @@ impl Seedless {
         }
     }
 
-    /// Looks up each host name at which no member was found, and plans the next round. A probe
-    /// shows the address of the peer there.
+    /// Probes each host name of the settings at which no member was found, and plans the next
+    /// round. The answer shows the IP address of the peer there.
     fn find_names(&mut self, cx: &mut Context) {
         if self.names.is_empty() || cx.own.is_leaving() {
             return;
         }
 
-        // A peer that is no member looks for no others.
-        let missing =
-            if self.absence.is_some() { Vec::new() } else { self.names.missing(&cx.members) };
+        // A peer that was removed, or whose address is unreachable, looks for no others.
+        let is_member = self.absence.is_none();
+        let missing = if is_member { self.names.missing(&cx.members) } else { Vec::new() };
         let pause = self.names.pause(missing.len(), cx.config.detection.ping_interval);
 
         for name in missing {
@@ -768,21 +775,22 @@ impl Seedless {
         }
     }
 
-    /// Handles a peer that has answered the probe of a host name. Its address becomes a contact,
-    /// and this peer links to it.
+    /// Links to the peer that has answered the probe of a host name in the settings. Its address
+    /// counts from now on as one that the operator has named.
     fn name_found(&mut self, cx: &mut Context, name: Addr, welcome: &Welcome) {
-        // The operator has named this address through the host name. So it may belong to any
-        // network, unless it has been a member.
+        // A named address is *invited*: it may link even if it belongs to another network. That
+        // ends at once if a member has run there already.
         let peer = welcome.from;
         self.names.found(name, peer);
         cx.lineage.name(peer);
         cx.lineage.end_invitations(&cx.members);
 
+        // A process that has left or was removed is not linked until it restarts.
         if has_left(&cx.members, welcome) {
             return;
         }
 
-        // Incarnation 0 marks a peer of which only the address is known.
+        // An unknown peer is listed with incarnation 0, until its own record arrives.
         if cx.members.get(&peer).is_none() {
             let record = record_now(cx, 0, Status::Alive);
             cx.members.edit().merge(peer, record);
@@ -827,14 +835,15 @@ impl Seedless {
     /// once, and is *invited*: it may link even if it belongs to another network, which joins the
     /// two.
     pub fn admit(&mut self, cx: &mut Context, peer: Addr) -> OperatorReply {
+        // This peer itself was removed, or has found its address unreachable.
         if peer == cx.me() && self.absence.is_some() {
             self.come_back(cx);
             return OperatorReply::Admitted;
         }
 
         if let Some(known) = cx.members.alive(&peer) {
-            // A peer of another network may have taken the address, and the member be dead
-            // unnoticed.
+            // The member may be dead unnoticed, and a peer of another network may have its address.
+            // So the address is invited all the same, and a probe finds out who is there.
             if peer != cx.me() {
                 cx.lineage.invite(peer, known.incarnation);
                 cx.dial(peer, Purpose::Probe, Dial::Search(peer));
@@ -843,7 +852,7 @@ impl Seedless {
         }
 
         // The new record needs a higher incarnation to override that of a death or leave. A peer
-        // that was never seen gets 0.
+        // that was never seen gets 0, and the failure detector gives it time to start.
         let known = cx.members.get(&peer).map(|record| record.incarnation);
         let incarnation = known.map_or(0, |known| known.saturating_add(1));
         let record = record_now(cx, incarnation, Status::Alive);
@@ -905,8 +914,9 @@ fn merge_record(
         cx.turn().send(link.conn, Envelope::EarlierRun { ended });
     }
 
-    // The death of a living member must be confirmed by this peer's own probe, unless the member
-    // itself reports it. Until then, accept only that this incarnation existed.
+    // A member's death counts only after this peer's own probe, unless the member itself reports
+    // it. So the death is noted for a probe, and the record is merged as a living one: it only
+    // shows that this incarnation has existed.
     if record.status == Status::Dead
         && !is_of_sender
         && let Some(known) = cx.members.alive(&peer)

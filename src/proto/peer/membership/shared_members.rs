@@ -56,8 +56,8 @@ pub struct SharedMembers(Arc<Mutex<VecDeque<Step>>>);
 
 impl SharedMembers {
     /// Adds a seed's report to one peer's `views` and updates its `members`, as
-    /// [`SeedViews::apply`] does. If another peer has evaluated the same report in the same state,
-    /// its result is reused.
+    /// [`SeedViews::apply`] does. If another peer of this process has evaluated the same report in
+    /// the same state, its result is reused. So a simulation of many peers needs few member lists.
     pub(super) fn apply(
         &self,
         members: &mut Registry,

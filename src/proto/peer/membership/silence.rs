@@ -51,7 +51,7 @@ pub struct SilenceWatch {
     /// Time of the last message of a seed or a neighbour.
     last_received: Time,
     /// Time of the last message of a neighbour, or the last time at which none could be expected.
-    linked: Time,
+    members_quiet_since: Time,
     silent: Option<Silent>,
     next_check: Alarm,
 }
@@ -79,7 +79,7 @@ impl SilenceWatch {
     /// Ends all silences: a neighbour has sent something, or nothing could be expected until now.
     pub fn reset(&mut self, now: Time) {
         self.last_received = now;
-        self.linked = now;
+        self.members_quiet_since = now;
         self.silent = None;
     }
 
@@ -90,24 +90,26 @@ impl SilenceWatch {
     /// pinged, and plans the next check.
     pub fn check(&mut self, cx: &mut Context, authority: &Authority) {
         let now = cx.now();
+        // None if this peer can expect no messages, as before its registration.
         let Some(total_silence) = meaning_of_total_silence(cx, authority) else {
             self.reset(now);
             return;
         };
 
         // The silence of the neighbours does not count while there is no other member. Nor does it
-        // count without a quorum of seeds, which cannot vote dead members out then.
+        // count without a quorum of seeds, because dead members then stay listed.
         if cx.members.size() <= 1 || cx.own.seed_quorum() == SeedQuorum::Missing {
-            self.linked = now;
+            self.members_quiet_since = now;
         }
 
-        // If the seeds still answer, the silent members may be dead. So the seeds get further time
-        // to remove them.
+        // If the seeds still answer, the silent members may be dead, and this peer not cut off. So
+        // the seeds get further time to remove them.
         let detection = &cx.config.detection;
         let quiet = detection.ping_interval.mul_f64(QUIET_INTERVALS);
         let all_silent_at = self.last_received + detection.suspect_timeout;
-        let members_silent_at =
-            self.linked + detection.suspect_timeout + detection.probe_timeout * VOTE_PROBES;
+        let members_silent_at = self.members_quiet_since
+            + detection.suspect_timeout
+            + detection.probe_timeout * VOTE_PROBES;
         self.silent = if all_silent_at <= now {
             Some(total_silence)
         } else if members_silent_at <= now {

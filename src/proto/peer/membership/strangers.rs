@@ -93,11 +93,12 @@ pub(super) struct Strangers {
 }
 
 impl Strangers {
-    /// Handles a failed dial. If a peer of another network has refused it, decides whether the two
-    /// networks join or stay apart. `is_named` finds this peer's contacts.
+    /// Handles a failed dial in a network without seeds. If a peer of another network has refused
+    /// it, decides whether the two networks join or stay apart. `is_named` is whether an operator
+    /// has named an address here.
     ///
-    /// Returns the error that the dial ends with: `Garbage` if the member that this peer knows does
-    /// not run there any more.
+    /// Returns the error that the dial ends with. For another network's refusal that is `Garbage`,
+    /// even if the networks join: the member that this peer knew does not run there any more.
     pub fn dial_failed(
         &mut self,
         cx: &mut Context,
@@ -113,8 +114,8 @@ impl Strangers {
             failure => return self.failed_otherwise(cx, peer, failure.into_error()),
         };
 
-        // The refusal has the founding of the other network, if there is one, and the addresses
-        // that the refusing peer knows.
+        // The refusal has the addresses that the refusing peer knows, and the *founding* that
+        // identifies its network, unless it belongs to none yet.
         let (founding, known) = match &origin {
             // That peer has just started, and still waits for its own contacts.
             Origin::Undecided => return OpenError::Garbage,
@@ -143,8 +144,8 @@ impl Strangers {
     /// their data. It has to be the younger network, and to know no address that this one does not
     /// know.
     ///
-    /// `founding` is the first one of that network, and `known` are the addresses that `peer`
-    /// knows.
+    /// `founding` is the time and address of that network's first start, and `known` are the
+    /// addresses that `peer` knows. `is_named` is whether an operator has named an address here.
     fn are_former_members(
         &self,
         cx: &Context,
@@ -153,8 +154,8 @@ impl Strangers {
         founding: Option<Founding>,
         known: &[Addr],
     ) -> bool {
-        // This network knows its present and former members, and its contacts. An address at which
-        // a third network has answered does not count.
+        // This network knows its present and former members, and the named addresses. An address at
+        // which a third network has answered does not count.
         let is_ours = |address: &Addr| {
             let is_known = last_run(cx, address).is_some() || is_named(address);
             let has_third_network = *address != peer
@@ -165,9 +166,10 @@ impl Strangers {
         // A peer without a founding counts as the younger network.
         if let Some(theirs) = founding {
             let is_younger = cx.lineage.foundings().next() < Some(theirs);
-            // An earlier release does not list its members, so only a peer that names it may judge.
-            let may_judge = known.contains(&peer) || is_named(&peer);
-            if !is_younger || !may_judge || !is_ours(&theirs.by) {
+            // A peer of an earlier release does not list its members, and so not even itself.
+            // `known` then proves nothing, and the peer is trusted only if it was named here.
+            let is_credible = known.contains(&peer) || is_named(&peer);
+            if !is_younger || !is_credible || !is_ours(&theirs.by) {
                 return false;
             }
         }
@@ -192,6 +194,8 @@ impl Strangers {
     }
 
     /// Notes that another network has answered at the address `peer`, and plans a warning about it.
+    /// `founding` identifies that network. It is None if the peer there belongs to no network yet,
+    /// or has other settings.
     fn keep_apart(
         &mut self,
         cx: &Context,
@@ -203,9 +207,8 @@ impl Strangers {
         let mut warning =
             self.apart.get(&peer).map_or(Warning::Joining(now), |apart| apart.warning);
 
-        // A peer without a founding may still be joining this network, so it gets time before a
-        // warning. Even then the warning waits a moment, because another member may join the two
-        // networks.
+        // A peer that belongs to no network may still be joining this one, so it gets time for
+        // that. Any warning also waits a moment, because another member may join the two networks.
         if let Warning::Joining(since) = warning {
             let is_blank = founding.is_none() && !has_other_settings;
             let may_be_joining = is_blank && now.since(since) < JOINING_TIME;
@@ -214,6 +217,7 @@ impl Strangers {
             }
         }
 
+        // If the incarnation at this address changes later, a member runs there again.
         let last_run = last_run(cx, &peer);
         self.apart.insert(peer, Apart { last_run, founding, has_other_settings, warning });
     }
@@ -239,8 +243,8 @@ impl Strangers {
         self.apart.values().filter_map(Apart::warn_at).min()
     }
 
-    /// Warns once of each address that another network has taken, and again and again of a named
-    /// one.
+    /// Logs the warnings that are due about addresses which another network has taken. Each is
+    /// logged once, but repeated if an operator has named that address as a peer (`is_named`).
     pub fn warn(&mut self, cx: &mut Context, is_named: impl Fn(&Addr) -> bool) {
         let now = cx.now();
         self.forget_regained(cx);
@@ -263,8 +267,9 @@ impl Strangers {
         }
     }
 
-    /// Adopts the foundings that a neighbour has sent, and forwards the new ones. Foundings
-    /// identify a network, and two networks that have joined have those of both.
+    /// Adopts the foundings that a neighbour has sent, and forwards the new ones. A *founding* is
+    /// the time and address of a network's first start, and identifies that network. Two networks
+    /// that have joined have the foundings of both.
     pub(super) fn learn(&mut self, cx: &mut Context, conn: Conn, foundings: Vec<Founding>) {
         let theirs: SortedSet<Founding> =
             foundings.into_iter().filter(|founding| founding.by.is_for_peers()).collect();
@@ -283,7 +288,9 @@ impl Strangers {
             return;
         }
 
-        // Either two networks have joined, or this peer has found its first one.
+        // Either two networks have joined, or this peer has found its first one. In that case it
+        // was never in one network with the named peers that are gone, so they may still join it
+        // from any network.
         if had_network {
             self.has_joined = true;
         } else {
@@ -366,7 +373,8 @@ pub fn is_stranger(cx: &Context, hello: &Greeting) -> bool {
 /// the caller decides whether the two networks join. None if this peer is alone and empty, so that
 /// any network may take it in.
 ///
-/// `named` are this peer's contacts, and `is_waiting` is set while their first answers are due.
+/// `named` are the peers that an operator has named here. `is_waiting` is set while their first
+/// answers are due, which may still bring this peer into their network.
 pub(super) fn origin(
     cx: &Context,
     store: &StoreState,
@@ -381,7 +389,8 @@ pub(super) fn origin(
     let mut listed = SortedSet::new();
     let known: Vec<Addr> = all.filter(|peer| listed.insert(*peer)).take(MAX_KNOWN).collect();
 
-    // A founding counts only if this peer has writes, or has been in a network with another peer.
+    // A *founding*, the first start of a network, identifies it. It counts only if this peer has
+    // writes, or has been in a network with another peer. Otherwise this peer is `Blank`.
     let has_past = !store.context().is_empty()
         || cx.lineage.foundings().any(|founding| founding.by != me)
         || cx.members.iter().any(|(peer, record)| *peer != me && record.incarnation > 0);

@@ -147,8 +147,9 @@ impl SeedLists {
         self.follow(cx, seed, None);
     }
 
-    /// Adopts those of the lists sent by `seed` that a quorum of seeds backs, by signing or by
-    /// sending them. The lists up to the number `trusted` count without a quorum.
+    /// Moves on to a newer list of seeds, from the numbered history of lists that `seed` has sent.
+    /// A list counts if a quorum of seeds has signed or sent it. If `trusted` is set, the lists up
+    /// to that number count without a quorum.
     fn follow(&mut self, cx: &mut Context, seed: Addr, trusted: Option<u64>) {
         let has_sent = |sender: &Addr, list: &SeedList| self.has_sent(sender, list);
         let is_trusted = |list: &SeedList| trusted >= Some(list.number);
@@ -160,9 +161,9 @@ impl SeedLists {
         let lists = self.sent.get(&seed).map_or(&[][..], Vec::as_slice);
         let checked = cx.config.network.check(lists, &backing);
 
-        // If CONFIG has the newest seeds, a part of the history would only lead to seeds that may
-        // be gone. So a peer that has only its CONFIG waits until the lists that count lead to
-        // those seeds.
+        // A peer that has only its CONFIG may have the newest seeds already. If only the older part
+        // of the history counts so far, that would take it back to seeds that may be gone. So it
+        // waits until the whole history counts.
         let network = &cx.config.network;
         let ends_with_present_seeds =
             |lists: &[SeedList]| lists.last().is_some_and(|last| last.seeds == network.seeds());
@@ -194,8 +195,9 @@ impl SeedLists {
             return;
         }
 
-        // Over encrypted links each list needs the signatures of a quorum. Over plain links nothing
-        // is signed, and it is enough that the lists continue this peer's own.
+        // Over encrypted links each list needs the signatures of a quorum, since no seed has sent
+        // it. Over plain links nothing is signed, and it is enough that the lists continue this
+        // peer's own.
         let is_trusted =
             self.signing.is_none() && lists.iter().any(|list| list.is_same(network.list()));
         let backing = Backing {
@@ -241,8 +243,8 @@ impl SeedLists {
         }
         self.sent.retain(|seed, _| network.seeds().contains(seed));
 
-        // A trial of the seeds in CONFIG is over if they have led back to the list that was set
-        // aside for it.
+        // This peer may have set its own list aside to try the seeds of its CONFIG. If those have
+        // led it back to that same list, CONFIG is not worth another try.
         if network.has_lists_aside()
             && latest_before.is_some_and(|aside| aside.is_same(network.list()))
         {
@@ -252,8 +254,7 @@ impl SeedLists {
 
         self.log_list(cx);
 
-        // Each newcomer gets the list in force. Usually that has the same seeds as its CONFIG, and
-        // nothing changes.
+        // A newcomer's first list usually has the same seeds as its CONFIG, and needs no event.
         if seeds_before != cx.config.network.seeds() {
             cx.report(PeerEvent::SeedsReplaced);
         }
@@ -283,8 +284,8 @@ impl SeedLists {
         !self.was_accepted || connections.without_quorum_for(now) >= LOST_AFTER
     }
 
-    /// Handles a CONFIG that was read again. The seed list in force stays, but the seeds of this
-    /// CONFIG get a trial as soon as those of the list do not serve this peer.
+    /// Takes the seeds of a CONFIG file that was read again. The seed list in force stays. But this
+    /// peer tries those seeds as soon as the ones of the list do not serve it.
     pub(super) fn configure(
         &mut self,
         cx: &mut Context,
@@ -294,7 +295,7 @@ impl SeedLists {
         let network = cx.config.network_mut();
         network.configure(seeds, identities);
 
-        // A trial of the previous CONFIG ends.
+        // This peer may have set its list aside to try the seeds of the previous CONFIG. That ends.
         if network.has_lists_aside() {
             network.return_to_lists();
             cx.report(PeerEvent::SeedsReplaced);
@@ -309,9 +310,12 @@ impl SeedLists {
         self.log_list(cx);
     }
 
-    /// Decides whether this peer stays with its seed list, or tries the seeds of its CONFIG
-    /// instead. It is called after each change that bears on this, and by `alarm`, which it sets
-    /// for the end of the next wait.
+    /// Decides whether this peer stays with its present seeds. While those do not serve it, it
+    /// alternates between the seeds of its stored list and those of its CONFIG file. Each such
+    /// period is a *trial*.
+    ///
+    /// It is called after each change that bears on this, and by `alarm`, which it sets for the end
+    /// of the next wait.
     pub(super) fn reconsider(&mut self, cx: &mut Context, connections: &SeedConnections) {
         let now = cx.now();
         self.yield_to_quorum(cx, connections);
@@ -323,8 +327,8 @@ impl SeedLists {
         }
 
         // The present seeds serve this peer if a quorum is connected and has registered it. The
-        // connections alone are enough if seeds have confirmed the list, and CONFIG requests no
-        // change of it.
+        // connections alone are enough if a seed has reported this list, and CONFIG is not an edit
+        // that requests another one.
         let network = &cx.config.network;
         let config_requests_change = network.course(None).is_request();
         let is_list_settled = !config_requests_change && !network.is_assumed();
@@ -332,7 +336,8 @@ impl SeedLists {
         let is_served = has_quorum && (cx.own.is_registered() || is_list_settled);
 
         if is_served {
-            // A CONFIG that is merely behind is not tried again.
+            // A CONFIG that is only outdated is not tried again. A list that was kept for the
+            // return from a trial is no longer needed.
             self.tries_config &= config_requests_change;
             cx.config.network_mut().forget_lists_aside();
         } else if self.tries_config && now >= self.trial_ends {
@@ -340,6 +345,7 @@ impl SeedLists {
         }
 
         let trial_ends = (self.tries_config && !is_served).then_some(self.trial_ends);
+        // The time at which `yield_to_quorum` gives up a list that the seeds do not share.
         let teaching_ends = self.contradicted_since.map(|since| since + TEACHING_TIME);
         self.alarm.cancel();
         if let Some(at) = earliest([trial_ends, teaching_ends, self.adoption_ends]) {
@@ -380,9 +386,10 @@ impl SeedLists {
         }
     }
 
-    /// Gives up this peer's lists if a quorum of their own seeds has others, and has not learned
-    /// these within [`TEACHING_TIME`]. This peer then begins again with the same seeds, as if it
-    /// had only their addresses.
+    /// Gives up this peer's history of seed lists if a quorum of its seeds keeps reporting another
+    /// list that is no newer, as after a restore. This peer sends such seeds its own lists
+    /// (*teaches* them), and they get [`TEACHING_TIME`] to adopt those. It then begins again with
+    /// the same seeds, as if it had only their addresses.
     fn yield_to_quorum(&mut self, cx: &mut Context, connections: &SeedConnections) {
         let now = cx.now();
         let network = &cx.config.network;

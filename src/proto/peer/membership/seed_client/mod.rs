@@ -232,7 +232,7 @@ impl SeedClient {
     /// Handles the result of dialling a seed. After a success the waiting messages are sent. After
     /// a failure the open requests to that seed fail.
     pub fn dial_ended(&mut self, cx: &mut Context, seed: Remote, result: OpenResult) {
-        // A seed may be dialled twice at a time. The failure of the second dial changes nothing.
+        // A spare dial may run beside an overdue one. If only the spare fails, the first goes on.
         let connections = &mut self.requests.connections;
         let is_final = connections.end_dials(cx, seed, result.is_err());
         if !is_final {
@@ -429,6 +429,7 @@ impl SeedClient {
             ToPeer::NoMember { peer } => report(cx, SeedReport::Absent([peer].into())),
             ToPeer::Update(records) => report(cx, SeedReport::Records(records)),
             ToPeer::SeedLists(lists) => self.seed_lists_received(cx, seed, lists),
+            // A numbered batch of changes, which may arrive twice.
             ToPeer::News { number, records, dropped } => {
                 let is_new = self.polling.count_news(&seed, number);
                 if is_new {
@@ -438,6 +439,7 @@ impl SeedClient {
                     }
                 }
             }
+            // The answer to `request` has included all batches up to the number `news`.
             ToPeer::Told { request, news } => self.polling.mark_news_included(&seed, request, news),
         }
         Ok(())
@@ -499,8 +501,8 @@ impl SeedClient {
         };
         cx.log_reason(severity, what, "seed", seed, reason);
 
-        // A seed denies a poll while it does not vote yet. If it has no seed list at all, it may
-        // wait for seeds that were removed. So it gets this peer's lists.
+        // A seed denies a poll while it does not vote yet. If it has sent no list of seeds, it may
+        // be waiting for seeds that were removed. So this peer sends it all the lists that it has.
         if matches!(request, SeedRequest::Refresh(_)) && self.lists.last_list_of(&seed).is_none() {
             lists::teach(cx, &mut self.requests.connections, seed, 0);
         }

@@ -196,9 +196,9 @@ impl Polling {
             return;
         }
 
-        // In a large network, the first poll skips unconnected seeds if a quorum is connected.
-        // During a mass join the digests rarely match, so each extra seed would send its full list.
-        // By the next poll they probably match.
+        // In a large network, the first poll skips unconnected seeds if a quorum is connected. A
+        // seed sends its whole member list if that differs from this peer's, as it nearly always
+        // does during a mass join. By the next poll the lists probably match.
         let is_first = std::mem::take(&mut self.is_first);
         let skips_unconnected =
             is_first && cx.is_large() && requests.connections.connected() >= cx.quorum();
@@ -213,6 +213,7 @@ impl Polling {
                 continue;
             }
 
+            // The poll also requests the lists of seeds after this number.
             let known_list = lists.known_of(&cx.config.network, &seed, is_connected);
             self.poll(cx, requests, view, seed, known_list);
         }

@@ -163,8 +163,8 @@ impl Requests {
         self.deadlines.next()
     }
 
-    /// Handles the deadline that is due first. Either extends it, or returns the request, whose
-    /// seed counts as silent.
+    /// Handles the first request to a seed whose deadline has passed. Extends the deadline if the
+    /// seed may only be busy. Otherwise returns the request, for the caller to give up.
     pub fn wake(&mut self, cx: &Context) -> Option<LateRequest> {
         let now = cx.now();
         let (_, id) = self.deadlines.due(now)?;
@@ -180,8 +180,8 @@ impl Requests {
             return None;
         }
 
-        // The seed may share a busy machine with this peer. If a large fleet hung up, each peer
-        // would cost it a handshake and a list.
+        // This peer's machine is busy, and the seed may run on it too. If a large fleet
+        // reconnected, each peer would cost that seed a handshake and a whole member list.
         if may_extend && cx.is_large() && cx.own_delay.is_busy(now) {
             self.deadlines.set(id, now + cx.limits.patience());
             return None;
