@@ -24,8 +24,8 @@ use crate::proto::message::call::{
     CALL_NUMBERS, Call, CallKind, MAX_REPLY_TIMEOUT, REPLY_TIMEOUT, Undelivered,
 };
 use crate::proto::message::claims::{
-    ClaimVote, FencingToken, LEASES, LineState, NamedClaim, Report, ReportedVote, TableRow, Ticket,
-    ToClaimant, ToVoter, VoteRequest, millis,
+    ClaimVote, FencingToken, LONGEST_LEASE, LineState, NamedClaim, Report, ReportedVote,
+    SHORTEST_LEASE, TableRow, Ticket, ToClaimant, ToVoter, VoteRequest, millis,
 };
 use crate::proto::message::lineage::{Founding, Introduction, Origin};
 use crate::proto::message::signal::{self, Exchange, Intake, Offer, Signal};
@@ -252,7 +252,7 @@ fn empty_part(round: u64, part: u64, context: VersionVector) -> StoreSync {
 /// The token of a request that asks for no vote.
 const NO_TOKEN: u64 = 0;
 /// The lease of such a request in milliseconds: the shortest valid one.
-const QUESTION_LEASE: u64 = LEASES.0.as_millis() as u64;
+const QUESTION_LEASE: u64 = SHORTEST_LEASE.as_millis() as u64;
 /// `sent` of the answer to a release. No request is sent at that time.
 const RELEASED: u64 = 0;
 /// `last` of a row whose peer has renewed the vote as the holder.
@@ -282,8 +282,7 @@ fn read_claims(message: Claims) -> Option<Envelope> {
     Some(match message {
         Claims::Request { name, token, lease, list, sent, waits, holds } => {
             let lease = Duration::from_millis(lease);
-            let (shortest_lease, longest_lease) = LEASES;
-            if !(shortest_lease..=longest_lease).contains(&lease) {
+            if !(SHORTEST_LEASE..=LONGEST_LEASE).contains(&lease) {
                 return None;
             }
 

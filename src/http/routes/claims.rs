@@ -31,7 +31,7 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::claims::{
     ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, DataWait, LastHolder, MissingWrites, Work,
 };
-use crate::proto::message::claims::{LEASES, NamedClaim};
+use crate::proto::message::claims::{LONGEST_LEASE, NamedClaim, SHORTEST_LEASE};
 use crate::task;
 
 /// Time for which a claim that does not wait ignores that its client has closed the connection. A
@@ -258,8 +258,7 @@ impl ClaimQuery {
         let lease = time_of(parameters, "lease")?;
         let ttl = time_of(parameters, "ttl")?;
         let token = token_of(parameters)?;
-        let (shortest, longest) = LEASES;
-        if ttl.is_some_and(|ttl| !(shortest..=longest).contains(&ttl)) {
+        if ttl.is_some_and(|ttl| !(SHORTEST_LEASE..=LONGEST_LEASE).contains(&ttl)) {
             return Err(bad("a ttl lasts half a second to ten minutes; renew it for longer work"));
         }
 
@@ -281,7 +280,7 @@ impl ClaimQuery {
         };
 
         // A `ttl` keeps the lock taken by itself, also after a crash.
-        let default_lease = if ttl.is_some() { shortest } else { DEFAULT_LEASE };
+        let default_lease = if ttl.is_some() { SHORTEST_LEASE } else { DEFAULT_LEASE };
         Ok(Self {
             intent,
             wait: wait.unwrap_or_default(),
