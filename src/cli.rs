@@ -25,7 +25,7 @@ use crate::config::{
 use crate::http::{Gate, Origins};
 use crate::logging::{self, LogHandle, Screen};
 use crate::net::secure::NetworkKey;
-use crate::node::host::own_entry::Memory;
+use crate::node::host::own_entry::StoredEntry;
 use crate::proto::base::address::Addr;
 use crate::proto::machine::event::Severity;
 use crate::storage::{Directory, has_secret, open_secret, secret_file};
@@ -103,9 +103,9 @@ fn start_seed(args: Vec<OsString>) -> Result<(), ExitReason> {
     // The seed has to be in CONFIG, or in the last list on its disk. An address that needs a lookup
     // is checked after that lookup.
     let dir = common.state_dir("seed", common.port);
-    let memory = Memory::read(dir.as_deref().map(Directory::from).as_ref())?;
+    let stored_entry = StoredEntry::read(dir.as_deref().map(Directory::from).as_ref())?;
     if options.node.advertise.ip().is_some() {
-        run_seed::check_listed(&options, &config, &memory, config.me)?;
+        run_seed::check_listed(&options, &config, &stored_entry, config.me)?;
     }
 
     if options.args.print_identity {
@@ -115,7 +115,7 @@ fn start_seed(args: Vec<OsString>) -> Result<(), ExitReason> {
     let keys = common.keys().map_err(ExitReason::usage)?;
     let gate = gate(common, &options.node)?;
     run(common, Screen::Stdout, |signals, log| {
-        run_seed::run(&options, config, &memory, keys, gate, signals, log)
+        run_seed::run(&options, config, &stored_entry, keys, gate, signals, log)
     })
 }
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 pub(crate) use self::launch::Launch;
 #[cfg(feature = "encryption")]
 use crate::net::secure::NetworkKeys;
-use crate::node::host::own_entry::{Memory, find_myself};
+use crate::node::host::own_entry::{StoredEntry, find_myself};
 use crate::node::{
-    Belongings, EventLog, NodeLog, Peer, Place, PlaceGuard, Platform, Port, Seed, StartError,
+    CarriedState, EventLog, NodeLog, Peer, Place, PlaceGuard, Platform, Port, Seed, StartError,
 };
 use crate::proto::base::address::Addr;
 use crate::proto::gossip::MAX_AGE;
@@ -221,7 +221,7 @@ impl Setup {
         config.history = self.history;
         config.tags.extend(self.tags.iter().cloned());
 
-        self.launch(guard)?.peer(port, change(config), Belongings::default()).await?.run()
+        self.launch(guard)?.peer(port, change(config), CarriedState::default()).await?.run()
     }
 
     /// Starts a seed. It has to be one of the [`seeds`](Setup::seeds). If it is listed by a name,
@@ -247,9 +247,9 @@ impl Setup {
         let launch = self.launch(guard)?;
 
         // The seed list may have this seed under a host name. A name that is new is kept on disk.
-        let memory = self.read_memory().await?;
-        let entry = own_entry(&port, me, &network, &memory).await?;
-        let is_new_name = entry != me && memory.former_entry(me) != Some(entry);
+        let stored_entry = self.read_stored_entry().await?;
+        let entry = own_entry(&port, me, &network, &stored_entry).await?;
+        let is_new_name = entry != me && stored_entry.former_entry(me) != Some(entry);
 
         launch.seed(port, SeedConfig::new(entry, network), is_new_name).await?.run()
     }
@@ -266,13 +266,13 @@ impl Setup {
     }
 
     /// Reads a seed's own entry from its data directory.
-    async fn read_memory(&self) -> Result<Memory, StartError> {
+    async fn read_stored_entry(&self) -> Result<StoredEntry, StartError> {
         #[cfg(feature = "durable")]
         if let Some(dir) = self.data_dir.clone() {
-            let read = self.platform.unblock(move || Memory::read(Some(&dir)));
+            let read = self.platform.unblock(move || StoredEntry::read(Some(&dir)));
             return Ok(read.await.map_err(launch::not_read)??);
         }
-        Ok(Memory::default())
+        Ok(StoredEntry::default())
     }
 
     /// Takes the seeds that `set_seeds` has given to the last node with this data directory, if
@@ -371,17 +371,17 @@ async fn own_entry(
     port: &Port,
     me: Addr,
     network: &Network,
-    memory: &Memory,
+    stored_entry: &StoredEntry,
 ) -> Result<Addr, StartError> {
     // The name on the disk comes first, because a stale DNS answer could give this seed the name of
     // another one.
-    if let Some(name) = memory.name_in(network, me) {
+    if let Some(name) = stored_entry.name_in(network, me) {
         return Ok(name);
     }
 
     // A seed that the settings no longer list may start if the last list on its disk has it. The
     // other seeds need it to agree on a list without it.
-    let former = memory.former_entry(me);
+    let former = stored_entry.former_entry(me);
     if former.is_none() && !network.may_list(me) {
         return Err(InvalidConfig::NotASeed(me).into());
     }

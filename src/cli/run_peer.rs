@@ -18,7 +18,7 @@ use crate::console::{Commands, Console};
 use crate::http::{self, Gate};
 use crate::logging::LogHandle;
 use crate::net::secure::NetworkKeys;
-use crate::node::{self, Belongings, Port, StartError};
+use crate::node::{self, CarriedState, Port, StartError};
 use crate::proto::base::address::Addr;
 use crate::proto::machine::config::{InvalidConfig, PeerConfig};
 use crate::proto::machine::event::Severity;
@@ -47,11 +47,11 @@ pub(super) async fn run(
 
     // Each round runs one peer. A further round follows only if the machine has lost the peer's
     // address. The next peer then gets the state and the expiring tags of the last one.
-    let mut belongings = Belongings::default();
+    let mut carried_state = CarriedState::default();
     let mut timed_tags = Vec::new();
     let mut console = None;
     loop {
-        let mut peer = process.start_peer(port, belongings).await?;
+        let mut peer = process.start_peer(port, carried_state).await?;
         peer.handle().resume_timed_tags(timed_tags).await;
         process.attach(&peer, &mut console)?;
 
@@ -69,7 +69,8 @@ pub(super) async fn run(
         let is_deprecated = own_address::is_on_interface(old_address.ip());
         port = process.startup.begin_move(new_address, reason_for_move(is_deprecated))?;
         timed_tags = peer.handle().timed_tags().await.unwrap_or_default();
-        belongings = end_for_move(peer, old_address, is_deprecated, process.dir.is_some()).await?;
+        carried_state =
+            end_for_move(peer, old_address, is_deprecated, process.dir.is_some()).await?;
         process.configure_for(new_address);
     }
 }
@@ -195,11 +196,12 @@ impl<'a> PeerProcess<'a> {
         Ok(())
     }
 
-    /// Loads a peer, and starts it at `port`. Without a data directory it begins with `belongings`.
+    /// Loads a peer, and starts it at `port`. Without a data directory it begins with
+    /// `carried_state`.
     async fn start_peer(
         &mut self,
         port: Port,
-        belongings: Belongings,
+        carried_state: CarriedState,
     ) -> Result<node::Peer, ExitReason> {
         let launch = Launch {
             keys: self.keys.take(),
@@ -207,7 +209,7 @@ impl<'a> PeerProcess<'a> {
             ..Launch::default()
         };
         let prepared =
-            launch.peer(port, self.config.clone(), belongings).await.map_err(not_started)?;
+            launch.peer(port, self.config.clone(), carried_state).await.map_err(not_started)?;
 
         self.signals.reread_keys_for(&prepared.port, &self.options.args.common, &self.startup.log);
         if self.may_move {
@@ -323,10 +325,10 @@ async fn end_for_move(
     me: Addr,
     is_deprecated: bool,
     has_dir: bool,
-) -> Result<Belongings, ExitReason> {
+) -> Result<CarriedState, ExitReason> {
     // The tags and links are read now, because they end with a leave. The store is read at the
     // peer's end, so that it has each confirmed write.
-    let read = peer.look(move |machine| (!has_dir).then(|| Belongings::of(machine, me)));
+    let read = peer.look(move |machine| (!has_dir).then(|| CarriedState::of(machine, me)));
     let without_store = read.await.ok().flatten();
     let with_store = peer.look_at_end(|machine| Some(without_store?.with_store_of(machine))).await;
 

@@ -14,7 +14,7 @@ use crate::config::{SeedOptions, read_seeds};
 use crate::http::{self, Gate};
 use crate::logging::LogHandle;
 use crate::net::secure::NetworkKeys;
-use crate::node::host::own_entry::{self, ListedTwice, Memory};
+use crate::node::host::own_entry::{self, ListedTwice, StoredEntry};
 use crate::node::{Port, Seed, SeedHandle, StartError};
 use crate::proto::base::address::Addr;
 use crate::proto::machine::config::SeedConfig;
@@ -25,12 +25,12 @@ use crate::storage::{Directory, OpenStore};
 /// Runs the seed until a signal stops it, until it is removed from the seed list, or until it
 /// fails.
 ///
-/// The arguments have been checked, and the log and the signal handlers are installed. `memory` has
-/// the name and the last seed list from the data directory.
+/// The arguments have been checked, and the log and the signal handlers are installed.
+/// `stored_entry` has the name and the last seed list from the data directory.
 pub(super) async fn run(
     options: &SeedOptions,
     config: SeedConfig,
-    memory: &Memory,
+    stored_entry: &StoredEntry,
     keys: Option<NetworkKeys>,
     gate: Gate,
     signals: Signals,
@@ -39,7 +39,7 @@ pub(super) async fn run(
     let (mut process, mut port) =
         SeedProcess::open_ports(options, config, keys, gate, signals, log).await?;
 
-    let Some(found) = process.wait_for_entry(memory, &port).await? else { return Ok(()) };
+    let Some(found) = process.wait_for_entry(stored_entry, &port).await? else { return Ok(()) };
     process.adopt_entry(found)?;
 
     // Each round runs one seed. A further round follows only if DNS corrects the seed's name.
@@ -150,13 +150,19 @@ impl<'a> SeedProcess<'a> {
     /// Returns `None` if a signal stops the process first.
     async fn wait_for_entry(
         &mut self,
-        memory: &Memory,
+        stored_entry: &StoredEntry,
         port: &Port,
     ) -> Result<Option<FoundEntry>, ExitReason> {
         let node_log = &self.startup.log;
         loop {
-            let search =
-                find_entry(self.options, &self.config, memory, self.listen, port, &self.startup);
+            let search = find_entry(
+                self.options,
+                &self.config,
+                stored_entry,
+                self.listen,
+                port,
+                &self.startup,
+            );
             let request = tokio::select! {
                 request = self.signals.next_request(&self.log, node_log) => request,
                 found = search => return found.map(Some),
@@ -236,7 +242,7 @@ impl<'a> SeedProcess<'a> {
             async || !self.has_key || handle.status().await.is_ok_and(|status| !status.has_quorum);
         let corrected = async {
             let Some(me) = self.looked_up else { return std::future::pending().await };
-            own_entry::corrected_name((me, self.config.me), &self.config.network, may_change).await
+            own_entry::corrected_name(me, self.config.me, &self.config.network, may_change).await
         };
 
         tokio::select! {
@@ -262,7 +268,7 @@ impl<'a> SeedProcess<'a> {
 async fn find_entry(
     options: &SeedOptions,
     config: &SeedConfig,
-    memory: &Memory,
+    stored_entry: &StoredEntry,
     listen: SocketAddr,
     port: &Port,
     startup: &Startup,
@@ -272,15 +278,15 @@ async fn find_entry(
 
     // The name on the disk comes first, because a stale DNS answer could give this seed the name of
     // another one.
-    if let Some(name) = memory.name_in(network, advertise.address(listen)) {
+    if let Some(name) = stored_entry.name_in(network, advertise.address(listen)) {
         return Ok(FoundEntry { entry: name, looked_up: None });
     }
 
     let me = own_address::find(advertise, listen, network.seeds(), startup).await?;
-    check_listed(options, config, memory, me)?;
+    check_listed(options, config, stored_entry, me)?;
 
     // If CONFIG has no entry for this seed, its entry in the last list on its disk serves.
-    let former = if config.forces_new_network { None } else { memory.former_entry(me) };
+    let former = if config.forces_new_network { None } else { stored_entry.former_entry(me) };
     let transport = &port.platform.transport;
     let show_wait = |why: &str| startup.show_wait(why);
     let listed =
@@ -297,10 +303,10 @@ async fn find_entry(
 pub(super) fn check_listed(
     options: &SeedOptions,
     config: &SeedConfig,
-    memory: &Memory,
+    stored_entry: &StoredEntry,
     me: Addr,
 ) -> Result<(), ExitReason> {
-    let was_listed = !config.forces_new_network && memory.former_entry(me).is_some();
+    let was_listed = !config.forces_new_network && stored_entry.former_entry(me).is_some();
     if was_listed {
         return Ok(());
     }
@@ -309,7 +315,7 @@ pub(super) fn check_listed(
 
 /// Formats the error as `FILE:LINE: message`, pointing at the later of the two entries.
 fn in_file(error: &ListedTwice, path: &Path) -> String {
-    let ListedTwice(one, other) = *error;
+    let ListedTwice { one, other } = *error;
     let seeds = read_seeds(path).unwrap_or_default();
     match seeds.iter().rev().find(|seed| [one, other].contains(&seed.address)) {
         Some(seed) => format!("{}:{}: {error}", path.display(), seed.line),

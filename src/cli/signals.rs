@@ -140,7 +140,7 @@ impl Signals {
         let node = node.clone();
         let pass_to_node = Box::new(move |seeds| {
             let node = node.clone();
-            task::spawn(async move { node.tell_of_seeds(seeds).await });
+            task::spawn(async move { node.command_about_seeds(seeds).await });
         });
         self.config = Some(ConfigReload { file: config.to_owned(), pass_to_node });
     }

@@ -135,13 +135,13 @@ impl Startup {
 
     /// Shows HTTP clients and systemd why the process waits for something outside it.
     pub fn show_wait(&self, why: &str) {
-        self.stages.waits(why);
+        self.stages.refuse_requests(why);
         self.status.send_replace(why.to_owned());
     }
 
     /// Ends the wait, and logs under the node's final address from now on.
     pub fn set_address(&mut self, me: Addr, has_data_dir: bool) {
-        self.stages.loads();
+        self.stages.hold_requests();
         if has_data_dir {
             self.status.send_replace(http::LOADING.to_owned());
         }
@@ -165,7 +165,7 @@ impl Startup {
         self.tasks = Tasks::new();
 
         if let Some(routes) = routes {
-            self.stages.runs(routes, http::over_limits_of(&node));
+            self.stages.serve_node(routes, http::over_limits_of(&node));
         }
         task::spawn(service_status::report(move || {
             let node = node.clone();
@@ -190,7 +190,7 @@ impl Startup {
         let keys = vec![("to", to.to_string()), ("reason", reason.to_owned())];
         self.log.note(Severity::Warn, "address changed", keys);
 
-        self.stages.loads();
+        self.stages.hold_requests();
         self.report_status();
 
         self.spare.take().ok_or_else(|| io::ErrorKind::NotConnected.into())

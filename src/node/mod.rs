@@ -42,7 +42,7 @@ pub(crate) use library::handle::Loaded;
 pub use library::handle::{Handle, Node, StartError, Stopped};
 pub use library::members::{Member, Members};
 pub use library::metrics::{Metric, MetricKind};
-pub(crate) use library::peer::Belongings;
+pub(crate) use library::peer::CarriedState;
 pub use library::peer::{Peer, PeerHandle};
 pub use library::peer_status::PeerStatus;
 #[cfg(feature = "http")]

@@ -8,7 +8,7 @@
 #[cfg(feature = "encryption")]
 use crate::net::secure::NetworkKeys;
 use crate::net::secure::Security;
-use crate::node::{Belongings, Hosted, Loaded, Node, Peer, PlaceGuard, Port, Seed, StartError};
+use crate::node::{CarriedState, Hosted, Loaded, Node, Peer, PlaceGuard, Port, Seed, StartError};
 #[cfg(feature = "durable")]
 use crate::node::{Disk, Platform};
 use crate::proto::machine::config::{PeerConfig, SeedConfig};
@@ -48,13 +48,13 @@ impl<M: Hosted> Prepared<M> {
 
 impl Launch {
     /// Prepares a peer: loads its identity and its replica from the data directory, on another
-    /// thread. Without a data directory, the peer begins with the `belongings` of an earlier peer
-    /// of this process.
+    /// thread. Without a data directory, the peer begins with the `carried_state` of an earlier
+    /// peer of this process.
     pub async fn peer(
         self,
         port: Port,
         config: PeerConfig,
-        belongings: Belongings,
+        carried_state: CarriedState,
     ) -> Result<Prepared<PeerMachine>, StartError> {
         #[cfg(feature = "durable")]
         if let Some(dir) = self.dir.clone() {
@@ -70,7 +70,7 @@ impl Launch {
 
         let network = config.network.clone();
         let start: Loaded<PeerMachine> =
-            Box::new(|port| Ok(Peer::start_with(port, config, belongings)?));
+            Box::new(|port| Ok(Peer::start_with(port, config, carried_state)?));
         self.without_disk(port, &network, start)
     }
 

@@ -55,7 +55,7 @@ impl CurrentRoutes {
 /// The reason why a process that does not wait is not ready yet.
 pub(crate) const LOADING: &str = "loading its data";
 
-/// Changes the routes of a server. It begins with those of [`Stages::loads`].
+/// Changes the routes of a server. It begins with those of [`Stages::hold_requests`].
 pub(crate) struct Stages {
     stage: watch::Sender<Stage>,
     /// The routes of the last node, without the gate.
@@ -77,19 +77,19 @@ impl Stages {
     }
 
     /// Refuses requests at once, with this reason.
-    pub fn waits(&self, why: &str) {
+    pub fn refuse_requests(&self, why: &str) {
         let routes = starting(&self.gate, self.seeds, why);
         self.stage.send_replace(Stage { routes, holds: false });
     }
 
     /// Holds requests until the node runs.
-    pub fn loads(&self) {
+    pub fn hold_requests(&self) {
         let routes = starting(&self.gate, self.seeds, LOADING);
         self.stage.send_replace(Stage { routes, holds: true });
     }
 
     /// Serves the routes of a node that has started.
-    pub fn runs(&self, routes: Router, over_limit: OverLimit) {
+    pub fn serve_node(&self, routes: Router, over_limit: OverLimit) {
         self.own.send_replace(CheckedRoutes::new(routes.clone(), None, Arc::clone(&over_limit)));
         let routes = CheckedRoutes::new(routes, Some(self.gate.clone()), over_limit);
         self.stage.send_replace(Stage { routes, holds: false });

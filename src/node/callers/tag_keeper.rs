@@ -214,7 +214,7 @@ impl Handle<PeerMachine> {
         } else {
             ToPeerMachine::TagUnordered(tags)
         };
-        self.tell(|_| Some(command)).await
+        self.command(|_| Some(command)).await
     }
 
     /// The tags that have a time to live.

@@ -32,7 +32,7 @@ async fn follow(peer: Handle<PeerMachine>, name: Addr) -> Result<(), Stopped> {
         let found = peer.platform().transport.look_up(name).await;
         let addresses = found.ok().map(|sockets| sockets.into_iter().map(Addr::from).collect());
         let resolved = addresses.map(|addresses| ToPeerMachine::Resolved { name, addresses });
-        peer.tell(|_| resolved).await?;
+        peer.command(|_| resolved).await?;
 
         tokio::time::sleep(LOOK_AGAIN.after(round)).await;
         round = round.saturating_add(1);

@@ -32,14 +32,14 @@ const WAITING: &str = "waiting for a name that leads here";
 
 /// The entry of a seed, as its data directory has it.
 #[derive(Debug, Default)]
-pub(crate) struct Memory {
+pub(crate) struct StoredEntry {
     /// The host name under which the seed has run before.
     name: Option<Addr>,
     /// The seeds of the list that was last in force.
     seeds: Vec<Addr>,
 }
 
-impl Memory {
+impl StoredEntry {
     /// Reads the entry. It is empty if the seed has no data directory, or if that does not exist
     /// yet.
     #[cfg(feature = "durable")]
@@ -78,8 +78,11 @@ struct Lookup {
 
 /// Two entries of the list belong to this seed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0} and {1} are one and the same seed; remove one of them")]
-pub(crate) struct ListedTwice(pub Addr, pub Addr);
+#[error("{one} and {other} are one and the same seed; remove one of them")]
+pub(crate) struct ListedTwice {
+    pub one: Addr,
+    pub other: Addr,
+}
 
 /// Returns this seed's entry in the list: its IP address or its host name. If no entry matches yet,
 /// returns the `former` one, or else waits until a listed name resolves to this seed. `show_wait`
@@ -100,7 +103,7 @@ pub(crate) async fn find_myself(
         return match decide(me, &names)? {
             // With both entries, one process would count as two seeds, and two quorums might not
             // overlap.
-            Some(name) => Err(ListedTwice(me, name)),
+            Some(name) => Err(ListedTwice { one: me, other: name }),
             None => Ok(me),
         };
     }
@@ -147,7 +150,8 @@ pub(crate) async fn wait_for_name(transport: &Transport, name: Addr, log: &NodeL
 /// `may_change` agrees. Otherwise it never returns.
 #[cfg(feature = "programs")]
 pub(crate) async fn corrected_name(
-    (me, name): (Addr, Addr),
+    me: Addr,
+    name: Addr,
     network: &Network,
     may_change: impl AsyncFn() -> bool,
 ) -> Addr {
@@ -181,7 +185,7 @@ fn decide(me: Addr, names: &[Lookup]) -> Result<Option<Addr>, ListedTwice> {
         names.iter().filter(|lookup| lookup.ips.iter().any(|ip| ip.to_canonical() == me.ip()));
     let Some(first) = own.next() else { return Ok(None) };
     match own.next() {
-        Some(second) => Err(ListedTwice(first.name, second.name)),
+        Some(second) => Err(ListedTwice { one: first.name, other: second.name }),
         None => Ok(Some(first.name)),
     }
 }
@@ -230,7 +234,7 @@ mod tests {
             (vec![(a, Vec::new()), (b, there())], Ok(None)),
             (vec![(a, there()), (b, there())], Ok(None)),
             (vec![(a, vec![ip("::ffff:10.0.0.1")])], Ok(Some(a))),
-            (vec![(a, here()), (b, here())], Err(ListedTwice(a, b))),
+            (vec![(a, here()), (b, here())], Err(ListedTwice { one: a, other: b })),
         ];
         for (names, expected) in table {
             let names: Vec<_> = names.into_iter().map(|(name, ips)| Lookup { name, ips }).collect();

@@ -458,7 +458,7 @@ impl PeerHandle {
         work: Work,
     ) -> Result<(), Stopped> {
         let held = HeldName { name, token: FencingToken(token) };
-        self.tell(move |_| Some(ClaimCommand::Finish { held, work }.into())).await
+        self.command(move |_| Some(ClaimCommand::Finish { held, work }.into())).await
     }
 
     /// Gives up the name that was granted with this token. Without a token, it takes the name from

@@ -336,13 +336,14 @@ impl<M: Hosted> Handle<M> {
         .await
     }
 
-    /// Sends a request that has no answer, and waits until the host has taken it.
-    pub(in crate::node) async fn tell(
+    /// Sends a request that has no answer, and waits until the host has taken it. The host runs
+    /// `prepare` on its `Waiters`, and passes the resulting command, if any, to the machine.
+    pub(in crate::node) async fn command(
         &self,
-        tell: impl FnOnce(&mut M::Waiters) -> Option<M::Command> + Send + 'static,
+        prepare: impl FnOnce(&mut M::Waiters) -> Option<M::Command> + Send + 'static,
     ) -> Result<(), Stopped> {
         self.ask(|waiting, done| {
-            let command = tell(waiting);
+            let command = prepare(waiting);
             let _ = done.send(());
             command
         })

@@ -63,7 +63,7 @@ pub type PeerHandle = Handle<PeerMachine>;
 
 /// The state that a peer without a data directory takes to another address.
 #[derive(Default)]
-pub(crate) struct Belongings {
+pub(crate) struct CarriedState {
     store: Option<StoreState>,
     tags: Option<TagMap>,
     lineage: String,
@@ -74,7 +74,7 @@ pub(crate) struct Belongings {
 }
 
 #[cfg(feature = "programs")]
-impl Belongings {
+impl CarriedState {
     /// Reads all of this state except the store. Call it before the peer ends, because its tags and
     /// links end with a leave.
     pub fn of(machine: &PeerMachine, me: Addr) -> Self {
@@ -128,7 +128,7 @@ impl Peer {
     ///
     /// Outside of a tokio runtime.
     pub fn start(port: impl Into<Port>, config: PeerConfig) -> Result<Self, InvalidConfig> {
-        Self::start_with(port.into(), config, Belongings::default())
+        Self::start_with(port.into(), config, CarriedState::default())
     }
 
     /// As [`Peer::start`], with the state that this process's peer had at another address. The
@@ -136,7 +136,7 @@ impl Peer {
     pub(crate) fn start_with(
         port: Port,
         mut config: PeerConfig,
-        Belongings { store, tags, lineage, neighbours, notes, logged }: Belongings,
+        CarriedState { store, tags, lineage, neighbours, notes, logged }: CarriedState,
     ) -> Result<Self, InvalidConfig> {
         config.tags = tags.unwrap_or(config.tags);
         config.check()?;
@@ -348,7 +348,8 @@ impl PeerHandle {
 impl PeerHandle {
     /// Ends a hand-over at once, and waits until its warnings are logged.
     pub(crate) async fn leave_now(self) {
-        let _ = self.tell(|_| Some(crate::proto::machine::commands::ToPeerMachine::LeaveNow)).await;
+        let _ =
+            self.command(|_| Some(crate::proto::machine::commands::ToPeerMachine::LeaveNow)).await;
         // The host flushes its log before each look.
         let _ = self.look(|_| ()).await;
     }

@@ -60,7 +60,7 @@ impl<M: Hosted> Handle<M> {
         }
 
         let written = self.log().clock().wall().millis();
-        Ok(self.tell_of_seeds(AboutSeeds::listing(&listed, written)).await?)
+        Ok(self.command_about_seeds(AboutSeeds::listing(&listed, written)).await?)
     }
 
     /// Replaces the network keys. Links stay open as long as their two ends have a key in common.
@@ -87,13 +87,13 @@ impl<M: Hosted> Handle<M> {
     ///
     /// If the node has stopped.
     pub async fn configure(&self, read: ConfiguredSeeds) -> Result<(), Stopped> {
-        self.tell_of_seeds(AboutSeeds::Config { read, identities: None }).await
+        self.command_about_seeds(AboutSeeds::Config { read, identities: None }).await
     }
 
     /// Passes a command about the seeds to the machine, without waiting until it is handled.
-    pub(crate) async fn tell_of_seeds(&self, news: AboutSeeds) -> Result<(), Stopped> {
-        let tell = Box::new(|_: &mut M::Waiters| Some(news.into()));
-        self.inbox.send(Inbound::Ask(tell)).await.map_err(|_| Stopped)
+    pub(crate) async fn command_about_seeds(&self, news: AboutSeeds) -> Result<(), Stopped> {
+        let prepare = Box::new(|_: &mut M::Waiters| Some(news.into()));
+        self.inbox.send(Inbound::Ask(prepare)).await.map_err(|_| Stopped)
     }
 }
 

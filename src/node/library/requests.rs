@@ -348,7 +348,7 @@ impl PeerHandle {
             *waiting.queue_of(kind) = Some(sender);
             Some(CallCommand::Serve.into())
         };
-        self.tell(take).await?;
+        self.command(take).await?;
 
         Ok(Requests { queue, first: None, check: InFlight::default(), peer: self.clone(), kind })
     }
