@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use crate::clock::Clock;
-use crate::net::memory::Switch;
+use crate::net::memory::{Route, Switch};
 use crate::node::{Platform, Seed, StartError};
 use crate::proto::base::address::Addr;
 use crate::proto::base::mutex::lock;
@@ -227,7 +227,7 @@ impl TestNetwork {
         let mut cuts = Vec::new();
         for one in one_side {
             for other in &others {
-                cuts.extend([(one.ip(), other.ip()), (other.ip(), one.ip())]);
+                cuts.extend(Route::both_ways(one.ip(), other.ip()));
             }
         }
         self.switch.change_routes(|routes| routes.cuts.extend(cuts));
@@ -245,13 +245,13 @@ impl TestNetwork {
     pub fn heal_node(&self, node: Addr) {
         self.switch.change_routes(|routes| {
             routes.isolated.remove(&node.ip());
-            routes.cuts.retain(|(from, to)| ![*from, *to].contains(&node.ip()));
+            routes.cuts.retain(|cut| ![cut.from, cut.to].contains(&node.ip()));
         });
     }
 
     /// Sets the time that bytes take between two machines, in each direction.
     pub fn delay(&self, one: Addr, other: Addr, one_way: Duration) {
-        let both = [(one.ip(), other.ip()), (other.ip(), one.ip())];
+        let both = Route::both_ways(one.ip(), other.ip());
         self.switch
             .change_routes(|routes| routes.delays.extend(both.map(|route| (route, one_way))));
     }

@@ -228,7 +228,7 @@ pub mod handshake {
         let hints = Vec::new();
         let patience = Duration::ZERO;
         let greeted =
-            handshake::greet(&tcp, (to, hints), &greeting, (within, patience), security).await;
+            handshake::greet(&tcp, to, hints, &greeting, within, patience, security).await;
 
         let (opened, welcome) = greeted.map_err(released_error)?;
         let opened = over_tcp(opened).ok_or(OpenError::Local)?;

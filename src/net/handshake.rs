@@ -372,9 +372,11 @@ fn objection(hello: &Greeting, network: &Network) -> Option<Refused> {
 /// side.
 pub(crate) async fn greet(
     transport: &Transport,
-    (to, hints): (Addr, Vec<SocketAddr>),
+    to: Addr,
+    hints: Vec<SocketAddr>,
     hello: &Greeting,
-    (within, patience): (Duration, Duration),
+    within: Duration,
+    patience: Duration,
     security: Option<&Security>,
 ) -> Result<(Established, Welcome), OpenFailure> {
     let terms = Terms::ours(security);

@@ -96,13 +96,25 @@ pub(crate) struct Routes {
     pub delays: SortedMap<Route, Duration>,
 }
 
-/// One direction between two hosts: the sender, and the receiver.
-type Route = (IpAddr, IpAddr);
+/// One direction between two hosts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Route {
+    pub from: IpAddr,
+    pub to: IpAddr,
+}
+
+impl Route {
+    /// The two directions between two hosts.
+    pub fn both_ways(one: IpAddr, other: IpAddr) -> [Self; 2] {
+        [Self { from: one, to: other }, Self { from: other, to: one }]
+    }
+}
 
 impl Routes {
-    fn is_cut(&self, (from, to): Route) -> bool {
+    fn is_cut(&self, route: Route) -> bool {
+        let Route { from, to } = route;
         let is_isolated = self.isolated.contains(&from) || self.isolated.contains(&to);
-        from != to && (is_isolated || self.cuts.contains(&(from, to)))
+        from != to && (is_isolated || self.cuts.contains(&route))
     }
 }
 
@@ -165,8 +177,8 @@ impl Switch {
 
     /// Opens a connection, which takes one round trip.
     pub async fn connect(&self, from: IpAddr, to: SocketAddr) -> io::Result<Endpoint> {
-        let there = (from, to.ip());
-        let back = (to.ip(), from);
+        let there = Route { from, to: to.ip() };
+        let back = Route { from: to.ip(), to: from };
         self.travel(there, Instant::now()).await;
 
         // The request has arrived, and the listener gets its end of the connection.
@@ -205,7 +217,7 @@ impl Switch {
     fn pipe(&self, route: Route) -> (Writer, Reader) {
         let (segments, mut on_the_way) = mpsc::unbounded_channel::<Segment>();
         let (arrivals, arrived) = mpsc::unbounded_channel();
-        let (sender, _) = route;
+        let sender = route.from;
         let switch = self.clone();
         let earlier_crashes = self.crashes_of(sender);
 

@@ -19,9 +19,16 @@ use crate::proto::machine::OpenError;
 /// The default is TCP. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Transport {
-    /// The network of a test, and this node's host in it.
-    pub in_memory: Option<(Switch, IpAddr)>,
+    /// Set if the node runs in the network of a test.
+    pub in_memory: Option<InMemory>,
     pub traffic: Arc<Traffic>,
+}
+
+/// The network of a test, and this node's host in it.
+#[derive(Clone, Debug)]
+pub(crate) struct InMemory {
+    pub switch: Switch,
+    pub host: IpAddr,
 }
 
 /// A port that takes connections.
@@ -49,7 +56,7 @@ impl Transport {
 
     /// Opens a connection, without a handshake.
     pub async fn connect(&self, to: SocketAddr, is_probe: bool) -> io::Result<Stream> {
-        if let Some((switch, host)) = &self.in_memory {
+        if let Some(InMemory { switch, host }) = &self.in_memory {
             let end = switch.connect(*host, to).await?;
             return Ok(Stream::in_memory(end, &self.traffic));
         }
@@ -73,7 +80,9 @@ impl Transport {
 
     /// As [`names::look_up`].
     pub async fn look_up(&self, to: Addr) -> Result<Vec<SocketAddr>, OpenError> {
-        let Some((switch, _)) = &self.in_memory else { return names::look_up(to).await };
+        let Some(InMemory { switch, .. }) = &self.in_memory else {
+            return names::look_up(to).await;
+        };
         let host = to.name().and_then(|name| switch.look_up(&name)).ok_or(OpenError::Unresolved)?;
         Ok(vec![SocketAddr::new(host, to.port())])
     }

@@ -410,7 +410,7 @@ async fn patience_is_only_for_a_connection_that_stays_open() {
     const WITHIN: Duration = Duration::from_millis(500);
     let greeting = hello(Role::Peer, caller(), Purpose::Probe).into();
     let dial = async |at: SocketAddr, patience| {
-        let dial = greet(&TCP, (at.into(), Vec::new()), &greeting, (WITHIN, patience), None);
+        let dial = greet(&TCP, at.into(), Vec::new(), &greeting, WITHIN, patience, None);
         timeout(TIMEOUT, dial).await.unwrap().map(drop).map_err(OpenFailure::into_error)
     };
     let (busy, endless) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), 100 * TIMEOUT);

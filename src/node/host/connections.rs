@@ -172,9 +172,9 @@ impl<M: Hosted> Conns<M> {
         let security = self.security.clone();
         let transport = self.transport.clone();
         let task = task::spawn(async move {
-            let limits = (within, patience);
+            let security = security.as_ref();
             let result =
-                handshake::greet(&transport, (to, hints), &hello, limits, security.as_ref()).await;
+                handshake::greet(&transport, to, hints, &hello, within, patience, security).await;
             let _ = inbox.send(Inbound::Dialled { conn, result }).await;
         });
         self.dialling.insert(conn, task.abort_handle());

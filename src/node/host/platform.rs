@@ -15,7 +15,7 @@ use tokio::task::AbortHandle;
 use super::place::Place;
 use crate::clock::Clock;
 use crate::net::memory::Switch;
-use crate::net::transport::{Listener, Transport};
+use crate::net::transport::{InMemory, Listener, Transport};
 use crate::node::timings::Timings;
 use crate::proto::base::mutex::lock;
 use crate::task::{self, Aborted};
@@ -42,8 +42,9 @@ struct Simulated {
 impl Platform {
     pub fn simulated(switch: Switch, at: SocketAddr, clock: Clock, rng_seed: u64) -> Self {
         let rng = Mutex::new(SmallRng::seed_from_u64(rng_seed));
+        let in_memory = InMemory { switch, host: at.ip() };
         Self {
-            transport: Transport { in_memory: Some((switch, at.ip())), ..Transport::default() },
+            transport: Transport { in_memory: Some(in_memory), ..Transport::default() },
             syncs: Arc::default(),
             simulated: Some(Arc::new(Simulated {
                 clock,
@@ -79,7 +80,7 @@ impl Platform {
 
     /// Takes a port. Also returns its address, because port 0 stands for any free one.
     pub async fn listen(&self, at: SocketAddr) -> io::Result<(Listener, SocketAddr)> {
-        if let Some((switch, _)) = &self.transport.in_memory {
+        if let Some(InMemory { switch, .. }) = &self.transport.in_memory {
             return Ok((Listener::Memory(switch.listen(at)?), at));
         }
         let listener = crate::node::bind(at).await?;
