@@ -15,6 +15,16 @@ pub(crate) struct Timings {
     micros: AtomicU64,
 }
 
+/// The values of [`Timings`] at one moment.
+#[cfg(feature = "http")]
+#[derive(Debug)]
+pub(crate) struct Histogram {
+    /// The sum of all times in seconds.
+    pub sum: f64,
+    /// The bound and the count of each bucket, as the encoder of the metrics takes them.
+    pub buckets: Vec<(f64, u64)>,
+}
+
 impl Timings {
     pub fn add(&self, time: Duration) {
         let bucket = BOUNDS.partition_point(|bound| *bound < time.as_secs_f64());
@@ -22,11 +32,10 @@ impl Timings {
         self.micros.fetch_add(time.as_micros() as u64, Ordering::Relaxed);
     }
 
-    /// The sum in seconds, and the bound and the count of each bucket.
     #[cfg(feature = "http")]
-    pub fn read(&self) -> (f64, Vec<(f64, u64)>) {
+    pub fn read(&self) -> Histogram {
         let sum = self.micros.load(Ordering::Relaxed) as f64 / 1e6;
         let counts = self.counts.iter().map(|count| count.load(Ordering::Relaxed));
-        (sum, BOUNDS.into_iter().zip(counts).collect())
+        Histogram { sum, buckets: BOUNDS.into_iter().zip(counts).collect() }
     }
 }

@@ -11,7 +11,7 @@ use prometheus_client::registry::Registry;
 
 use crate::http::guards::budget::{BUDGET, MAX_CLIENT_BYTES, Overload};
 use crate::http::route::REQUEST_TIMES;
-use crate::node::timings::Timings;
+use crate::node::timings::{Histogram, Timings};
 use crate::node::{Metric, MetricKind};
 
 /// The metrics with one name.
@@ -48,21 +48,6 @@ impl EncodeMetric for Family {
     }
 }
 
-#[derive(Debug)]
-struct Histogram {
-    /// The sum of all times in seconds.
-    sum: f64,
-    /// The bound and the count of each bucket, as the encoder takes them.
-    buckets: Vec<(f64, u64)>,
-}
-
-impl Histogram {
-    fn of(timings: &Timings) -> Self {
-        let (sum, buckets) = timings.read();
-        Self { sum, buckets }
-    }
-}
-
 impl EncodeMetric for Histogram {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> std::fmt::Result {
         let count = self.buckets.iter().map(|(_, count)| count).sum();
@@ -77,15 +62,15 @@ impl EncodeMetric for Histogram {
 /// The metrics of the HTTP clients: their budget of memory, and the refusals because of the load.
 fn of_clients() -> impl Iterator<Item = Metric> {
     let help = "Bytes that HTTP clients take of their budget";
-    let used = MetricKind::Gauge.metric(("client_memory_bytes", help, BUDGET.used() as u64));
+    let used = MetricKind::Gauge.metric("client_memory_bytes", help, BUDGET.used() as u64);
 
     let help = "Bytes of that budget; from three quarters on, new work waits";
     let limit =
-        MetricKind::Gauge.metric(("client_memory_limit_bytes", help, MAX_CLIENT_BYTES as u64));
+        MetricKind::Gauge.metric("client_memory_limit_bytes", help, MAX_CLIENT_BYTES as u64);
 
     let help = "HTTP clients that were refused or disconnected because of the load, by reason";
     let counts = Overload::LABELS.map(|(why, label)| (label, BUDGET.refusals(why)));
-    let refused = MetricKind::Counter.family(("clients_refused", help, "reason"), counts);
+    let refused = MetricKind::Counter.family("clients_refused", help, "reason", counts);
 
     [used, limit].into_iter().chain(refused)
 }
@@ -104,9 +89,9 @@ pub fn answer(mut metrics: Vec<Metric>, syncs: &Timings) -> Response {
     }
 
     let help = "Time of each commit to the disk, with its sync";
-    registry.register("disk_sync_seconds", help, Histogram::of(syncs));
+    registry.register("disk_sync_seconds", help, syncs.read());
     let help = "Time until the answer to an HTTP request begins, without claims and watches, which wait on purpose";
-    registry.register("request_seconds", help, Histogram::of(&REQUEST_TIMES));
+    registry.register("request_seconds", help, REQUEST_TIMES.read());
 
     let mut text = String::new();
     // Writing into a string cannot fail.

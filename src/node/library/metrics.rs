@@ -5,6 +5,7 @@
 
 use std::sync::atomic::Ordering;
 
+use self::MetricKind::{Counter, Gauge};
 use super::handle::{Handle, Stopped, also_on_node};
 use super::peer::{Peer, PeerHandle};
 use super::seed::{Seed, SeedHandle};
@@ -54,11 +55,9 @@ pub enum MetricKind {
     Gauge,
 }
 
-/// Name, help text and value.
-type Plain = (&'static str, &'static str, u64);
-
 impl MetricKind {
-    pub(crate) fn metric(self, (name, help, value): Plain) -> Metric {
+    /// A metric of this kind without a label.
+    pub(crate) fn metric(self, name: &'static str, help: &'static str, value: u64) -> Metric {
         Metric { name, help, kind: self, label: None, value }
     }
 
@@ -66,7 +65,9 @@ impl MetricKind {
     /// misspelt name.
     pub(crate) fn family(
         self,
-        (name, help, label): (&'static str, &'static str, &'static str),
+        name: &'static str,
+        help: &'static str,
+        label: &'static str,
         values: impl IntoIterator<Item = (&'static str, u64)>,
     ) -> impl Iterator<Item = Metric> {
         values.into_iter().map(move |(label_value, value)| Metric {
@@ -81,8 +82,8 @@ impl MetricKind {
 
 /// The values of a machine at one moment.
 struct Sample {
-    gauges: Vec<Plain>,
-    counters: Vec<Plain>,
+    gauges: Vec<Metric>,
+    counters: Vec<Metric>,
     /// Why the node is not ready. None if it is.
     obstacle: Option<Obstacle>,
     /// Number of incomplete deliveries of each kind. A seed has none.
@@ -102,33 +103,57 @@ fn of_peer(peer: &PeerMachine, now: Time) -> Sample {
         obstacle: peer.obstacle(),
         incomplete: peer.incomplete_deliveries().collect(),
         counters: vec![
-            (
+            Counter.metric(
                 "gossip_published",
                 "Messages that this peer has published",
                 peer.rumors().published(),
             ),
-            ("gossip_received", "Messages accepted from others", gossip.received),
-            ("gossip_duplicates", "Payloads that came again", gossip.duplicates),
-            ("gossip_payloads_sent", "Payloads pushed or sent on request", gossip.payloads_sent),
-            ("gossip_wanted", "Messages asked for", gossip.wants),
-            ("gossip_missed", "Messages dropped before they were fetched", peer.rumors().missed()),
-            ("gossip_refused", "Messages refused", gossip.refused),
-            ("gossip_forged", "Messages that their origin has not signed", gossip.forged),
-            ("sync_rounds", "Anti-entropy rounds begun", gossip.sync.rounds),
-            ("sync_digests_matched", "Digests that matched", gossip.sync.matched),
-            ("sync_messages_sent", "Messages sent because of anti-entropy", gossip.sync.sent),
-            ("store_writes", "Writes of clients of this replica", store.written),
-            ("store_writes_received", "Writes taken from others", store.received),
-            ("store_writes_repaired", "Writes sent because contexts differed", store.repaired),
-            ("store_writes_refused", "Writes refused", store.refused),
-            ("store_snapshots", "Snapshots of the store taken over", store.snapshots),
-            ("store_requests_behind", "Requests for which this replica was behind", store.behind),
+            Counter.metric("gossip_received", "Messages accepted from others", gossip.received),
+            Counter.metric("gossip_duplicates", "Payloads that came again", gossip.duplicates),
+            Counter.metric(
+                "gossip_payloads_sent",
+                "Payloads pushed or sent on request",
+                gossip.payloads_sent,
+            ),
+            Counter.metric("gossip_wanted", "Messages asked for", gossip.wants),
+            Counter.metric(
+                "gossip_missed",
+                "Messages dropped before they were fetched",
+                peer.rumors().missed(),
+            ),
+            Counter.metric("gossip_refused", "Messages refused", gossip.refused),
+            Counter.metric(
+                "gossip_forged",
+                "Messages that their origin has not signed",
+                gossip.forged,
+            ),
+            Counter.metric("sync_rounds", "Anti-entropy rounds begun", gossip.sync.rounds),
+            Counter.metric("sync_digests_matched", "Digests that matched", gossip.sync.matched),
+            Counter.metric(
+                "sync_messages_sent",
+                "Messages sent because of anti-entropy",
+                gossip.sync.sent,
+            ),
+            Counter.metric("store_writes", "Writes of clients of this replica", store.written),
+            Counter.metric("store_writes_received", "Writes taken from others", store.received),
+            Counter.metric(
+                "store_writes_repaired",
+                "Writes sent because contexts differed",
+                store.repaired,
+            ),
+            Counter.metric("store_writes_refused", "Writes refused", store.refused),
+            Counter.metric("store_snapshots", "Snapshots of the store taken over", store.snapshots),
+            Counter.metric(
+                "store_requests_behind",
+                "Requests for which this replica was behind",
+                store.behind,
+            ),
         ],
     }
 }
 
 /// The values of a peer that rise and fall. Each row has a name, a help text and the value.
-fn gauges_of_peer(peer: &PeerMachine, now: Time) -> Vec<Plain> {
+fn gauges_of_peer(peer: &PeerMachine, now: Time) -> Vec<Metric> {
     // The clock of another process counts while that is a member or a seed. Only neighbours report
     // a corrected clock.
     let neighbours = peer.neighbours();
@@ -140,65 +165,77 @@ fn gauges_of_peer(peer: &PeerMachine, now: Time) -> Vec<Plain> {
     let store = peer.replica().store();
     let (held, waiting) = peer.claim_counts();
     vec![
-        ("registered", "Whether a quorum of seeds has accepted it", peer.is_registered().into()),
-        ("members", "Members as this peer knows them", number(peer.members().size())),
-        ("neighbours", "Links of the overlay", number(neighbours.len())),
-        (
+        Gauge.metric(
+            "registered",
+            "Whether a quorum of seeds has accepted it",
+            peer.is_registered().into(),
+        ),
+        Gauge.metric("members", "Members as this peer knows them", number(peer.members().size())),
+        Gauge.metric("neighbours", "Links of the overlay", number(neighbours.len())),
+        Gauge.metric(
             "contacts_apart",
             "Named peers that belong to another network",
             number(peer.contacts_apart()),
         ),
-        (
+        Gauge.metric(
             "lag_seconds",
             "Time by which this peer is behind the writes or messages of its neighbours",
             peer.lag().as_secs(),
         ),
-        ("messages", "Gossip messages held", number(peer.rumors().list().len())),
-        (
+        Gauge.metric("messages", "Gossip messages held", number(peer.rumors().list().len())),
+        Gauge.metric(
             "clock_skew_seconds",
             "How far the clock that differs most is from this one's",
             skew.as_secs(),
         ),
-        ("claims_held", "Locks that this peer holds", number(held)),
-        ("claims_waiting", "Claims of this peer that wait for their lock", number(waiting)),
-        (
+        Gauge.metric("claims_held", "Locks that this peer holds", number(held)),
+        Gauge.metric(
+            "claims_waiting",
+            "Claims of this peer that wait for their lock",
+            number(waiting),
+        ),
+        Gauge.metric(
             "store_writes_only_here",
             "Writes of this peer that no other replica is known to have",
             peer.writes_only_here(),
         ),
-        (
+        Gauge.metric(
             "deliveries_waiting_bytes",
             "Bytes of the deliveries that wait for earlier writes or messages",
             number(peer.waiting_deliveries()),
         ),
-        ("store_keys", "Keys of the store", number(store.keys().len())),
-        (
+        Gauge.metric("store_keys", "Keys of the store", number(store.keys().len())),
+        Gauge.metric(
             "store_bytes",
             "Bytes of keys, values and metadata, to which clients may add up to --max-store-bytes",
             number(store.bytes()),
         ),
-        ("store_siblings", "Values beyond the first of their key", number(store.siblings())),
-        (
+        Gauge.metric(
+            "store_siblings",
+            "Values beyond the first of their key",
+            number(store.siblings()),
+        ),
+        Gauge.metric(
             "store_disk_bytes",
             "Bytes of the database, its journal and its reserve",
             peer.replica().disk_bytes(),
         ),
-        (
+        Gauge.metric(
             "store_expiry_lag_seconds",
             "Time since the deadline of the oldest expired value that is not deleted yet",
             peer.replica().expiry_lag(now).as_secs(),
         ),
-        (
+        Gauge.metric(
             "store_context_replicas",
             "Lives of replicas that have written, which every comparison and many a write name",
             number(store.context().len()),
         ),
-        (
+        Gauge.metric(
             "store_context_bytes",
             "Bytes that naming them takes, of 524288 at most",
             number(store.context().size()),
         ),
-        (
+        Gauge.metric(
             "store_ended_lives",
             "Lives of replicas that are over, and named no more",
             number(store.seals().lives()),
@@ -220,22 +257,34 @@ fn of_seed(seed: &SeedMachine, now: Time) -> Sample {
     let (held, waiting) = seed.claim_counts();
     Sample {
         gauges: vec![
-            ("voting", "Whether this seed votes", seed.is_voting().into()),
-            (
+            Gauge.metric("voting", "Whether this seed votes", seed.is_voting().into()),
+            Gauge.metric(
                 "quorum",
                 "Whether a quorum of seeds with working disks is connected",
                 seed.has_quorum().into(),
             ),
-            ("members", "Members", number(seed.registry().size())),
-            (
+            Gauge.metric("members", "Members", number(seed.registry().size())),
+            Gauge.metric(
                 "clock_skew_seconds",
                 "How far the clock that differs most is from this one's",
                 skew.as_secs(),
             ),
-            ("claims_held", "Locks for which this seed has voted", number(held)),
-            ("claims_waiting", "Peers that wait for a lock at this seed", number(waiting)),
-            ("members_dead", "Records of members voted dead", number(count_of(Status::Dead))),
-            ("members_left", "Records of members that left", number(count_of(Status::Left))),
+            Gauge.metric("claims_held", "Locks for which this seed has voted", number(held)),
+            Gauge.metric(
+                "claims_waiting",
+                "Peers that wait for a lock at this seed",
+                number(waiting),
+            ),
+            Gauge.metric(
+                "members_dead",
+                "Records of members voted dead",
+                number(count_of(Status::Dead)),
+            ),
+            Gauge.metric(
+                "members_left",
+                "Records of members that left",
+                number(count_of(Status::Left)),
+            ),
         ],
         counters: Vec::new(),
         obstacle: seed.obstacle(),
@@ -249,44 +298,46 @@ fn complete<M: Hosted>(
     node: &Handle<M>,
     Sample { mut gauges, mut counters, obstacle, incomplete }: Sample,
 ) -> Vec<Metric> {
-    use MetricKind::{Counter, Gauge};
-
     let obstacle = obstacle.map(|obstacle| obstacle.kind);
     let traffic = &node.platform().transport.traffic;
-    gauges.push(("ready", "Whether the node is ready", obstacle.is_none().into()));
+    gauges.push(Gauge.metric("ready", "Whether the node is ready", obstacle.is_none().into()));
     counters.extend([
-        (
+        Counter.metric(
             "log_lines_dropped",
             "Lines that have not reached the log file",
             node.log().dropped_lines(),
         ),
-        (
+        Counter.metric(
             "sent_bytes",
             "Bytes sent to other nodes, without the headers of TCP",
             traffic.sent.load(Ordering::Relaxed),
         ),
-        (
+        Counter.metric(
             "received_bytes",
             "Bytes received from other nodes, without the headers of TCP",
             traffic.received.load(Ordering::Relaxed),
         ),
     ]);
 
-    let mut all: Vec<Metric> = gauges.into_iter().map(|row| Gauge.metric(row)).collect();
-    all.extend(counters.into_iter().map(|row| Counter.metric(row)));
+    let mut all = gauges;
+    all.extend(counters);
 
     // These have a label, and one metric for each of its values.
     all.extend(Gauge.family(
-        ("not_ready", "1 for the reason for which the node is not ready", "reason"),
+        "not_ready",
+        "1 for the reason for which the node is not ready",
+        "reason",
         ObstacleKind::LABELS.map(|(kind, label)| (label, u64::from(obstacle == Some(kind)))),
     ));
     all.extend(Counter.family(
-        ("dropped", "What was dropped because of a limit, by limit", "limit"),
+        "dropped",
+        "What was dropped because of a limit, by limit",
+        "limit",
         node.log().dropped().into_iter().map(|(limit, times)| (limit.label(), times)),
     ));
     let help =
         "Deliveries that were made although earlier writes or messages were missing, by kind";
-    all.extend(Counter.family(("deliveries_incomplete", help, "kind"), incomplete));
+    all.extend(Counter.family("deliveries_incomplete", help, "kind", incomplete));
     all
 }
 
