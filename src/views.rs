@@ -114,7 +114,13 @@ pub(crate) fn member(
 
 /// Copies the newest messages of a peer, at most `most`, oldest first.
 pub fn messages(machine: &PeerMachine, most: usize) -> Vec<MessageView> {
-    marked_messages(machine, None, most).into_iter().map(|(message, _)| message).collect()
+    marked_messages(machine, None, most).into_iter().map(|marked| marked.message).collect()
+}
+
+/// A message with its flag `incomplete`.
+pub(crate) struct MarkedMessage {
+    pub message: MessageView,
+    pub incomplete: Option<Incomplete>,
 }
 
 /// The last messages in the order of their delivery, at most `most`, each with its flag
@@ -123,7 +129,7 @@ pub(crate) fn marked_messages(
     machine: &PeerMachine,
     filter: Option<&TopicFilter>,
     most: usize,
-) -> Vec<(MessageView, Option<Incomplete>)> {
+) -> Vec<MarkedMessage> {
     let list = machine.rumors().list();
     let deliveries = machine.rumors().deliveries();
 
@@ -132,7 +138,10 @@ pub(crate) fn marked_messages(
     let mut messages: Vec<_> = newest_first
         .filter(|(entry, _)| filter.is_none_or(|filter| filter.matches(&entry.payload())))
         .take(most)
-        .map(|(entry, incomplete)| (MessageView::of(machine, entry), incomplete))
+        .map(|(entry, incomplete)| MarkedMessage {
+            message: MessageView::of(machine, entry),
+            incomplete,
+        })
         .collect();
 
     messages.reverse();

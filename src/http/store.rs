@@ -43,7 +43,7 @@ use super::answer::{
 };
 use super::guards::request_body::{as_documented, discard, take_field};
 use super::routes::routing::{delete, get, post, put};
-use crate::json::{self, TTL};
+use crate::json::{self, TTL, Taken};
 use crate::node::{PeerHandle, Store};
 use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::condition::{Condition, ETag};
@@ -133,7 +133,7 @@ async fn write(
     body: Bytes,
 ) -> Served {
     // The value is taken out as text, because a tree of JSON would take many times its bytes.
-    let (text, rest) = take_field(&body, "value")?;
+    let Taken { text, rest } = take_field(&body, "value")?;
     let body = sent_metadata.with_body(&rest, &["value", TTL, METADATA])?;
     let value = value_of(text, &body)?;
     let key = path_of(key)?;
@@ -346,7 +346,7 @@ async fn relayed_write(
     sent_metadata: RequestMetadata,
     body: Bytes,
 ) -> Served {
-    let (text, rest) = take_field(&body, "value")?;
+    let Taken { text, rest } = take_field(&body, "value")?;
     let body = sent_metadata.with_body(&rest, &["value", "cid", METADATA])?;
     let value = value_of(text, &body)?;
     let key = relayed_key_of(key)?;

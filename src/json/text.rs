@@ -96,22 +96,27 @@ pub(crate) fn items(json: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// The text of a field if there is one, and the JSON with null in its place.
+/// A JSON text from which one field was taken out.
 #[cfg(feature = "http")]
-pub(crate) type Taken<'a> = (Option<&'a [u8]>, std::borrow::Cow<'a, [u8]>);
+pub(crate) struct Taken<'a> {
+    /// The text of the field's value. None if there is no such field.
+    pub text: Option<&'a [u8]>,
+    /// The JSON with null in place of that value.
+    pub rest: std::borrow::Cow<'a, [u8]>,
+}
 
 /// Takes a field out of valid JSON, without building a tree.
 #[cfg(feature = "http")]
 pub(crate) fn take_field<'a>(json: &'a [u8], name: &str) -> Taken<'a> {
     let Some((_, text)) = fields(json).find(|(field, _)| field == name) else {
-        return (None, json.into());
+        return Taken { text: None, rest: json.into() };
     };
 
     // `text` is a slice of `json`, so the two addresses give its offset.
     let start = text.as_ptr().addr() - json.as_ptr().addr();
     let end = start + text.len();
     let without_field = [&json[..start], b"null", &json[end..]].concat();
-    (Some(text), without_field.into())
+    Taken { text: Some(text), rest: without_field.into() }
 }
 
 /// The name and the text of each field, if valid JSON is an object.

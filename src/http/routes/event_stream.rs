@@ -20,7 +20,7 @@ use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::request_body::as_documented;
 use crate::json::rfc3339;
 use crate::node::callers::wakers::{MAX_PASSED_BYTES, MAX_PASSED_ITEMS, Wakeup};
-use crate::node::{EventLog, Follower, Logged, Missed, News};
+use crate::node::{EventLog, Follower, Logged, Missed, News, SizedNews};
 use crate::proto::message::Role;
 
 /// The id with which a client of the log requests all lines that are kept. It reports no gap.
@@ -113,7 +113,7 @@ pub async fn pass_on<T>(
         if let Some(next) = skipped {
             follower.skip_to(next);
         }
-        let (News { missed, items }, bytes) = follower.take(WRITE_BYTES);
+        let SizedNews { news: News { missed, items }, bytes } = follower.take(WRITE_BYTES);
 
         // A gap is reported before any id behind it, because the connection may break after any
         // event.

@@ -27,7 +27,7 @@ use crate::http::guards::request_body::{as_documented, body_of};
 use crate::http::store::dump::{in_pieces, joined, plain};
 use crate::json;
 use crate::node::callers::message_feed::{Batch, Cursor, MessageFeed, Start};
-use crate::node::{PeerHandle, Stopped};
+use crate::node::{Accepted, PeerHandle, Stopped};
 use crate::proto::base::time::Time;
 use crate::proto::gossip::MAX_PAYLOAD;
 use crate::proto::gossip::list::HeldMessage;
@@ -36,7 +36,7 @@ use crate::proto::machine::delivery::Incomplete;
 use crate::proto::message::id::MessageId;
 use crate::proto::message::topic::{MAX_TOPIC, TopicFilter, with_topic};
 use crate::proto::peer::PeerMachine;
-use crate::views::{self, MessageView};
+use crate::views::{self, MarkedMessage, MessageView};
 
 /// Maximum number of payloads in one request.
 const MAX_PAYLOADS: usize = 10_000;
@@ -116,7 +116,8 @@ async fn list(peer: &PeerHandle, filter: Option<Arc<TopicFilter>>, most: usize) 
     // The peer may drop the messages while the client reads, so the payloads are charged too. All
     // readers share the long payloads, and those count only once.
     let mut copied = newest.len() * size_of::<MessageView>();
-    for (MessageView { payload, .. }, _) in &mut newest {
+    for marked in &mut newest {
+        let payload = &mut marked.message.payload;
         if payload.is_unique() {
             copied += payload.len();
         } else {
@@ -125,8 +126,8 @@ async fn list(peer: &PeerHandle, filter: Option<Arc<TopicFilter>>, most: usize) 
     }
     let charge = BUDGET.try_charge(copied).ok_or_else(out_of_memory)?;
 
-    let newest = joined(newest.into_iter(), |text, (message, mark)| {
-        write_message(text, message, *mark, None);
+    let newest = joined(newest.into_iter(), |text, MarkedMessage { message, incomplete }| {
+        write_message(text, message, *incomplete, None);
     });
     let parts = plain("{\"messages\":[").chain(newest).chain(plain("]}\n"));
     Ok(in_pieces("application/json", parts, charge))
@@ -372,10 +373,10 @@ async fn publish_all(peer: &PeerHandle, topic: Option<&str>, payloads: &Value) -
     let payloads = texts.iter().enumerate().map(|(index, text)| payload_of(index, text, topic));
     let payloads = payloads.collect::<Result<Vec<_>, _>>()?;
 
-    let (ids, outcome) = peer.publisher().publish_all(&payloads, ROOM_WAIT).await;
+    let Accepted { ids, rest } = peer.publisher().publish_all(&payloads, ROOM_WAIT).await;
     let accepted = ids.len();
     let ids = ids.iter().map(MessageId::to_string).collect::<Value>();
-    let Err(error) = outcome else {
+    let Err(error) = rest else {
         return Ok(json_of(StatusCode::ACCEPTED, &json!({ "accepted": accepted, "ids": ids })));
     };
 

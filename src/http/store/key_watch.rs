@@ -204,7 +204,7 @@ impl InitialList {
             }
 
             let room = client.room().await?;
-            let (News { missed, items }, _) = follower.take(WRITE_BYTES);
+            let News { missed, items } = follower.take(WRITE_BYTES).news;
             // The caller sends the whole list afterwards, so a gap needs no event.
             if missed != Missed::Nothing {
                 filter.gap();

@@ -21,7 +21,7 @@ use crate::http::answer::{ApiError, Served, bad, flag_of, out_of_memory, paramet
 use crate::http::guards::budget::BUDGET;
 use crate::http::guards::request_body::{Tree, take_field};
 use crate::http::route::Lane;
-use crate::json::{self, TTL};
+use crate::json::{self, TTL, Taken};
 use crate::node::Store;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::kv::condition::Condition;
@@ -190,7 +190,7 @@ pub async fn write(
     body: Bytes,
 ) -> Served {
     // The list is taken out as text, because a tree of JSON would take many times its bytes.
-    let (writes, rest) = take_field(&body, "writes")?;
+    let Taken { text: writes, rest } = take_field(&body, "writes")?;
     let peer = &routes.peer;
     let body = sent_metadata.with_body(&rest, &["writes", METADATA])?;
     let Some(writes) = writes.filter(|writes| writes.starts_with(b"[")) else {
@@ -208,7 +208,7 @@ pub async fn write(
 
     let mut edits = Vec::with_capacity(count);
     for (index, write) in json::items(writes).enumerate() {
-        let (value, rest) = json::take_field(write, "value");
+        let Taken { text: value, rest } = json::take_field(write, "value");
         let edit = edit_of(&Tree::of(Lane::Bulk, &rest, "a write")?.json, value);
         edits.push(edit.map_err(|why| bad(format!("writes[{index}] {why}")))?);
     }

@@ -18,7 +18,7 @@ use serde_json::{Map, Value, json};
 use crate::http::answer::{ApiError, bad, is_import, json_of, parameters_of};
 use crate::http::guards::request_body::{BufferedRequest, Tree, body_in, split_body, take_field};
 use crate::http::route::{Lane, Route};
-use crate::json::is_unset;
+use crate::json::{Taken, is_unset};
 use crate::node::PeerHandle;
 use crate::proto::base::version_vector::{FLOOR_SIGN, MetadataError, Seen, VersionVector, is_name};
 use crate::proto::kv::metadata::{MAX_METADATA, PACKED, Packed};
@@ -358,7 +358,7 @@ pub async fn with_metadata<F: Future<Output = Response>>(
 /// The metadata that a request has in its body, or else in its query or `headers`. Null if it has
 /// none that is a JSON object.
 fn metadata_to_echo(body: &[u8], uri: &Uri, headers: &[HeaderValue]) -> Value {
-    if let Ok((Some(text), _)) = take_field(body, METADATA)
+    if let Ok(Taken { text: Some(text), .. }) = take_field(body, METADATA)
         && let Ok(tree) = Tree::of(Lane::Bulk, text, METADATA)
     {
         let in_body = without_null(tree.json);

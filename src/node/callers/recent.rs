@@ -187,6 +187,14 @@ pub struct News<T> {
     pub items: Vec<(u64, Arc<T>)>,
 }
 
+/// The result of [`Follower::take`].
+pub(crate) struct SizedNews<T> {
+    pub news: News<T>,
+    /// The bytes of the items in `news`.
+    #[cfg_attr(not(feature = "http"), expect(dead_code))]
+    pub bytes: usize,
+}
+
 /// A [`Stream`] of the log lines or store changes of a node, in batches.
 ///
 /// ```
@@ -261,8 +269,8 @@ impl<T> Follower<T> {
         self.next = next;
     }
 
-    /// Takes the next batch of about `most_bytes`, which may be empty. Also returns its bytes.
-    pub(crate) fn take(&mut self, most_bytes: usize) -> (News<T>, usize) {
+    /// Takes the next batch of about `most_bytes`, which may be empty.
+    pub(crate) fn take(&mut self, most_bytes: usize) -> SizedNews<T> {
         // Both are read under the lock, so that no item is added between them.
         let kept = lock(&self.kept);
         let (items, bytes) = kept.batch(self.next, most_bytes);
@@ -280,7 +288,7 @@ impl<T> Follower<T> {
 
         self.is_lost = false;
         self.next = items.last().map_or(end, |(last, _)| last + 1);
-        (News { missed, items }, bytes)
+        SizedNews { news: News { missed, items }, bytes }
     }
 }
 
@@ -291,7 +299,7 @@ impl<T> Stream for Follower<T> {
         if !ready!(self.poll_news(cx)) {
             return Poll::Ready(None);
         }
-        let (news, _) = self.take(MAX_BATCH_BYTES);
+        let news = self.take(MAX_BATCH_BYTES).news;
         Poll::Ready(Some(news))
     }
 }

@@ -49,9 +49,14 @@ pub(in crate::node) const POSTED_RETRY: Duration = Duration::from_millis(10);
 /// The result of publishing.
 type Published = Result<MessageId, PublishError>;
 
-/// The result of publishing a list of payloads: the ids of the first ones, which were accepted, and
-/// why the others were not.
-pub type Accepted = (Vec<MessageId>, Result<(), PublishError>);
+/// The result of publishing a list of payloads.
+#[derive(Debug)]
+pub struct Accepted {
+    /// The ids of the first payloads, which were accepted.
+    pub ids: Vec<MessageId>,
+    /// Why the other payloads were not accepted. `Ok` if there are no others.
+    pub rest: Result<(), PublishError>,
+}
 
 /// A message that waits for room.
 pub struct Posted {
@@ -272,7 +277,7 @@ impl Hosted for PeerMachine {
             }
             ToHost::Copied { request, copies } => answer(&mut waiting.copied, log, request, copies),
             ToHost::Accepted { request, ids, rest } => {
-                answer(&mut waiting.accepted, log, request, (ids, rest))
+                answer(&mut waiting.accepted, log, request, Accepted { ids, rest })
             }
             ToHost::Left(report) => {
                 if let Some(left) = waiting.left.take() {

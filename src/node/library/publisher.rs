@@ -158,6 +158,7 @@ impl Publisher {
     ) -> crate::node::callers::waiters::Accepted {
         use tokio::time::{Instant, sleep};
 
+        use crate::node::callers::waiters::{Accepted, POSTED_RETRY};
         use crate::proto::message::burst::MAX_BURST;
 
         let mut ids = Vec::new();
@@ -175,22 +176,23 @@ impl Publisher {
             };
 
             // The peer may accept only the start of a burst. The next round begins with the rest.
-            let (accepted, rest) =
-                self.0.ask(publish).await.unwrap_or((Vec::new(), Err(PublishError::Leaving)));
-            if !accepted.is_empty() {
+            let answer = self.0.ask(publish).await;
+            let accepted =
+                answer.unwrap_or(Accepted { ids: Vec::new(), rest: Err(PublishError::Leaving) });
+            if !accepted.ids.is_empty() {
                 last_progress = Instant::now();
             }
-            ids.extend(accepted);
+            ids.extend(accepted.ids);
 
-            match rest {
+            match accepted.rest {
                 Ok(()) => {}
                 Err(PublishError::Busy) if last_progress.elapsed() < patience => {
-                    sleep(crate::node::callers::waiters::POSTED_RETRY).await
+                    sleep(POSTED_RETRY).await
                 }
-                Err(error) => return (ids, Err(error)),
+                Err(error) => return Accepted { ids, rest: Err(error) },
             }
         }
-        (ids, Ok(()))
+        Accepted { ids, rest: Ok(()) }
     }
 }
 
