@@ -1,5 +1,5 @@
-//! Each random run draws the bounds of lists, batches and windows (`proto::base::bound`), so that a small network
-//! crosses them. The tally shows which ones a run has reached.
+//! Each random run draws the bounds of lists, batches and windows (`proto::base::bound`), so that a
+//! small network crosses them. The tally shows which ones a run has reached.
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -15,6 +15,7 @@ pub fn are_usual(number: u64) -> bool {
     rng_of(number).random_bool(USUAL_RUNS)
 }
 
+/// A generator of its own, so that the bounds take no random number from the run.
 fn rng_of(number: u64) -> SmallRng {
     SmallRng::seed_from_u64(number ^ 0x626f_756e_6473)
 }
@@ -24,14 +25,16 @@ pub fn draw(number: u64) -> Drawn {
     draw_except(number, &[])
 }
 
-/// The same, but some bounds keep their usual values.
+/// Draws the bounds as [`draw`] does, but those in `kept` keep their usual values.
 pub fn draw_except(number: u64, kept: &[Bound]) -> Drawn {
     let mut rng = rng_of(number);
-    let share = if rng.random_bool(USUAL_RUNS) { 0.0 } else { rng.random_range(0.1..0.9) };
+    let lowered_share = if rng.random_bool(USUAL_RUNS) { 0.0 } else { rng.random_range(0.1..0.9) };
+
     // Half of the lowered bounds get their least value, and the others up to 16 times that.
     Drawn::new(|bound| {
         let factor = if rng.random() { 1 } else { rng.random_range(2..=16) };
-        (rng.random_bool(share) && !kept.contains(&bound)).then_some(bound.least() * factor)
+        let is_lowered = rng.random_bool(lowered_share) && !kept.contains(&bound);
+        is_lowered.then_some(bound.least() * factor)
     })
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
-use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::address::{Addr, Incarnation};
 use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::claims::{MissedHolders, StoredClaim, forgotten_claims};
@@ -21,12 +21,20 @@ pub trait Content: Default {
     fn keep(&mut self, change: Self::Change);
 }
 
+/// The changes of one write. A crash keeps all of them or none.
+#[derive(Clone, Debug)]
+struct Batch<Change> {
+    number: u64,
+    changes: Vec<Change>,
+}
+
 /// The disk of one process.
 #[derive(Clone, Debug)]
 pub struct Disk<C: Content> {
     /// The content that a process reads when it starts now.
     pub kept: C,
-    unsynced: VecDeque<(u64, Vec<C::Change>)>,
+    /// The oldest one is first.
+    unsynced: VecDeque<Batch<C::Change>>,
     /// The time when the last write is done. Writes are done in order.
     pub busy_until: Time,
 }
@@ -40,26 +48,32 @@ impl<C: Content> Default for Disk<C> {
 impl<C: Content> Disk<C> {
     /// Starts a write, which is not yet synced.
     pub fn write(&mut self, batch: u64, changes: Vec<C::Change>) {
-        self.unsynced.push_back((batch, changes));
+        self.unsynced.push_back(Batch { number: batch, changes });
     }
 
     /// Syncs all writes up to `batch`.
     pub fn sync(&mut self, batch: u64) {
-        while let Some((number, _)) = self.unsynced.front()
-            && *number <= batch
-            && let Some((_, changes)) = self.unsynced.pop_front()
-        {
-            changes.into_iter().for_each(|change| self.kept.keep(change));
+        while self.unsynced.front().is_some_and(|oldest| oldest.number <= batch) {
+            self.keep_oldest_batch();
         }
     }
 
     /// Ends the process. Of the writes that were not synced a random first part stays.
     pub fn crash(&mut self, rng: &mut SmallRng) {
-        let survive = rng.random_range(0..=self.unsynced.len());
-        for (_, changes) in std::mem::take(&mut self.unsynced).into_iter().take(survive) {
-            changes.into_iter().for_each(|change| self.kept.keep(change));
+        let surviving = rng.random_range(0..=self.unsynced.len());
+        for _ in 0..surviving {
+            self.keep_oldest_batch();
         }
+
+        self.unsynced.clear();
         self.busy_until = Time::default();
+    }
+
+    fn keep_oldest_batch(&mut self) {
+        let Some(batch) = self.unsynced.pop_front() else { return };
+        for change in batch.changes {
+            self.kept.keep(change);
+        }
     }
 
     /// Replaces the disk by an empty one.
@@ -84,15 +98,25 @@ impl Content for SeedState {
     type Change = SeedWrite;
 
     fn keep(&mut self, write: SeedWrite) {
-        let change = match write {
-            SeedWrite::Base(change) => change,
+        match write {
+            SeedWrite::Base(change) => self.keep_change(change),
             SeedWrite::LastHolders(name, Some(holders)) => {
-                return drop(self.last_holders.insert(name, holders));
+                self.last_holders.insert(name, holders);
             }
-            SeedWrite::LastHolders(name, None) => return drop(self.last_holders.remove(&name)),
-            SeedWrite::HoldersMissed(missed) => return self.missed_holders = missed,
-        };
+            SeedWrite::LastHolders(name, None) => {
+                self.last_holders.remove(&name);
+            }
+            SeedWrite::HoldersMissed(missed) => self.missed_holders = missed,
+        }
+    }
+}
+
+impl SeedState {
+    /// Applies a change that has become durable to the data that the seed reads at its next start.
+    fn keep_change(&mut self, change: SeedChange) {
+        // `lists` takes the changes that concern the seed lists, so the match skips those.
         self.lists.keep(&change);
+
         match change {
             SeedChange::Standing(standing) => self.standing = standing,
             SeedChange::Founders(marks) => self.founders.extend(marks),
@@ -108,7 +132,10 @@ impl Content for SeedState {
                 self.last_holders.clear();
                 self.missed_holders = MissedHolders::default();
             }
-            SeedChange::Claim(claim) => drop(self.claims.insert(Arc::clone(&claim.name), claim)),
+            SeedChange::Claim(claim) => {
+                self.claims.insert(Arc::clone(&claim.name), claim);
+            }
+            // One further entry bounds the fencing tokens of all forgotten locks.
             SeedChange::ForgetClaim { name, floor } => {
                 self.claims.remove(&name);
                 let floor = forgotten_claims(floor);
@@ -117,24 +144,25 @@ impl Content for SeedState {
             SeedChange::Record(peer, record) => {
                 self.registry.merge(peer, record);
             }
-            SeedChange::Forget(peer, incarnation) => {
-                let records: Vec<(Addr, Record)> =
-                    self.registry.iter().map(|(p, r)| (*p, r.clone())).collect();
-                self.registry = Registry::new();
-                for (other, record) in records {
-                    let gone = record.incarnation == incarnation
-                        && record.status != Status::Alive
-                        && other == peer;
-                    if !gone {
-                        self.registry.merge(other, record);
-                    }
-                }
+            SeedChange::Forget(peer, incarnation) => self.forget_record(peer, incarnation),
+        }
+    }
+
+    /// Removes the record of a peer, if it says that this incarnation has left or died.
+    fn forget_record(&mut self, peer: Addr, incarnation: Incarnation) {
+        let records: Vec<(Addr, Record)> =
+            self.registry.iter().map(|(addr, record)| (*addr, record.clone())).collect();
+
+        self.registry = Registry::new();
+        for (addr, record) in records {
+            let is_forgotten =
+                addr == peer && record.incarnation == incarnation && record.status != Status::Alive;
+            if !is_forgotten {
+                self.registry.merge(addr, record);
             }
         }
     }
-}
 
-impl SeedState {
     /// True if the disk has that incarnation of a peer or a later one.
     pub fn knows(&self, peer: &Addr, incarnation: u64) -> bool {
         self.registry.get(peer).is_some_and(|record| record.incarnation >= incarnation)

@@ -20,27 +20,48 @@ pub struct Dns {
     pub silent: SortedSet<Addr>,
 }
 
+/// The end of the search for an address.
+#[derive(Clone, Copy)]
+pub(super) struct Resolved {
+    /// The address at which the dial ends.
+    pub addr: Addr,
+    /// The time that the addresses before it have taken.
+    pub delay: Duration,
+}
+
 impl World {
+    /// The answer of DNS to this node.
     pub(super) fn look_up(&self, caller: NodeId, name: Addr) -> Option<Addr> {
-        let is_seed = self.nodes[caller].is_seed();
-        if is_seed { &self.dns.of_seeds } else { &self.dns.of_peers }.get(&name).copied()
+        let answers =
+            if self.nodes[caller].is_seed() { &self.dns.of_seeds } else { &self.dns.of_peers };
+        answers.get(&name).copied()
     }
 
-    /// The address at which a dial ends, and the time that those before it have taken. The first one
-    /// that leads to the dialled seed wins. None if there is no address to dial.
-    pub(super) fn resolve(&self, caller: NodeId, to: Addr) -> Option<(Addr, Duration)> {
+    /// Finds the address at which a dial of `to` ends. Returns `None` if there is no address to
+    /// dial.
+    ///
+    /// For a name, a host tries the answer of DNS and then the caller's hints. The first address
+    /// that leads to the dialled seed wins.
+    pub(super) fn resolve(&self, caller: NodeId, to: Addr) -> Option<Resolved> {
         if !to.is_of_name() {
-            return Some((to, Duration::ZERO));
+            return Some(Resolved { addr: to, delay: Duration::ZERO });
         }
-        let (answer, hints) = (self.look_up(caller, to), self.nodes[caller].network()?.hints(&to));
-        let leads_to = |at: &Addr, state| {
-            let called = self.places.get(at).map(|id| &self.nodes[*id]);
-            called.is_some_and(|node| node.addr == to && node.state == state)
-        };
-        let all = (0..).zip(answer.into_iter().chain(hints.into_iter().map(Addr::from)));
-        let find = |state| all.clone().find(|(_, at)| leads_to(at, state));
-        let found = find(State::Up).or_else(|| find(State::Hung));
-        let found = found.map(|(tried, at)| (at, NEXT_ADDRESS_DELAY * tried));
-        found.or(answer.map(|at| (at, Duration::ZERO)))
+
+        let answer = self.look_up(caller, to);
+        let hints = self.nodes[caller].network()?.hints(&to);
+        let addresses = answer.into_iter().chain(hints.into_iter().map(Addr::from));
+
+        // A seed that runs is preferred to one that hangs.
+        for state in [State::Up, State::Hung] {
+            for (tried, addr) in (0..).zip(addresses.clone()) {
+                let called = self.places.get(&addr).map(|id| &self.nodes[*id]);
+                if called.is_some_and(|node| node.addr == to && node.state == state) {
+                    return Some(Resolved { addr, delay: NEXT_ADDRESS_DELAY * tried });
+                }
+            }
+        }
+
+        // No address leads to the seed, so the dial meets whatever is at the answer of DNS.
+        answer.map(|addr| Resolved { addr, delay: Duration::ZERO })
     }
 }

@@ -20,16 +20,13 @@ use super::world::World;
 #[derive(Debug)]
 struct FakeSigner(Identity);
 
-fn signature(who: &Identity, statement: &Statement) -> Signature {
+/// A fake signature. Each half of it is a hash of the identity and the statement.
+fn signature(signer: &Identity, statement: &Statement) -> Signature {
     let mut bytes = [0; SIGNATURE];
     for (half, mark) in bytes.chunks_mut(SIGNATURE / 2).zip([b"1", b"2"]) {
-        half.copy_from_slice(
-            &Sha256::new()
-                .chain_update(mark)
-                .chain_update(who.0)
-                .chain_update(statement.0)
-                .finalize(),
-        );
+        let hash =
+            Sha256::new().chain_update(mark).chain_update(signer.0).chain_update(statement.0);
+        half.copy_from_slice(&hash.finalize());
     }
     Signature::from_bytes(&bytes)
 }
@@ -43,11 +40,12 @@ impl Signer for FakeSigner {
         signature(&self.0, statement)
     }
 
-    fn has_signed(&self, who: &Identity, statement: &Statement, signed: &Signature) -> bool {
-        signature(who, statement) == *signed
+    fn has_signed(&self, signer: &Identity, statement: &Statement, signed: &Signature) -> bool {
+        signature(signer, statement) == *signed
     }
 }
 
+/// An identity that changes whenever the node loses its disk.
 fn identity_of(node: &Node) -> Identity {
     let words = format!("{} {}", node.addr, node.disks_lost);
     Identity(Sha256::digest(words).into())
@@ -61,14 +59,25 @@ pub struct SeedFiles {
 }
 
 impl SeedFiles {
+    /// Writes both files. A seed's identity is appended to the pins, unless it is the last pin of
+    /// that seed.
     pub fn keep(&mut self, network: &Network) {
         let notes = self.notes.insert(network.notes());
-        for pin in &notes.identities {
-            if self.pins.iter().rfind(|(seed, _)| *seed == pin.0) != Some(pin) {
-                self.pins.push(*pin);
+        for &(seed, identity) in &notes.identities {
+            let last_pin = self.pins.iter().rfind(|(pinned, _)| *pinned == seed);
+            if last_pin != Some(&(seed, identity)) {
+                self.pins.push((seed, identity));
             }
         }
     }
+}
+
+/// The content of a node's CONFIG.
+pub(super) struct ConfigFile {
+    /// It includes `identities`.
+    pub network: Network,
+    /// The identities that the operator has written beside the seeds.
+    identities: Vec<(Addr, Identity)>,
 }
 
 impl World {
@@ -79,49 +88,61 @@ impl World {
 
     /// Gives a node a new disk and with it a new identity.
     pub(super) fn another_disk(&mut self, id: NodeId) {
-        let now = self.now;
-        let node = &mut self.nodes[id];
         // Where seeds are replaced, the operator keeps copies of their identities. Without them old
         // signatures could no longer be checked.
-        if !(self.keeps_identities && node.is_seed()) {
+        let node = &mut self.nodes[id];
+        let keeps_identity = self.keeps_identities && node.is_seed();
+        if !keeps_identity {
             node.disks_lost += 1;
         }
-        node.disk_lost_at = Some(now);
+        node.disk_lost_at = Some(self.now);
         self.seed_files.remove(&id);
-        if self.keyed && self.nodes[id].is_seed() && !self.keeps_identities {
-            // The operator writes the new identity into each CONFIG.
-            self.named.insert(self.nodes[id].addr, identity_of(&self.nodes[id]));
-            let is_told = |node: &Node| node.is_seed() || self.tells_peers;
-            for id in
-                (0..self.nodes.len()).filter(|id| is_told(&self.nodes[*id])).collect::<Vec<_>>()
-            {
-                self.hangup(id);
+
+        // The operator writes the new identity of a seed into each CONFIG.
+        if self.keyed && node.is_seed() && !keeps_identity {
+            self.named.insert(node.addr, identity_of(node));
+            for reader in 0..self.nodes.len() {
+                if self.has_identities_in_config(reader) {
+                    self.hangup(reader);
+                }
             }
         }
     }
 
-    /// The network of a node's CONFIG, with the identities in it.
-    pub(super) fn read_config(&self, id: NodeId) -> Option<(Network, Vec<(Addr, Identity)>)> {
-        let node = &self.nodes[id];
-        let network = node.config()?.clone();
-        let seeds = network.seeds().iter().filter(|_| node.is_seed() || self.tells_peers);
-        let named: Vec<_> =
-            seeds.filter_map(|seed| Some((*seed, *self.named.get(seed)?))).collect();
-        Some((named.iter().fold(network, |it, (seed, id)| it.with_identity(*seed, *id)), named))
+    /// Whether the operator writes the identities of seeds into the CONFIG of this node.
+    fn has_identities_in_config(&self, id: NodeId) -> bool {
+        self.nodes[id].is_seed() || self.tells_peers
+    }
+
+    /// The present CONFIG of a node. A script has none.
+    pub(super) fn read_config(&self, id: NodeId) -> Option<ConfigFile> {
+        let mut network = self.nodes[id].config()?.clone();
+
+        let mut identities = Vec::new();
+        if self.has_identities_in_config(id) {
+            let seeds = network.seeds().iter();
+            identities.extend(seeds.filter_map(|seed| Some((*seed, *self.named.get(seed)?))));
+        }
+        for (seed, identity) in &identities {
+            network = network.with_identity(*seed, *identity);
+        }
+
+        Some(ConfigFile { network, identities })
     }
 
     /// Sends SIGHUP to a node, which reads its CONFIG again.
     pub fn hangup(&mut self, id: NodeId) {
-        let Some((network, identities)) = self.read_config(id) else { return };
+        let Some(ConfigFile { network, identities }) = self.read_config(id) else { return };
         let written =
             if let Kind::Seed(config) = &self.nodes[id].kind { config.written } else { 0 };
+
         // The file `known-seeds` has each pin, also those that this CONFIG replaces.
         if let Some(network) = self.nodes[id].network() {
             self.seed_files.entry(id).or_default().keep(network);
         }
+
         let read = ConfiguredSeeds { seeds: network.seeds().to_vec(), written };
-        let identities = Some(identities);
-        self.command(id, AboutSeeds::Config { read, identities });
+        self.command(id, AboutSeeds::Config { read, identities: Some(identities) });
     }
 
     /// True if the node has lost the identity that it had at that time.
@@ -132,7 +153,6 @@ impl World {
 
     /// The signer of a node, or `None` if links are not encrypted.
     pub fn signer(&self, id: NodeId) -> Option<Arc<dyn Signer>> {
-        let pen = FakeSigner(self.identity(id)?);
-        Some(Arc::new(pen))
+        Some(Arc::new(FakeSigner(self.identity(id)?)))
     }
 }

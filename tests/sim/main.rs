@@ -1,40 +1,64 @@
 //! The simulator: it owns time and the network, and runs the real machines (docs/architecture.md).
 //!
 //! A run follows from one number. So no clock is read, no loop iterates over a hash map, and every
-//! random generator is seeded with that number. `RUMORMILL_SIM_SEED=N` replays one number and writes
-//! its whole trace into a file. `tools/simulate.rs` includes this file without the tests.
+//! random generator is seeded with that number. `RUMORMILL_SIM_SEED=N` replays one number and
+//! writes its whole trace into a file. `tools/simulate.rs` includes this file without the tests.
 //!
-//! - [`world`] holds time, the nodes and the queue of events; [`wire`] is its network.
-//! - [`bandwidth`] limits the links of nodes. [`slow_links`] tests the promises over such links, with
-//!   the clients of [`workload`]. [`slow_chaos`] does so in random networks with faults. [`regions`] has the
-//!   promises over distance.
-//! - [`processors`] lets all nodes share some cores. [`mass_start`] starts a fleet on them, and [`loads`] draws
-//!   floods of messages.
-//! - [`check`] checks the invariants of docs/design/invariants.md at every step; [`settle`] checks a
-//!   network that had time to heal.
-//! - [`watch`] records what `tools/simulate.rs` shows. [`large`] is a network that grows.
-//! - [`keys`] gives every process an identity, in half of the worlds with seeds.
-//! - [`stores`] knows what each replica of the store must show. [`volume`] gives its disk a size, which is too small in [`small_volumes`].
-//! - [`chaos`] injects faults and lets the network heal, [`open`] does so without seeds.
-//! - [`liveness`] heals only a part of a [`deployment`], whose [`services`] have to go on. [`outages`] has its single cases.
-//! - [`faultless`] has bursts of work without faults. [`partial`] drops the packets between some nodes.
+//! # The engine
+//!
+//! - [`world`] holds time, the [`node`]s and the [`queue`] of events. It is the host of every
+//!   machine.
+//! - [`wire`] is the network. [`bandwidth`] limits the links of nodes, and [`dns`] resolves the
+//!   names of seeds.
+//! - [`processors`] lets all nodes share some cores.
+//! - [`disk`] loses unsynced writes. [`volume`] gives the disk of a replica a size.
+//! - [`keys`] gives every process an identity, in half of the worlds with seeds. [`versions`] lets
+//!   some nodes speak an earlier protocol version.
+//! - [`faults`] draws the faults of a random run, and [`bounds`] draws its bounds.
+//! - [`trace`] and [`tally`] record what has happened. [`watch`] records what `tools/simulate.rs`
+//!   shows.
+//!
+//! # The checkers and the simulated programs
+//!
+//! - [`check`] checks the invariants of docs/design/invariants.md at every step. [`settle`] checks
+//!   a network that had time to heal.
+//! - [`stores`] knows what each replica of the store must show.
+//! - [`programs`] claim names, and check that only one of them holds each name.
+//! - [`clients`] use several features together in a third of the random runs.
+//! - [`workload`] has clients that publish and write over limited links.
+//! - [`deployment`] is a network whose nodes can break for good, and [`services`] are the programs
+//!   in it.
+//!
+//! # The tests
+//!
+//! - [`chaos`] injects faults and lets the network heal. [`open`] does so without seeds.
+//! - [`slow_links`] tests the promises over limited links. [`slow_chaos`] does so in random
+//!   networks with faults. [`regions`] has the promises over distance.
+//! - [`mass_start`] starts a fleet on shared cores, and [`loads`] draws floods of messages.
+//! - [`large`] is a network that grows. In [`small_volumes`] the disk of a replica is too small.
+//! - [`liveness`] heals only a part of a deployment, whose services have to go on. [`outages`] has
+//!   its single cases, and [`limping`] has members that half work.
+//! - [`faultless`] has bursts of work without faults. [`partial`] drops the packets between some
+//!   nodes.
 //! - [`addresses`] reuses and changes the addresses of networks without seeds.
-//! - [`recovery`] moves, wipes and restores seeds, and edits CONFIG. [`dns`] resolves their names.
+//! - [`recovery`] moves, wipes and restores seeds, and edits CONFIG.
 //! - [`turnover`] replaces all peers several times. In [`writers`] every member writes.
-//! - [`bounds`] draws the bounds of each random run. [`sizes`] crosses the usual ones.
+//! - [`sizes`] crosses the usual bounds.
 //! - [`data_state`] has crashes and power cuts, after which peers have to be ready.
 //! - [`planted`] shows that the checkers find planted bugs.
-//! - [`heal`] partitions a network for a minute, or loses a fifth of its messages. [`idle`] counts the bytes of a healed network.
+//! - [`heal`] partitions a network for a minute, or loses a fifth of its messages. [`idle`] counts
+//!   the bytes of a healed network.
 //! - [`forged`] has malicious peers, [`member_lists`] seeds that lose their data or lie.
 //! - [`operator`] has an operator who replaces seeds, [`forced`] one who forces a new network.
 //! - [`clocks`] has clocks that differ, [`leaving`] peers that stop right after their start,
 //!   [`restarts`] replicas without a disk.
-//! - [`claims`] has peers that want to hold the same name, and [`programs`] checks that only one does.
-//! - [`clients`] use several features together in a third of the random runs. [`order`] has the cases of their promises.
-//!   [`bystanders`] use one feature only, and must not pay for the order.
-//! - [`one_server`] judges the store of a holder by what its programs see. [`holder_store`] has its single cases.
-//! - [`degree`] measures the shape of large overlays, [`distance`] the latency between peers all over
-//!   the world, [`crowds`] the cost of a crowd that joins and vanishes.
+//! - [`claims`] has peers that want to hold the same name.
+//! - [`order`] has the single cases of the promises that the clients check. [`bystanders`] use one
+//!   feature only, and must not pay for the order.
+//! - [`one_server`] judges the store of a holder by what its programs see. [`holder_store`] has its
+//!   single cases.
+//! - [`degree`] measures the shape of large overlays, [`distance`] the latency between peers all
+//!   over the world, [`crowds`] the cost of a crowd that joins and vanishes.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 #[cfg(test)]

@@ -50,7 +50,9 @@ pub enum Body {
     Script(Box<Script>),
 }
 
-/// Converts an input for a seed. Returns `None` if seeds have no such input.
+/// Converts an input of any node into one of a seed. The commands to leave, to read CONFIG and
+/// about the seeds become the seed's own commands. Returns `None` for all other commands, which
+/// only peers have.
 fn to_seed(input: Input) -> Option<interface::Input<ToSeedMachine>> {
     use interface::Input as ToSeed;
     Some(match input {
@@ -78,11 +80,12 @@ fn to_seed(input: Input) -> Option<interface::Input<ToSeedMachine>> {
     })
 }
 
-/// Converts an effect of a seed or peer into one of any node.
+/// Converts an effect of a seed or peer into one of any node. Only the types of their replies and
+/// of their changes on disk differ, and `convert_reply` and `convert_change` convert those.
 fn of_any<R, K>(
     effect: interface::Effect<R, K>,
-    reply: impl Fn(R) -> ToHost,
-    change: impl Fn(K) -> Change,
+    convert_reply: impl Fn(R) -> ToHost,
+    convert_change: impl Fn(K) -> Change,
 ) -> Effect {
     use interface::Effect as Of;
     match effect {
@@ -94,9 +97,9 @@ fn of_any<R, K>(
         Of::SendMany { conns, message } => Effect::SendMany { conns, message },
         Of::Close { conn } => Effect::Close { conn },
         Of::Persist { batch, changes } => {
-            Effect::Persist { batch, changes: changes.into_iter().map(change).collect() }
+            Effect::Persist { batch, changes: changes.into_iter().map(convert_change).collect() }
         }
-        Of::Reply(of) => Effect::Reply(reply(of)),
+        Of::Reply(reply) => Effect::Reply(convert_reply(reply)),
         Of::Log(event) => Effect::Log(event),
         Of::Stopped => Effect::Stopped,
     }
@@ -160,7 +163,7 @@ pub enum State {
     Hung,
 }
 
-/// One process.
+/// A place where a process runs. The node outlasts its processes: each start begins a new *life*.
 pub struct Node {
     pub addr: Addr,
     pub kind: Kind,
@@ -169,16 +172,19 @@ pub struct Node {
     /// By how many thousandths its clock runs too fast.
     pub fast: i64,
     pub state: State,
-    /// The number of starts.
+    /// The number of starts. It identifies the present process, so that the events of an earlier
+    /// one can be ignored.
     pub life: u32,
     /// How often its disk was replaced by an empty one. Its identity was lost with it.
     pub disks_lost: u32,
     /// The time at which its disk was last replaced.
     pub disk_lost_at: Option<Time>,
+    /// The machine, or `None` while the node is down.
     pub body: Option<Body>,
     /// Open and half-open connections: the link of each, and which of its ends this node has.
     pub conns: SortedMap<Conn, (usize, usize)>,
-    /// The last number given to an incoming connection since the last start.
+    /// The number of the next incoming connection. These numbers are odd, and the machine uses the
+    /// even ones.
     pub incoming: Conn,
     /// The greatest connection number that the machine has used since the last start.
     pub opened: Conn,
@@ -193,11 +199,12 @@ pub struct Node {
     pub backlog: VecDeque<Input>,
     /// True if the last process ended itself.
     pub left: bool,
-    /// True if its machine was told that the disk has stalled.
+    /// True if its machine has got the input that the disk has stalled.
     pub has_stalled: bool,
 }
 
 impl Node {
+    /// A node that has never run.
     pub fn new(addr: Addr, kind: Kind) -> Self {
         Self {
             addr,
@@ -239,6 +246,8 @@ impl Node {
         if self.fast == 0 {
             return at;
         }
+
+        // The division rounds down, so the result can be a little too early.
         let passed = at.since(START).as_micros() as u64 * 1_000 / (1_000 + self.fast) as u64;
         let mut at = START + Duration::from_micros(passed);
         while self.clock(at) < due {

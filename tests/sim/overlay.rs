@@ -14,23 +14,29 @@ pub type Graph = Vec<Vec<usize>>;
 pub fn graph(peers: &[(Addr, Vec<Addr>)]) -> Graph {
     let places: HashMap<Addr, usize> =
         peers.iter().enumerate().map(|(place, (addr, _))| (*addr, place)).collect();
-    let named: Vec<Vec<usize>> = peers
+    let listed: Vec<Vec<usize>> = peers
         .iter()
-        .map(|(_, neighbours)| neighbours.iter().filter_map(|n| places.get(n).copied()).collect())
+        .map(|(_, neighbours)| {
+            neighbours.iter().filter_map(|addr| places.get(addr).copied()).collect()
+        })
         .collect();
-    let is_mutual = |a: usize, b: &usize| named[*b].contains(&a);
-    (0..named.len())
-        .map(|a| named[a].iter().copied().filter(|b| is_mutual(a, b)).collect())
-        .collect()
+
+    let mut graph = listed.clone();
+    for (place, neighbours) in graph.iter_mut().enumerate() {
+        neighbours.retain(|neighbour| listed[*neighbour].contains(&place));
+    }
+    graph
 }
 
-/// Links that only one end lists.
+/// Links that only one end lists, each as that end and its supposed neighbour.
 pub fn one_sided(peers: &[(Addr, Vec<Addr>)]) -> Vec<(Addr, Addr)> {
-    let names: HashMap<Addr, &Vec<Addr>> = peers.iter().map(|(addr, n)| (*addr, n)).collect();
+    let lists: HashMap<Addr, &Vec<Addr>> =
+        peers.iter().map(|(addr, neighbours)| (*addr, neighbours)).collect();
+
     let mut found = Vec::new();
     for (addr, neighbours) in peers {
         for neighbour in neighbours {
-            if !names.get(neighbour).is_some_and(|theirs| theirs.contains(addr)) {
+            if !lists.get(neighbour).is_some_and(|theirs| theirs.contains(addr)) {
                 found.push((*addr, *neighbour));
             }
         }
@@ -38,24 +44,42 @@ pub fn one_sided(peers: &[(Addr, Vec<Addr>)]) -> Vec<(Addr, Addr)> {
     found
 }
 
-/// The greatest number of hops from one node to any reachable one, and a node at that distance.
-pub fn farthest(graph: &Graph, from: usize) -> (usize, usize) {
+/// A node at the greatest distance from some start.
+struct Farthest {
+    node: usize,
+    hops: usize,
+}
+
+/// Finds the farthest node that can be reached from `from`, by a breadth-first search.
+fn farthest(graph: &Graph, from: usize) -> Farthest {
     let mut seen = vec![false; graph.len()];
     seen[from] = true;
-    let (mut hops, mut last, mut at) = (0, from, vec![from]);
+
+    // `level` has the nodes at the distance `hops`.
+    let mut level = vec![from];
+    let mut hops = 0;
     loop {
-        let next = at.iter().flat_map(|node| &graph[*node]).copied();
-        at = next.filter(|node| !std::mem::replace(&mut seen[*node], true)).collect();
-        let Some(node) = at.first() else { return (hops, last) };
-        (hops, last) = (hops + 1, *node);
+        let mut next_level = Vec::new();
+        for &node in level.iter().flat_map(|node| &graph[*node]) {
+            if !seen[node] {
+                seen[node] = true;
+                next_level.push(node);
+            }
+        }
+
+        if next_level.is_empty() {
+            return Farthest { node: level[0], hops };
+        }
+        level = next_level;
+        hops += 1;
     }
 }
 
 /// A lower bound of the diameter: the greatest distance from these nodes and from the nodes
 /// farthest from them.
 pub fn diameter(graph: &Graph, from: impl IntoIterator<Item = usize>) -> usize {
-    let found = from.into_iter().map(|node| farthest(graph, farthest(graph, node).1).0);
-    found.max().unwrap_or(0)
+    let distances = from.into_iter().map(|node| farthest(graph, farthest(graph, node).node).hops);
+    distances.max().unwrap_or(0)
 }
 
 /// True if these peers are connected with each other.
@@ -71,18 +95,23 @@ pub fn components(graph: &Graph) -> Vec<usize> {
         if seen[start] {
             continue;
         }
+
+        // A depth-first search counts the nodes of this component.
         seen[start] = true;
-        let (mut size, mut queue) = (0, vec![start]);
-        while let Some(node) = queue.pop() {
+        let mut size = 0;
+        let mut stack = vec![start];
+        while let Some(node) = stack.pop() {
             size += 1;
-            for next in &graph[node] {
-                if !std::mem::replace(&mut seen[*next], true) {
-                    queue.push(*next);
+            for &next in &graph[node] {
+                if !seen[next] {
+                    seen[next] = true;
+                    stack.push(next);
                 }
             }
         }
         sizes.push(size);
     }
+
     sizes.sort_unstable_by(|a, b| b.cmp(a));
     sizes
 }

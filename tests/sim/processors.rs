@@ -1,8 +1,9 @@
 //! The cores that all nodes share, so that more work causes more delay.
 //!
-//! Without them a turn takes no time. With them a process that has inputs waits in line for a core, runs for at most
-//! a slice, and goes to the end of the line. Its timers are as late as its inputs. The costs are estimates of the
-//! right order. They show whether work grows with delay, and predict no time.
+//! Without them a turn takes no time. With them a process that has inputs waits in line for a core,
+//! runs for at most a slice, and goes to the end of the line. Its timers are as late as its inputs.
+//! The costs are estimates of the right order. They show whether work grows with delay, and predict
+//! no time.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -17,30 +18,31 @@ use super::world::{Action, World};
 
 /// Time for which a process keeps its core while others wait.
 const SLICE: Duration = Duration::from_millis(3);
-/// The start of a process.
+/// Cost of the start of a process.
 const START: Duration = Duration::from_millis(8);
-/// One input, with the system calls that bring it.
+/// Cost of one input, with the system calls that bring it.
 const TURN: Duration = Duration::from_micros(50);
-/// One frame that is sent.
+/// Cost of one frame that is sent.
 const FRAME: Duration = Duration::from_micros(25);
-/// One published message that is sent or received. Many of them share a system call.
+/// Cost of one published message that is sent or received. Many of them share a system call.
 const GOSSIP: Duration = Duration::from_micros(3);
-/// One delivery of a message, with its check and its log line.
+/// Cost of one delivery of a message, with its check and its log line.
 const DELIVERY: Duration = Duration::from_micros(25);
-/// One byte of a delivery.
+/// Cost of one byte of a delivery.
 const BYTE: Duration = Duration::from_nanos(5);
-/// One entry that a machine visits in its tables.
+/// Cost of one entry that a machine visits in its tables.
 const VISIT: Duration = Duration::from_nanos(30);
-/// One record of a member that is received.
+/// Cost of one record of a member that is received.
 const RECORD: Duration = Duration::from_micros(3);
-/// One of the four steps of a new connection. Its two ends take turns.
+/// Cost of one of the four steps of a new connection. Its two ends take turns.
 const HANDSHAKE_STEP: Duration = Duration::from_micros(400);
 
 /// One piece of work that waits for its process to run.
 #[allow(clippy::large_enum_variant, reason = "nearly all work is an input")]
 enum Work {
     Input(Input),
-    /// A step of a handshake, which the host takes without the machine. The action is the next step.
+    /// A step of a handshake, which the host takes without the machine. The action is the next
+    /// step.
     Handshake(Box<Action>),
 }
 
@@ -49,18 +51,20 @@ struct Process {
     work: VecDeque<Work>,
     /// Whether it runs, or waits for a core.
     is_busy: bool,
-    /// The slowness of this process, if it differs from that of the machine.
+    /// The slowness of this process, if it differs from that of the computer.
     slowness: Option<f64>,
     /// Time for which it is not scheduled after its next slice.
     pause: Duration,
 }
 
-/// A machine on which all nodes run.
+/// The computer on which all nodes run.
 pub struct Processors {
     free_cores: usize,
     /// The factor by which all work takes longer than the constants above say.
     slowness: f64,
+    /// By node.
     processes: Vec<Process>,
+    /// The processes that wait for a core.
     line: VecDeque<NodeId>,
     /// The work of all processes so far, without the slowness.
     pub work_done: Duration,
@@ -68,8 +72,13 @@ pub struct Processors {
 
 impl Processors {
     pub fn new(cores: usize, slowness: f64) -> Self {
-        let (processes, line, work_done) = Default::default();
-        Self { free_cores: cores, slowness, processes, line, work_done }
+        Self {
+            free_cores: cores,
+            slowness,
+            processes: Vec::new(),
+            line: VecDeque::new(),
+            work_done: Duration::ZERO,
+        }
     }
 
     fn process(&mut self, id: NodeId) -> &mut Process {
@@ -79,10 +88,12 @@ impl Processors {
         &mut self.processes[id]
     }
 
+    /// Sets the factor by which the work of one process takes longer.
     pub fn slow_down(&mut self, id: NodeId, slowness: f64) {
         self.process(id).slowness = Some(slowness);
     }
 
+    /// Stops a process for this long after its next slice.
     pub fn pause(&mut self, id: NodeId, length: Duration) {
         self.process(id).pause = length;
     }
@@ -93,11 +104,10 @@ impl Processors {
     }
 
     pub(super) fn charge_effect(&mut self, effect: &Effect) {
-        let frame = |message: &Envelope| if message.gossip().is_some() { GOSSIP } else { FRAME };
         self.work_done += match effect {
             Effect::Answer { .. } => FRAME,
-            Effect::Send { message, .. } => frame(message),
-            Effect::SendMany { conns, message } => frame(message) * conns.len() as u32,
+            Effect::Send { message, .. } => cost_of_sending(message),
+            Effect::SendMany { conns, message } => cost_of_sending(message) * conns.len() as u32,
             Effect::Reply(ToHost::Delivered(delivered)) => {
                 DELIVERY + BYTE * delivered.message.gossip.payload.len() as u32
             }
@@ -105,8 +115,11 @@ impl Processors {
         };
     }
 
+    /// Charges for an input before the machine handles it.
     pub(super) fn charge_input(&mut self, input: &Input) {
+        // The thread has one counter of visits. Those from before this turn are discarded.
         take_visits();
+
         self.work_done += match input {
             Input::Received { message, .. } if message.gossip().is_some() => GOSSIP,
             Input::Start => START,
@@ -126,6 +139,10 @@ impl Processors {
     pub(super) fn drop_work(&mut self, id: NodeId) {
         self.process(id).work.clear();
     }
+}
+
+fn cost_of_sending(message: &Envelope) -> Duration {
+    if message.gossip().is_some() { GOSSIP } else { FRAME }
 }
 
 impl World {
@@ -148,20 +165,26 @@ impl World {
         self.line_up(id);
     }
 
-    /// Puts a process into the line for a core.
+    /// Puts a process into the line for a core, unless it is there or runs. An idle core begins to
+    /// work at once.
     pub(super) fn line_up(&mut self, id: NodeId) {
         let processors = self.processors();
-        if !std::mem::replace(&mut processors.process(id).is_busy, true) {
+        let process = processors.process(id);
+        if !process.is_busy {
+            process.is_busy = true;
             processors.line.push_back(id);
         }
+
         if processors.free_cores > 0 {
             processors.free_cores -= 1;
             self.schedule(self.now, Action::CoreIsFree { after: None });
         }
     }
 
-    /// Gives a core to the next process. `after` has had it until now.
+    /// Gives a core to the next process in line, or lets it idle. `after` is the process that has
+    /// had it until now.
     pub(super) fn core_is_free(&mut self, after: Option<NodeId>) {
+        // That process goes to the end of the line, if it has more work or a due timer.
         if let Some(id) = after {
             let is_due = self.nodes[id].wake_at().is_some_and(|at| at <= self.now);
             let processors = self.processors();
@@ -171,24 +194,33 @@ impl World {
                 processors.line.push_back(id);
             }
         }
+
         let Some(id) = self.processors().line.pop_front() else {
-            return self.processors().free_cores += 1;
+            self.processors().free_cores += 1;
+            return;
         };
         let took = self.run_slice(id);
         self.schedule(self.now + took, Action::CoreIsFree { after: Some(id) });
     }
 
-    /// Returns the time that the slice takes. All of its effects happen at its beginning.
+    /// Lets a process handle its timers and its waiting work, until none is left or it has used up
+    /// [`SLICE`].
+    ///
+    /// Returns the time for which it occupies the core, including a pause that a test has set. All
+    /// effects happen at the beginning of that time.
     fn run_slice(&mut self, id: NodeId) -> Duration {
         assert!(self.nodes[id].backlog.is_empty(), "a process on shared cores cannot be stopped");
-        let before = self.processors().work_done;
+        let work_before = self.processors().work_done;
         let slowness = self.processors().process(id).slowness.unwrap_or(self.processors().slowness);
-        let took = |all: &Processors| (all.work_done - before).mul_f64(slowness);
+        let time_used =
+            |processors: &Processors| (processors.work_done - work_before).mul_f64(slowness);
+
         // A host sees its timers and its sockets in no fixed order.
         if self.rng.random() {
             self.tick_if_due(id);
         }
-        while took(self.processors()) < SLICE
+
+        while time_used(self.processors()) < SLICE
             && let Some(work) = self.processors().process(id).work.pop_front()
         {
             match work {
@@ -199,8 +231,11 @@ impl World {
                 }
             }
         }
+
         self.tick_if_due(id);
         self.rearm(id);
-        took(self.processors()) + std::mem::take(&mut self.processors().process(id).pause)
+
+        let pause = std::mem::take(&mut self.processors().process(id).pause);
+        time_used(self.processors()) + pause
     }
 }

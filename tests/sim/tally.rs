@@ -6,11 +6,13 @@ use rumormill::proto::base::sorted::SortedMap;
 
 /// How often each kind of event occurred, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tally(SortedMap<&'static str, u64>);
+pub struct Tally {
+    counts: SortedMap<&'static str, u64>,
+}
 
 impl Tally {
     pub fn add(&mut self, what: &'static str, count: u64) {
-        *self.0.entry(what).or_default() += count;
+        *self.counts.entry(what).or_default() += count;
     }
 
     pub fn one(&mut self, what: &'static str) {
@@ -18,11 +20,11 @@ impl Tally {
     }
 
     pub fn get(&self, what: &str) -> u64 {
-        self.0.get(what).copied().unwrap_or(0)
+        self.counts.get(what).copied().unwrap_or(0)
     }
 
     pub fn merge(&mut self, other: &Tally) {
-        for (what, count) in &other.0 {
+        for (what, count) in &other.counts {
             self.add(what, *count);
         }
     }
@@ -30,7 +32,7 @@ impl Tally {
 
 impl fmt::Display for Tally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (what, count) in &self.0 {
+        for (what, count) in &self.counts {
             writeln!(f, "{count:>12}  {what}")?;
         }
         Ok(())

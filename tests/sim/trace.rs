@@ -10,9 +10,11 @@ use rumormill::proto::base::time::Time;
 pub struct Trace {
     /// `DefaultHasher::new()` has fixed keys, so two runs of one number have the same hash.
     hash: DefaultHasher,
-    hashing: bool,
+    is_hashing: bool,
+    /// The time from which the lines count their times.
     start: Time,
-    words: Option<String>,
+    /// The lines so far, or `None` if no text is recorded.
+    text: Option<String>,
 }
 
 /// The length in bytes at which inputs and effects are cut in the trace.
@@ -20,16 +22,18 @@ const SHOWN: usize = 400;
 
 /// Formats little more than the trace shows. A large payload would take megabytes of text.
 pub fn shortened(words: fmt::Arguments<'_>) -> String {
-    struct Start(String);
-    impl fmt::Write for Start {
+    /// A text that stops the formatting with an error once it is long enough.
+    struct Prefix(String);
+    impl fmt::Write for Prefix {
         fn write_str(&mut self, more: &str) -> fmt::Result {
             self.0.push_str(more);
             if self.0.len() > SHOWN { Err(fmt::Error) } else { Ok(()) }
         }
     }
-    let mut start = Start(String::new());
-    let _ = start.write_fmt(words);
-    start.0
+
+    let mut prefix = Prefix(String::new());
+    let _ = prefix.write_fmt(words);
+    prefix.0
 }
 
 /// Whether each run prints its hash at its end. `.ci/hashes` collects those lines.
@@ -47,17 +51,17 @@ impl Drop for Trace {
 
 impl Trace {
     pub fn new(start: Time) -> Self {
-        Self { hash: DefaultHasher::new(), hashing: prints_hashes(), start, words: None }
+        Self { hash: DefaultHasher::new(), is_hashing: prints_hashes(), start, text: None }
     }
 
     /// Records a hash of the trace from here on.
     pub fn hashed(&mut self) {
-        self.hashing = true;
+        self.is_hashing = true;
     }
 
     /// Records the trace as text from here on.
     pub fn in_words(&mut self) {
-        self.words = Some(String::new());
+        self.text = Some(String::new());
     }
 
     /// Records the trace as text if `RUMORMILL_SIM_SEED` replays a single number.
@@ -71,45 +75,50 @@ impl Trace {
 
     /// Stops recording.
     pub fn off(&mut self) {
-        (self.hashing, self.words) = (false, None);
+        self.is_hashing = false;
+        self.text = None;
     }
 
     pub fn hash(&self) -> u64 {
         self.hash.finish()
     }
 
+    /// Adds an input or an effect to the hash, if that is recorded.
     pub fn feed(&mut self, what: impl Hash) {
-        if self.hashing {
+        if self.is_hashing {
             what.hash(&mut self.hash);
         }
     }
 
-    /// Adds a line. `words` is only called if the trace is recorded.
-    pub fn line(&mut self, now: Time, who: &Addr, words: impl FnOnce() -> String) {
-        let Some(lines) = &mut self.words else { return };
-        let micros = now.since(self.start).as_micros();
+    /// Adds a line with the time and the node's address. `words` is only called if the text is
+    /// recorded.
+    pub fn line(&mut self, now: Time, node: &Addr, words: impl FnOnce() -> String) {
+        let Some(text) = &mut self.text else { return };
+
         let mut words = words();
         if words.len() > SHOWN {
             let cut = (0..=SHOWN).rev().find(|at| words.is_char_boundary(*at)).unwrap_or(0);
             words.truncate(cut);
             words.push_str(" ...");
         }
+
+        let micros = now.since(self.start).as_micros();
         let _ =
-            writeln!(lines, "{:>4}.{:06} {who} {words}", micros / 1_000_000, micros % 1_000_000);
+            writeln!(text, "{:>4}.{:06} {node} {words}", micros / 1_000_000, micros % 1_000_000);
     }
 
     /// Writes the text into a file, if it was recorded.
     #[cfg(test)]
     pub fn write_file(&self, name: &str) {
-        if let Some(words) = &self.words {
+        if let Some(text) = &self.text {
             let path = format!("{}/sim-{name}.log", env!("CARGO_TARGET_TMPDIR"));
-            std::fs::write(&path, words).unwrap();
+            std::fs::write(&path, text).unwrap();
             println!("whole trace: {path}");
         }
     }
 
     /// The text of the trace, or an empty string if no text was recorded.
     pub fn words(&self) -> &str {
-        self.words.as_deref().unwrap_or_default()
+        self.text.as_deref().unwrap_or_default()
     }
 }

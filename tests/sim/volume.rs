@@ -1,7 +1,8 @@
 //! The volume of a replica: a disk with a size, whose room follows its data.
 //!
-//! A stored byte takes one byte. A byte of a snapshot takes two until its merge has ended or is abandoned: one in the
-//! journal, and one that is promised to the database (`src/storage/volume.rs`). A peer without a volume has endless room.
+//! A stored byte takes one byte. A byte of a snapshot takes two until its merge has ended or is
+//! abandoned: one in the journal, and one that is promised to the database
+//! (`src/storage/volume.rs`). A peer without a volume has endless room.
 
 use rumormill::proto::base::version_vector::VersionVector;
 use rumormill::proto::kv::request::StoreChange;
@@ -13,7 +14,7 @@ use super::world::World;
 
 /// Free bytes that the writer asks for each byte of a change.
 const EXPANSION: u64 = 3;
-/// The part of a volume that clients may not use.
+/// Clients may not use the last part of a volume, which is its size divided by this.
 const MARGIN: u64 = 16;
 
 #[derive(Debug, Default)]
@@ -24,26 +25,34 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// Keeps a piece of a snapshot back until its merge ends. Returns the changes that take effect with this batch.
+    /// Keeps a piece of a snapshot back until its merge ends. Returns the changes that take effect
+    /// with this batch.
     pub fn admit(&mut self, batch: Vec<StoreChange>) -> Vec<StoreChange> {
+        // A batch with a piece begins with this mark. The mark alone discards the pieces so far.
         let piece_mark = StoreChange::Seen(VersionVector::new(), u64::MAX);
-        match batch.split_first() {
-            Some((first, [])) if *first == piece_mark => self.pieces.clear(),
-            Some((first, piece)) if *first == piece_mark => self.pieces.extend_from_slice(piece),
-            _ if batch.iter().any(|change| matches!(change, StoreChange::Seen(..))) => {
-                return self.pieces.drain(..).chain(batch).collect();
+        if let Some((first, piece)) = batch.split_first()
+            && *first == piece_mark
+        {
+            if piece.is_empty() {
+                self.pieces.clear();
+            } else {
+                self.pieces.extend_from_slice(piece);
             }
-            _ => return batch,
+            return Vec::new();
         }
-        Vec::new()
+
+        let ends_merge = batch.iter().any(|change| matches!(change, StoreChange::Seen(..)));
+        if ends_merge { self.pieces.drain(..).chain(batch).collect() } else { batch }
     }
 
+    /// The room that is left if the keys and values take `stored` bytes.
     fn room(&self, stored: u64) -> DiskRoom {
         let bytes = |change: &StoreChange| match change {
             StoreChange::Versions(key, versions) => bytes_of(key, versions),
             _ => 0,
         };
         let pieces: u64 = self.pieces.iter().map(bytes).sum();
+
         let spare = self.size.saturating_sub(stored + 2 * pieces);
         let for_clients = spare.saturating_sub(self.size / MARGIN) / EXPANSION;
         DiskRoom::new(for_clients, spare / EXPANSION, stored + pieces)
@@ -70,7 +79,8 @@ impl World {
         self.give(id, Input::DiskRoom(volume.room(stored)));
     }
 
-    /// Discards the snapshot that the last process of a peer was merging, as the writer does at its start.
+    /// Discards the snapshot that the last process of a peer was merging, as the writer does at its
+    /// start.
     pub(super) fn mount_volume(&mut self, id: NodeId) {
         self.volumes.entry(id).and_modify(|volume| volume.pieces.clear());
         self.report_room(id);

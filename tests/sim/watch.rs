@@ -18,6 +18,14 @@ pub struct Spread {
     pub took: Vec<Duration>,
 }
 
+/// A message with news of members, and the size of its frame.
+#[derive(Clone, Debug)]
+struct WeighedNews {
+    number: u64,
+    records: Records,
+    bytes: u64,
+}
+
 /// All records of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Watch {
@@ -36,10 +44,10 @@ pub struct Watch {
     pub questions: usize,
     /// The connections that were opened, by their purpose.
     pub dials: SortedMap<String, u64>,
+    /// The buffer in which messages are encoded to measure them.
     frame: Vec<u8>,
-    /// The last news of members that was measured, and its size. Thousands of peers are sent the
-    /// same.
-    news: Option<(u64, Records, u64)>,
+    /// The last news of members that was measured. Thousands of peers are sent the same.
+    last_news: Option<WeighedNews>,
 }
 
 impl Watch {
@@ -49,33 +57,45 @@ impl Watch {
         Self { sent: Some(0), ..Self::default() }
     }
 
-    /// Called when a node sends a message.
+    /// Counts a message that a node sends, and its bytes if those are counted.
     pub fn weigh(&mut self, message: &Envelope) {
         self.frames += 1;
         self.questions += usize::from(*message == Message::from(Inspection::AskWrites).into());
-        let Some(sent) = &mut self.sent else { return };
+
+        if let Some(sent) = self.sent {
+            self.sent = Some(sent + self.bytes_of(message));
+        }
+    }
+
+    /// The size of a message's frame.
+    fn bytes_of(&mut self, message: &Envelope) -> u64 {
         let news = match message {
             Envelope::Base(Message::ToPeer(ToPeer::News { number, records, .. })) => {
                 Some((*number, records))
             }
             _ => None,
         };
-        if let (Some((number, records)), Some((weighed, same, weight))) = (news, &self.news)
-            && number == *weighed
-            && Arc::ptr_eq(records, same)
+
+        // The same news goes to thousands of peers, so it is encoded only once.
+        if let Some((number, records)) = news
+            && let Some(last) = &self.last_news
+            && number == last.number
+            && Arc::ptr_eq(records, &last.records)
         {
-            *sent += weight;
-            return;
+            return last.bytes;
         }
-        self.frame.clear();
+
         // A message that does not fit into a frame is not sent.
-        if codec::encode_envelope(message, codec::HIGHEST, &mut self.frame).is_ok() {
-            let weight = self.frame.len() as u64;
-            *sent += weight;
-            if let Some((number, records)) = news {
-                self.news = Some((number, Arc::clone(records), weight));
-            }
+        self.frame.clear();
+        if codec::encode_envelope(message, codec::HIGHEST, &mut self.frame).is_err() {
+            return 0;
         }
+
+        let bytes = self.frame.len() as u64;
+        if let Some((number, records)) = news {
+            self.last_news = Some(WeighedNews { number, records: Arc::clone(records), bytes });
+        }
+        bytes
     }
 
     /// Called when a node opens a connection.
@@ -92,11 +112,14 @@ impl Watch {
     /// Called when a node logs a line.
     pub fn log(&mut self, event: &Event) {
         self.shown_lines += u64::from(event.severity() <= Severity::Info);
+
         // In a Dead Node message the details follow a colon.
         let words = event.words().split(':').next().unwrap_or_default();
         match self.lines.get_mut(words) {
             Some(times) => *times += 1,
-            None => drop(self.lines.insert(words.to_owned(), 1)),
+            None => {
+                self.lines.insert(words.to_owned(), 1);
+            }
         }
     }
 

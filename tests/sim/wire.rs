@@ -21,6 +21,7 @@ use rumormill::proto::message::{Answer, Envelope, Greeting, Purpose, Refusal, Re
 use super::bandwidth::frame_size;
 use super::check::Side;
 use super::distance::{Regions, one_way};
+use super::dns::Resolved;
 use super::node::{Kind, NodeId, State};
 use super::world::{Action, World};
 
@@ -31,7 +32,8 @@ const UNACKNOWLEDGED: Duration = Duration::from_secs(3);
 /// The same time for the answer, at the called host.
 const ANSWER_UNACKNOWLEDGED: Duration = Duration::from_secs(5);
 
-/// Time after which TCP first repeats lost bytes, if connections are orderly. It doubles with each further loss.
+/// Time after which TCP first repeats lost bytes, if connections are orderly. It doubles with each
+/// further loss.
 const RESENT: Duration = Duration::from_millis(200);
 /// Longest pause between two such repetitions, as in Linux.
 const MAX_RESENT: Duration = Duration::from_secs(120);
@@ -81,11 +83,11 @@ pub struct Conditions {
     /// Current partitions, each with the nodes of its two sides as bits. There are only 64 bits, so
     /// nodes whose numbers differ by a multiple of 64 share one.
     pub cuts: Vec<(u64, u64)>,
-    /// Cuts in one direction, each with the senders and the receivers as bits. They block handshakes,
-    /// and the messages of orderly connections.
+    /// Cuts in one direction, each with the senders and the receivers as bits. They block
+    /// handshakes, and the messages of orderly connections.
     pub one_way: Vec<(u64, u64)>,
-    /// The nodes, as bits, that get no packet above [`SMALL_PACKET`] from the others. TCP then delivers nothing
-    /// after such a packet either.
+    /// The nodes, as bits, that get no packet above [`SMALL_PACKET`] from the others. TCP then
+    /// delivers nothing after such a packet either.
     pub black_hole: u64,
     /// The nodes whose own packets of that size are lost.
     pub outgoing_hole: u64,
@@ -181,7 +183,8 @@ pub struct Link {
     to: Addr,
     /// The answer of DNS at the dial. It differs from `to` if a hint has led to the seed.
     looked_up: Option<Addr>,
-    /// The time for which the caller still waits after its timeout, once the called machine has accepted the connection.
+    /// The time for which the caller still waits after its timeout, once the called machine has
+    /// accepted the connection.
     patience: Duration,
     /// When the called machine last acknowledged a packet of the dial.
     acknowledged: Time,
@@ -213,7 +216,8 @@ impl World {
         hello.base.identity = self.identity(id);
         let hello = self.hello_on_wire(id, hello);
         let (dialled, resolved) = (to, self.resolve(id, to));
-        let (to, delay) = resolved.unwrap_or((to, Duration::ZERO));
+        let Resolved { addr: to, delay } =
+            resolved.unwrap_or(Resolved { addr: to, delay: Duration::ZERO });
         let node = &mut self.nodes[id];
         assert!(
             conn.is_multiple_of(2) && conn > node.opened,
@@ -355,8 +359,8 @@ impl World {
         self.links[link].answer_lost.get_or_insert(self.now);
     }
 
-    /// Ends a patient dial as a host does, if the called machine no longer acknowledges it or has reset it, or if its
-    /// name has moved.
+    /// Ends a patient dial as a host does, if the called machine no longer acknowledges it or has
+    /// reset it, or if its name has moved.
     pub(super) fn check_dial(&mut self, link: usize) {
         let Link { ends: [caller, called], dialled, to, looked_up, losses, answer_lost, .. } =
             self.links[link];
@@ -463,8 +467,8 @@ impl World {
         self.post(link, end, message, short.as_ref());
     }
 
-    /// Whether a message may be lost or overtaken. The last frame of a seed's records vouches for the earlier ones,
-    /// which relies on TCP.
+    /// Whether a message may be lost or overtaken. The last frame of a seed's records vouches for
+    /// the earlier ones, which relies on TCP.
     fn may_disturb(&self, message: &Envelope) -> bool {
         let is_part = matches!(
             message,
@@ -598,7 +602,8 @@ impl World {
         self.deliver(link, end, message);
     }
 
-    /// Hands a message whose first packet has arrived to its machine, unless a black hole stops the rest.
+    /// Hands a message whose first packet has arrived to its machine, unless a black hole stops the
+    /// rest.
     fn deliver(&mut self, link: usize, end: usize, message: Envelope) {
         if !self.links[link].held[end].is_empty() {
             return self.links[link].held[end].push(message);

@@ -25,7 +25,7 @@ use super::bandwidth::Bandwidth;
 use super::check::Checks;
 use super::disk::{Disk, SeedState};
 use super::dns::Dns;
-use super::keys::SeedFiles;
+use super::keys::{ConfigFile, SeedFiles};
 use super::node::{Body, Change, Effect, Input, Kind, Node, NodeId, Script, State};
 use super::processors::Processors;
 use super::programs::Programs;
@@ -104,7 +104,8 @@ pub struct World {
     pub slow_disks: SortedMap<NodeId, Duration>,
     /// The sizes of those disks that have one.
     pub(super) volumes: SortedMap<NodeId, Volume>,
-    /// The lineage and the neighbours that each peer had at its last end, unless it has lost its disk.
+    /// The lineage and the neighbours that each peer had at its last end, unless it has lost its
+    /// disk.
     peer_files: SortedMap<NodeId, (String, Vec<Addr>)>,
     /// True if a peer without seeds dials the neighbours of its last run.
     pub keeps_neighbours: bool,
@@ -286,7 +287,7 @@ impl World {
     pub fn start(&mut self, id: NodeId) {
         let rng_seed = self.rng.random();
         let signer = self.signer(id);
-        let Some((network, _)) = self.read_config(id) else { return };
+        let Some(ConfigFile { network, .. }) = self.read_config(id) else { return };
         let SeedFiles { notes, pins } = self.seed_files.get(&id).cloned().unwrap_or_default();
         let body = match self.nodes[id].kind.clone() {
             Kind::Seed(mut config) => {
@@ -376,7 +377,8 @@ impl World {
         self.note(id, || format!("== starts, life {life}"));
         self.mount_volume(id);
         self.give(id, Input::Start);
-        // A host sends this once a program follows the members. Large networks have no programs, and save the memory.
+        // A host sends this once a program follows the members. Large networks have no programs,
+        // and save the memory.
         if !self.nodes[id].is_seed() && (self.checks.is_some() || self.replies.is_some()) {
             self.command(id, ToPeerMachine::FollowMembers);
         }
