@@ -18,13 +18,13 @@ use rand::seq::SliceRandom;
 use rumormill::proto::machine::commands::PeerCommand;
 use rumormill::proto::peer::SharedMembers;
 
+use sim::conditions::Conditions;
 use sim::distance;
 use sim::fit::fit;
 use sim::large::{self, Reach};
 use sim::node::NodeId;
 use sim::overlay::{self, Graph};
 use sim::watch::Watch;
-use sim::wire::Conditions;
 use sim::world::{START, World};
 
 /// Simulate a network of the real machines and print its measurements.

@@ -1,4 +1,5 @@
-//! A network with the time limits that users have, and the ways in which its nodes can break for good.
+//! A network with the time limits that users have, and the ways in which its nodes can break for
+//! good.
 
 use std::time::Duration;
 
@@ -7,9 +8,9 @@ use rumormill::proto::machine::config::{Membership, PeerConfig, SeedConfig};
 use rumormill::proto::machine::network::Network;
 
 use super::chaos::peer_addr;
+use super::conditions::PacketLoss;
 use super::node::{Kind, NodeId, seed_addr};
 use super::services::Services;
-use super::wire::PacketLoss;
 use super::world::World;
 
 /// Interval at which the services act, and a test looks at the network.
@@ -102,7 +103,8 @@ impl Deployment {
         id
     }
 
-    /// Starts the successor of a seed that is listed by name. It has the same data at another address.
+    /// Starts the successor of a seed that is listed by name. It has the same data at another
+    /// address.
     pub fn replace_seed(&mut self, old: NodeId) -> NodeId {
         let new = self.add_seed(self.world.nodes[old].addr);
         let world = &mut self.world;

@@ -19,9 +19,9 @@ use rumormill::proto::kv::write::Edit;
 use rumormill::proto::machine::commands::PeerCommand;
 use rumormill::proto::membership::change::BootstrapStage;
 
+use super::conditions::Conditions;
 use super::node::{Kind, NodeId, State};
 use super::stores::ReplicaDisk;
-use super::wire::Conditions;
 use super::world::World;
 
 /// The fewest peers that run at any time.
@@ -97,8 +97,8 @@ impl FaultInjector {
         }
     }
 
-    /// Ends the faults that are due, and injects another one with this probability. It takes the place of
-    /// [`inject_until`](Self::inject_until) if the caller has steps of its own.
+    /// Ends the faults that are due, and injects another one with this probability. It takes the
+    /// place of [`inject_until`](Self::inject_until) if the caller has steps of its own.
     pub fn step(&mut self, world: &mut World, probability: f64) {
         self.relent(world);
         if self.rng.random_bool(probability) {
@@ -273,8 +273,8 @@ impl FaultInjector {
         }
     }
 
-    /// Ends a peer right after some writes, without closing its connections. It returns within seconds: with its disk,
-    /// an old copy of it, or none.
+    /// Ends a peer right after some writes, without closing its connections. It returns within
+    /// seconds: with its disk, an old copy of it, or none.
     fn cut_power(&mut self, world: &mut World) {
         let Some(id) = self.a_spare_peer(world) else { return };
         if world.conditions.cuts.len() >= 2 {

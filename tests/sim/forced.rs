@@ -15,8 +15,8 @@ use rumormill::proto::machine::config::SeedConfig;
 use rumormill::proto::machine::network::Network;
 
 use super::chaos::{fast_config, for_all, must_cover, numbers, peer_addr, with_seeds};
+use super::conditions::Conditions;
 use super::node::{Kind, NodeId, seed_addr};
-use super::wire::Conditions;
 use super::world::World;
 
 const fn ms(millis: u64) -> Duration {

@@ -12,9 +12,9 @@ use rumormill::proto::machine::config::PeerConfig;
 use rumormill::proto::message::id::MessageId;
 
 use super::chaos::{for_all, numbers, with_seeds};
+use super::conditions::Conditions;
 use super::node::{Kind, NodeId};
 use super::overlay;
-use super::wire::Conditions;
 use super::world::World;
 use crate::support::depth::quick_or_deep;
 

@@ -9,10 +9,10 @@ use rumormill::proto::machine::network::Network;
 #[cfg(test)]
 use rumormill::proto::peer::SharedMembers;
 
+use super::conditions::Conditions;
 use super::node::{Kind, NodeId, seed_addr};
 use super::overlay;
 use super::watch::Spread;
-use super::wire::Conditions;
 use super::world::World;
 #[cfg(test)]
 use crate::support::depth::quick_or_deep;

@@ -14,8 +14,8 @@ use rumormill::proto::machine::network::Network;
 use rumormill::proto::membership::registry::Status;
 
 use super::chaos::{fast_config, for_all, must_cover, numbers, peer_addr, with_seeds};
+use super::conditions::Conditions;
 use super::node::{Kind, NodeId};
-use super::wire::Conditions;
 use super::world::World;
 
 const fn ms(millis: u64) -> Duration {
@@ -113,7 +113,8 @@ fn writes_and_leaves(number: u64) {
         return; // nobody could have it
     }
     hangs.iter().for_each(|id| world.hang(*id));
-    // A new replica first fetches the data of the others. If one of them hangs, it may refuse the first request.
+    // A new replica first fetches the data of the others. If one of them hangs, it may refuse the
+    // first request.
     for step in 0..150 {
         if !store(&world, goes).get("last").is_empty() {
             break;

@@ -8,8 +8,8 @@
 //!
 //! - [`world`] holds time, the [`node`]s and the [`queue`] of events. It is the host of every
 //!   machine.
-//! - [`wire`] is the network. [`bandwidth`] limits the links of nodes, and [`dns`] resolves the
-//!   names of seeds.
+//! - [`wire`] is the network, and [`conditions`] has its faults. [`bandwidth`] limits the links of
+//!   nodes, and [`dns`] resolves the names of seeds.
 //! - [`processors`] lets all nodes share some cores.
 //! - [`disk`] loses unsynced writes. [`volume`] gives the disk of a replica a size.
 //! - [`keys`] gives every process an identity, in half of the worlds with seeds. [`versions`] lets
@@ -76,6 +76,7 @@ mod claims;
 mod clients;
 #[cfg(test)]
 mod clocks;
+pub(crate) mod conditions;
 #[cfg(test)]
 mod crowds;
 #[cfg(test)]
@@ -176,7 +177,7 @@ mod turnover;
 mod versions;
 mod volume;
 pub(crate) mod watch;
-pub(crate) mod wire;
+mod wire;
 #[cfg(test)]
 mod workload;
 pub(crate) mod world;

@@ -13,9 +13,9 @@ use rumormill::proto::machine::network::Network;
 use super::chaos::{
     Outcome, Rule, fast_config, finish, for_all, peer_addr, run_checked, with_seeds,
 };
+use super::conditions::Conditions;
 use super::forged::{ClaimedIdentity, run_with_false_reports};
 use super::node::{Kind, NodeId};
-use super::wire::Conditions;
 use super::world::World;
 use crate::support::depth::quick_or_deep;
 

@@ -23,6 +23,7 @@ use rumormill::proto::seed::SeedMachine;
 
 use super::bandwidth::Bandwidth;
 use super::check::Checks;
+use super::conditions::{Conditions, has_node};
 use super::disk::{Disk, SeedState};
 use super::dns::Dns;
 use super::keys::{ConfigFile, SeedFiles};
@@ -36,7 +37,7 @@ use super::trace::{Trace, shortened};
 use super::versions::{old_nodes, old_version};
 use super::volume::Volume;
 use super::watch::Watch;
-use super::wire::{Conditions, Link, has_node};
+use super::wire::Link;
 use rumormill::proto::base::planted::{ClaimFlaw, OrderFlaw};
 
 /// The start time of every simulation, a day in 2026.

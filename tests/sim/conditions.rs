@@ -1,0 +1,107 @@
+//! The conditions of the simulated network: its delays, losses and partitions. Tests set them, and
+//! [`super::wire`] applies them.
+
+use std::time::Duration;
+
+use rumormill::proto::machine::OpenError;
+
+use super::distance::Regions;
+use super::node::NodeId;
+
+/// A loss of single packets, which TCP repeats. It applies if connections are orderly.
+#[derive(Clone, Copy, Debug)]
+pub struct PacketLoss {
+    /// The nodes at both ends, as bits.
+    pub senders: u64,
+    pub receivers: u64,
+    pub probability: f64,
+    /// True if only packets with bytes are lost. Connections then open, and carry nothing.
+    pub spares_empty: bool,
+}
+
+/// Conditions of the network.
+#[derive(Clone, Debug)]
+pub struct Conditions {
+    pub latency: (Duration, Duration),
+    /// True if the nodes are all over the world, so that [`one_way`](super::distance::one_way) is
+    /// added to each latency.
+    pub far_apart: bool,
+    pub regions: Option<Regions>,
+    pub disk: (Duration, Duration),
+    /// Probability that a message is lost.
+    pub loss: f64,
+    /// True if an open connection keeps all messages in order, as TCP does. During a partition they
+    /// wait. Otherwise single messages may be lost, doubled or overtaken, which is worse than any
+    /// real network.
+    pub is_orderly: bool,
+    /// True if handshakes are lost like messages.
+    pub loses_handshakes: bool,
+    /// Probability that a message arrives twice.
+    pub twice: f64,
+    /// Probability that a message is delayed by up to [`HELD_BACK`], so that later ones arrive
+    /// before it.
+    pub overtaken: f64,
+    /// Current partitions, each with the nodes of its two sides as bits. There are only 64 bits, so
+    /// nodes whose numbers differ by a multiple of 64 share one.
+    pub cuts: Vec<(u64, u64)>,
+    /// Cuts in one direction, each with the senders and the receivers as bits. They block
+    /// handshakes, and the messages of orderly connections.
+    pub one_way: Vec<(u64, u64)>,
+    /// The nodes, as bits, that get no packet above [`SMALL_PACKET`] from the others. TCP then
+    /// delivers nothing after such a packet either.
+    pub black_hole: u64,
+    /// The nodes whose own packets of that size are lost.
+    pub outgoing_hole: u64,
+    /// A node that accepts no new connections, and the error that its callers get.
+    pub unaccepting: Option<(NodeId, OpenError)>,
+    /// The nodes whose new connections get no answer, as bits. Their open ones work.
+    pub undialling: u64,
+    pub packet_losses: Vec<PacketLoss>,
+}
+
+impl Default for Conditions {
+    fn default() -> Self {
+        Self {
+            latency: (Duration::from_micros(200), Duration::from_millis(2)),
+            far_apart: false,
+            regions: None,
+            disk: (Duration::from_micros(100), Duration::from_millis(2)),
+            loss: 0.0,
+            is_orderly: false,
+            loses_handshakes: true,
+            twice: 0.0,
+            overtaken: 0.0,
+            cuts: Vec::new(),
+            one_way: Vec::new(),
+            black_hole: 0,
+            outgoing_hole: 0,
+            unaccepting: None,
+            undialling: 0,
+            packet_losses: Vec::new(),
+        }
+    }
+}
+
+impl Conditions {
+    /// True if a partition separates two nodes, in either direction.
+    pub fn is_cut(&self, a: NodeId, b: NodeId) -> bool {
+        self.is_blocked(a, b) || self.is_blocked(b, a)
+    }
+
+    pub(super) fn is_blocked(&self, from: NodeId, to: NodeId) -> bool {
+        let blocks = |&(one, other): &(u64, u64)| has_node(one, from) && has_node(other, to);
+        self.cuts.iter().any(|&(one, other)| blocks(&(one, other)) || blocks(&(other, one)))
+            || self.one_way.iter().any(blocks)
+    }
+}
+
+/// Whether a set of nodes, as bits, has this one.
+pub fn has_node(bits: u64, node: NodeId) -> bool {
+    (bits >> (node % 64)) & 1 == 1
+}
+
+/// Bytes of the largest message that passes a black hole.
+pub(super) const SMALL_PACKET: usize = 1_400;
+
+/// The longest delay of a message that others overtake.
+pub const HELD_BACK: Duration = Duration::from_secs(1);
