@@ -18,7 +18,7 @@ use rand::seq::SliceRandom;
 use rumormill::proto::machine::commands::PeerCommand;
 use rumormill::proto::peer::SharedMembers;
 
-use sim::conditions::Conditions;
+use sim::conditions::{Conditions, Delay};
 use sim::distance;
 use sim::fit::fit;
 use sim::large::{self, Reach};
@@ -290,10 +290,10 @@ fn main() -> io::Result<()> {
     run.world.watch.get_or_insert_default().sent = Some(0);
     let far_apart = options.far_apart;
     let latency = if far_apart {
-        (Duration::ZERO, Duration::from_micros(1))
+        Delay::between(Duration::ZERO, Duration::from_micros(1))
     } else {
         let longest = options.latency_to.max(options.latency_from);
-        (Duration::from_millis(options.latency_from), Duration::from_millis(longest))
+        Delay::between(Duration::from_millis(options.latency_from), Duration::from_millis(longest))
     };
     run.world.conditions =
         Conditions { loss: options.loss, latency, far_apart, ..Conditions::default() };

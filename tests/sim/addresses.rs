@@ -16,6 +16,7 @@ use rumormill::proto::membership::registry::Status;
 use rumormill::proto::peer::PeerMachine;
 
 use super::chaos::{fast_config, for_all, numbers, peer_addr};
+use super::conditions::{Delay, Traffic, Unaccepting};
 use super::heal::bits;
 use super::node::{Kind, NodeId};
 use super::world::World;
@@ -135,7 +136,7 @@ fn a_reused_address_does_not_join_two_networks() {
         let old = a.remove(5);
         if is_silent {
             // The host vanishes, so the links of its member stay open.
-            hosts.world.conditions.one_way.push((bits(&[old]), bits(&a)));
+            hosts.world.conditions.one_way.push(Traffic::from_to(bits(&[old]), bits(&a)));
         }
         hosts.world.crash(old);
         hosts.pass(if is_at_once { 0 } else { 10 });
@@ -240,7 +241,7 @@ fn naming_a_peer_joins_two_networks_with_a_warning() {
     for_all(numbers(24, 240), |number| {
         let (mut hosts, a, b) = reused_address(number);
         // The links between the networks open at once, and overtake each other.
-        hosts.world.conditions.latency.1 = Duration::from_millis(50);
+        hosts.world.conditions.latency.max = Duration::from_millis(50);
         // It misses the join, and has only the founding of B afterwards.
         hosts.world.crash(b[1]);
         let mut all = [&a[..], &b[..]].concat();
@@ -375,7 +376,8 @@ fn halves_find_each_other_after_restarts_and_with_new_members() {
         hosts.world.heal();
         hosts.pass(20);
         if number % 3 == 2 {
-            // The left half has lost its founding, and has a member that the right one does not know.
+            // The left half has lost its founding, and has a member that the right one does not
+            // know.
             hosts.admit(right[1], 0);
             hosts.pass(10);
         }
@@ -391,7 +393,7 @@ fn an_admitted_address_is_joined_also_while_its_dead_member_is_still_listed() {
         let mut a = hosts.network(&[0, 1, 2], &[0], &["a"]);
         let mut b = hosts.network(&[10], &[10], &["b"]);
         let old = a.remove(2);
-        hosts.world.conditions.one_way.push((bits(&[old]), bits(&a)));
+        hosts.world.conditions.one_way.push(Traffic::from_to(bits(&[old]), bits(&a)));
         hosts.world.crash(old);
         b.push(hosts.start(2, &[10]));
         hosts.pass(1);
@@ -401,12 +403,14 @@ fn an_admitted_address_is_joined_also_while_its_dead_member_is_still_listed() {
     });
 }
 
-/// Number of ways in which four peers stop and return: the contacts, the kind of stop, the pause between two
-/// returns, who keeps its data, and the order. With fewer peers the same numbers repeat some cases.
+/// Number of ways in which four peers stop and return: the contacts, the kind of stop, the pause
+/// between two returns, who keeps its data, and the order. With fewer peers the same numbers repeat
+/// some cases.
 const RETURNS: u64 = 3 * 2 * 2 * 16 * 24;
 
 fn stop_and_return(number: u64, peers: u8) {
-    // The factor has no divisor in common with `RETURNS`, so the first numbers differ in every respect.
+    // The factor has no divisor in common with `RETURNS`, so the first numbers differ in every
+    // respect.
     let mut case = number * 2_849 % RETURNS;
     let mut draw = |choices: usize| {
         let (drawn, rest) = (case as usize % choices, case / choices as u64);
@@ -467,7 +471,7 @@ fn a_member_that_nobody_reaches_stays_dead_until_its_address_works_again() {
         let lost = others.remove(number as usize % all.len());
         let addr = hosts.world.nodes[lost].addr;
         let error = if number % 2 == 0 { OpenError::Unreachable } else { OpenError::TimedOut };
-        hosts.world.conditions.unaccepting = Some((lost, error));
+        hosts.world.conditions.unaccepting = Some(Unaccepting { node: lost, error });
         if number % 4 < 2 {
             hosts.world.break_links_of(lost);
         }
@@ -526,7 +530,7 @@ fn two_members_that_could_not_dial_each_other_join_again() {
         let ids = hosts.network(&[0, 1], &[0], &["a"]);
         let healthy = hosts.world.conditions.clone();
         // The link is slow, so each may withdraw before it learns that the other has.
-        hosts.world.conditions.latency = (SECOND, SECOND);
+        hosts.world.conditions.latency = Delay::exactly(SECOND);
         hosts.world.conditions.undialling = bits(&ids);
         hosts.pass(30);
         hosts.world.conditions = healthy;

@@ -12,6 +12,7 @@ use rumormill::proto::machine::claims::{ClaimCommand, ClaimRequest, ClaimTerm};
 use rumormill::proto::machine::commands::PeerCommand;
 
 use super::chaos::{fast_config, for_all, inject_until, numbers, peer_addr, with_seeds};
+use super::conditions::Traffic;
 use super::faults::FaultInjector;
 use super::node::{Kind, Node, NodeId};
 use super::operator::Operator;
@@ -292,8 +293,8 @@ fn take(world: &mut World, peer: NodeId) -> u64 {
     token_after(world, LEASE).expect("the name is free")
 }
 
-/// The restored seeds have an earlier incarnation of the peer, as alive or as dead. While they are cut off from each
-/// other, they deny its registration.
+/// The restored seeds have an earlier incarnation of the peer, as alive or as dead. While they are
+/// cut off from each other, they deny its registration.
 #[test]
 fn a_peer_that_has_restarted_since_a_backup_of_the_seeds_claims_after_their_restore() {
     for number in numbers(8, 40) {
@@ -409,7 +410,7 @@ fn a_replacement_at_the_holders_address_waits_for_the_lease() {
 fn a_holder_steps_down_within_a_second_when_a_diskless_seed_names_another() {
     holds_unless(ClaimFlaw::IgnoresRefusals, |flaw| {
         let (mut world, seeds, peers, holder) = with_holder(1, MINUTE, flaw);
-        world.conditions.one_way.push((1 << peers[0], 1 << seeds[0]));
+        world.conditions.one_way.push(Traffic::from_to(1 << peers[0], 1 << seeds[0]));
         world.crash(seeds[0]);
         world.lose_disk(seeds[0]);
         world.start(seeds[0]);

@@ -8,12 +8,57 @@ use rumormill::proto::machine::OpenError;
 use super::distance::Regions;
 use super::node::NodeId;
 
+/// A delay that is drawn anew each time, between these two values.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Delay {
+    pub min: Duration,
+    pub max: Duration,
+}
+
+impl Delay {
+    pub const fn between(min: Duration, max: Duration) -> Self {
+        Self { min, max }
+    }
+
+    pub const fn exactly(delay: Duration) -> Self {
+        Self { min: delay, max: delay }
+    }
+}
+
+/// The packets from some nodes to others. Both sets of nodes are bits, as [`has_node`] reads them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Traffic {
+    pub senders: u64,
+    pub receivers: u64,
+}
+
+impl Traffic {
+    pub const fn from_to(senders: u64, receivers: u64) -> Self {
+        Self { senders, receivers }
+    }
+
+    /// The traffic in the opposite direction.
+    pub fn reversed(self) -> Self {
+        Self { senders: self.receivers, receivers: self.senders }
+    }
+
+    pub(super) fn includes(self, from: NodeId, to: NodeId) -> bool {
+        has_node(self.senders, from) && has_node(self.receivers, to)
+    }
+}
+
+/// A node that accepts no new connections.
+#[derive(Clone, Debug)]
+pub struct Unaccepting {
+    pub node: NodeId,
+    /// The error that its callers get.
+    pub error: OpenError,
+}
+
 /// A loss of single packets, which TCP repeats. It applies if connections are orderly.
 #[derive(Clone, Copy, Debug)]
 pub struct PacketLoss {
-    /// The nodes at both ends, as bits.
-    pub senders: u64,
-    pub receivers: u64,
+    pub traffic: Traffic,
     pub probability: f64,
     /// True if only packets with bytes are lost. Connections then open, and carry nothing.
     pub spares_empty: bool,
@@ -22,12 +67,13 @@ pub struct PacketLoss {
 /// Conditions of the network.
 #[derive(Clone, Debug)]
 pub struct Conditions {
-    pub latency: (Duration, Duration),
+    pub latency: Delay,
     /// True if the nodes are all over the world, so that [`one_way`](super::distance::one_way) is
     /// added to each latency.
     pub far_apart: bool,
     pub regions: Option<Regions>,
-    pub disk: (Duration, Duration),
+    /// The time that a disk takes to sync a write.
+    pub disk: Delay,
     /// Probability that a message is lost.
     pub loss: f64,
     /// True if an open connection keeps all messages in order, as TCP does. During a partition they
@@ -41,19 +87,16 @@ pub struct Conditions {
     /// Probability that a message is delayed by up to [`HELD_BACK`], so that later ones arrive
     /// before it.
     pub overtaken: f64,
-    /// Current partitions, each with the nodes of its two sides as bits. There are only 64 bits, so
-    /// nodes whose numbers differ by a multiple of 64 share one.
-    pub cuts: Vec<(u64, u64)>,
-    /// Cuts in one direction, each with the senders and the receivers as bits. They block
-    /// handshakes, and the messages of orderly connections.
-    pub one_way: Vec<(u64, u64)>,
+    /// Current partitions, the oldest one first. Each blocks its traffic and the traffic back.
+    pub cuts: Vec<Traffic>,
+    /// Cuts in one direction. They block handshakes, and the messages of orderly connections.
+    pub one_way: Vec<Traffic>,
     /// The nodes, as bits, that get no packet above [`SMALL_PACKET`] from the others. TCP then
     /// delivers nothing after such a packet either.
     pub black_hole: u64,
     /// The nodes whose own packets of that size are lost.
     pub outgoing_hole: u64,
-    /// A node that accepts no new connections, and the error that its callers get.
-    pub unaccepting: Option<(NodeId, OpenError)>,
+    pub unaccepting: Option<Unaccepting>,
     /// The nodes whose new connections get no answer, as bits. Their open ones work.
     pub undialling: u64,
     pub packet_losses: Vec<PacketLoss>,
@@ -62,10 +105,10 @@ pub struct Conditions {
 impl Default for Conditions {
     fn default() -> Self {
         Self {
-            latency: (Duration::from_micros(200), Duration::from_millis(2)),
+            latency: Delay::between(Duration::from_micros(200), Duration::from_millis(2)),
             far_apart: false,
             regions: None,
-            disk: (Duration::from_micros(100), Duration::from_millis(2)),
+            disk: Delay::between(Duration::from_micros(100), Duration::from_millis(2)),
             loss: 0.0,
             is_orderly: false,
             loses_handshakes: true,
@@ -88,14 +131,21 @@ impl Conditions {
         self.is_blocked(a, b) || self.is_blocked(b, a)
     }
 
+    /// True if a partition stops the packets from one node to another.
     pub(super) fn is_blocked(&self, from: NodeId, to: NodeId) -> bool {
-        let blocks = |&(one, other): &(u64, u64)| has_node(one, from) && has_node(other, to);
-        self.cuts.iter().any(|&(one, other)| blocks(&(one, other)) || blocks(&(other, one)))
-            || self.one_way.iter().any(blocks)
+        self.cuts.iter().any(|cut| cut.includes(from, to) || cut.reversed().includes(from, to))
+            || self.one_way.iter().any(|cut| cut.includes(from, to))
+    }
+
+    /// The error that the callers of a node get, if it accepts no new connections.
+    pub(super) fn error_of_callers(&self, called: NodeId) -> Option<&OpenError> {
+        let unaccepting = self.unaccepting.as_ref()?;
+        (unaccepting.node == called).then_some(&unaccepting.error)
     }
 }
 
-/// Whether a set of nodes, as bits, has this one.
+/// Whether a set of nodes, as bits, has this one. There are only 64 bits, so nodes whose numbers
+/// differ by a multiple of 64 share one.
 pub fn has_node(bits: u64, node: NodeId) -> bool {
     (bits >> (node % 64)) & 1 == 1
 }

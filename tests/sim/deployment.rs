@@ -8,7 +8,7 @@ use rumormill::proto::machine::config::{Membership, PeerConfig, SeedConfig};
 use rumormill::proto::machine::network::Network;
 
 use super::chaos::peer_addr;
-use super::conditions::PacketLoss;
+use super::conditions::{PacketLoss, Traffic};
 use super::node::{Kind, NodeId, seed_addr};
 use super::services::Services;
 use super::world::World;
@@ -123,32 +123,29 @@ impl Deployment {
 
     pub fn break_node(&mut self, id: NodeId, trouble: Trouble) {
         self.world.note(id, || format!("== is broken: {trouble:?}"));
-        let (own, all) = (1 << id, u64::MAX);
+        let outgoing = Traffic::from_to(1 << id, u64::MAX);
+        let incoming = outgoing.reversed();
+
         match trouble {
             Trouble::Frozen => self.world.hang(id),
             Trouble::FullVolume => self.world.resize_volume(id, 0),
-            Trouble::HungDisk => self.world.hung_disks |= own,
-            Trouble::CannotSend => self.lose_packets((own, all), 1.0, false),
-            Trouble::CannotReceive => self.lose_packets((all, own), 1.0, false),
+            Trouble::HungDisk => self.world.hung_disks |= 1 << id,
+            Trouble::CannotSend => self.lose_packets(outgoing, 1.0, false),
+            Trouble::CannotReceive => self.lose_packets(incoming, 1.0, false),
             Trouble::LosesBytes => {
-                self.lose_packets((own, all), 1.0, true);
-                self.lose_packets((all, own), 1.0, true);
+                self.lose_packets(outgoing, 1.0, true);
+                self.lose_packets(incoming, 1.0, true);
             }
             Trouble::HeavyLoss => {
-                self.lose_packets((own, all), HEAVY_LOSS, false);
-                self.lose_packets((all, own), HEAVY_LOSS, false);
+                self.lose_packets(outgoing, HEAVY_LOSS, false);
+                self.lose_packets(incoming, HEAVY_LOSS, false);
             }
         }
     }
 
     /// Loses packets from some nodes to others, until `repair_network`.
-    pub fn lose_packets(
-        &mut self,
-        (senders, receivers): (u64, u64),
-        probability: f64,
-        spares_empty: bool,
-    ) {
-        let loss = PacketLoss { senders, receivers, probability, spares_empty };
+    pub fn lose_packets(&mut self, traffic: Traffic, probability: f64, spares_empty: bool) {
+        let loss = PacketLoss { traffic, probability, spares_empty };
         self.world.conditions.packet_losses.push(loss);
     }
 

@@ -1,5 +1,5 @@
-//! Random bursts of work in networks without faults. No time limit may run out, and no accepted message
-//! may be lost.
+//! Random bursts of work in networks without faults. No time limit may run out, and no accepted
+//! message may be lost.
 
 use std::time::Duration;
 
@@ -163,7 +163,7 @@ fn run(number: u64) -> (Tally, Vec<String>) {
     let has_seeds = !number.is_multiple_of(3);
     let mut load = Workload::new(number, if has_seeds { 3 } else { 0 }, 2 + number as usize % 5);
     (load.world.checks, load.world.conditions.is_orderly) = (None, true);
-    load.world.conditions.latency.1 =
+    load.world.conditions.latency.max =
         Duration::from_millis([2, 2, 10, 40][number as usize / 3 % 4]);
     let staying = load.peers.clone();
     let mut run = Run { load, staying, tokens: 0, requests: 0 };
@@ -197,7 +197,8 @@ fn networks_without_faults_run_into_no_time_limit_and_lose_no_message() {
     assert!(is_covered || !must_cover(&numbers, RUNS.0, RUNS.1), "{tally}");
 }
 
-/// In the first, a link opens just after the catch-up. In the second, a message follows a digest that matches.
+/// In the first, a link opens just after the catch-up. In the second, a message follows a digest
+/// that matches.
 #[test]
 fn rare_orders_at_a_new_link_break_no_promise() {
     for number in [4_821, 7_500] {

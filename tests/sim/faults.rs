@@ -19,7 +19,7 @@ use rumormill::proto::kv::write::Edit;
 use rumormill::proto::machine::commands::PeerCommand;
 use rumormill::proto::membership::change::BootstrapStage;
 
-use super::conditions::Conditions;
+use super::conditions::{Conditions, Delay};
 use super::node::{Kind, NodeId, State};
 use super::stores::ReplicaDisk;
 use super::world::World;
@@ -345,8 +345,8 @@ impl FaultInjector {
         let rng = &mut self.rng;
         let latencies = [(1, 2), (1, 20), (20, 80), (1, 200)];
         let (low, high) = *latencies.choose(rng).unwrap_or(&(1, 2));
-        world.conditions.latency = (ms(low), ms(high));
-        world.conditions.disk = (ms(0), ms(*[1, 5, 60].choose(rng).unwrap_or(&1)));
+        world.conditions.latency = Delay::between(ms(low), ms(high));
+        world.conditions.disk = Delay::between(ms(0), ms(*[1, 5, 60].choose(rng).unwrap_or(&1)));
         world.conditions.loss = *[0.0, 0.0, 0.01, 0.05, 0.15].choose(rng).unwrap_or(&0.0);
         world.conditions.twice = *[0.0, 0.0, 0.05].choose(rng).unwrap_or(&0.0);
         world.conditions.overtaken = *[0.0, 0.0, 0.05, 0.2].choose(rng).unwrap_or(&0.0);

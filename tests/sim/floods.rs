@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::bandwidth::Rates;
+use super::conditions::Delay;
 use super::slow_links::{Figure, Goal, ZERO, deliver_to_all, judge, ratio};
 use super::workload::{Job, Workload, missed};
 
@@ -71,7 +72,7 @@ fn a_peer_that_joins_in_a_flood_delivers_the_history_first() {
         load.offer(load.peers[0], &MESSAGE, MESSAGES, SECOND / 8_000);
         load.run_for(SECOND + SECOND / 2);
         // Machines that are busy with a flood answer this late, so each new link seems long.
-        load.world.conditions.latency = (SECOND / 100, SECOND / 100);
+        load.world.conditions.latency = Delay::exactly(SECOND / 100);
         load.add_peer();
         load.set_all_rates(Rates::mbit(40.0));
         let took = load.run_until(60 * SECOND, |load| load.unaccepted() == 0);
@@ -108,7 +109,8 @@ fn a_flood_stops_no_repair() {
         let [publisher, other] = load.peers[..] else { unreachable!() };
         load.offer(publisher, &MESSAGE, MESSAGES, SECOND / 700);
         load.run_for(35 * SECOND);
-        // No third peer announces the messages that the link loses now, so only a comparison finds them.
+        // No third peer announces the messages that the link loses now, so only a comparison finds
+        // them.
         (load.world.conditions.is_orderly, load.world.conditions.loss) = (false, 1.0);
         load.offer(other, &MESSAGE, 1, Duration::ZERO);
         load.run_for(SECOND / 100);

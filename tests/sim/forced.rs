@@ -15,7 +15,7 @@ use rumormill::proto::machine::config::SeedConfig;
 use rumormill::proto::machine::network::Network;
 
 use super::chaos::{fast_config, for_all, must_cover, numbers, peer_addr, with_seeds};
-use super::conditions::Conditions;
+use super::conditions::{Conditions, Delay, Traffic};
 use super::node::{Kind, NodeId, seed_addr};
 use super::world::World;
 
@@ -52,7 +52,8 @@ fn forces(number: u64) -> bool {
     world.nodes[old[0]].kind = config(seeds[0], true);
     let new = [1, 2].map(|at| world.add(seeds[at], config(seeds[at], false)));
     let latency = ms(world.rng.random_range(1..200));
-    world.conditions = Conditions { latency: (ms(1), latency), ..Conditions::default() };
+    world.conditions =
+        Conditions { latency: Delay::between(ms(1), latency), ..Conditions::default() };
     // At first the remaining seed cannot be reached by one of the others, or by both.
     let apart = match world.rng.random_range(0..3) {
         0 => vec![new[0]],
@@ -60,7 +61,7 @@ fn forces(number: u64) -> bool {
         _ => new.to_vec(),
     };
     let side = apart.iter().map(|id| 1 << id).sum();
-    world.conditions.cuts = vec![(1 << old[0], side)];
+    world.conditions.cuts = vec![Traffic::from_to(1 << old[0], side)];
     let mut all = [old[0], new[0], new[1]];
     all.rotate_left(world.rng.random_range(0..3));
     for id in all {

@@ -12,7 +12,7 @@ use rumormill::proto::machine::config::PeerConfig;
 use rumormill::proto::message::id::MessageId;
 
 use super::chaos::{for_all, numbers, with_seeds};
-use super::conditions::Conditions;
+use super::conditions::{Conditions, Delay};
 use super::node::{Kind, NodeId};
 use super::overlay;
 use super::world::World;
@@ -144,8 +144,9 @@ fn rounds_until_all_have_all(number: u64) -> u32 {
     world.checks = None;
     // A peer that does not answer handshakes is voted dead and has no links for a while. This test
     // is about comparisons, so handshakes are not lost.
-    let (loss, latency, loses_handshakes) = (0.2, (ms(1), ms(50)), false);
-    world.conditions = Conditions { loss, latency, loses_handshakes, ..Conditions::default() };
+    let latency = Delay::between(ms(1), ms(50));
+    world.conditions =
+        Conditions { loss: 0.2, latency, loses_handshakes: false, ..Conditions::default() };
     for token in 0..100 {
         publish(&mut world, peers[(token as usize * 37) % peers.len()], token);
         world.run_for(ms(50));

@@ -9,7 +9,7 @@ use rumormill::proto::machine::network::Network;
 #[cfg(test)]
 use rumormill::proto::peer::SharedMembers;
 
-use super::conditions::Conditions;
+use super::conditions::{Conditions, Delay};
 use super::node::{Kind, NodeId, seed_addr};
 use super::overlay;
 use super::watch::Spread;
@@ -26,7 +26,7 @@ const WAVES: u32 = 100;
 const BETWEEN_WAVES: Duration = Duration::from_millis(200);
 /// The fixed latency of links and disks while waves join. All peers of a wave then learn the same
 /// members at the same time and share the work on the list.
-const EVEN: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(1));
+const EVEN: Delay = Delay::exactly(Duration::from_millis(1));
 
 pub fn peer_addr(place: u32) -> Addr {
     let [_, high, middle, low] = place.to_be_bytes();
@@ -99,7 +99,7 @@ pub struct Reach {
 /// Publishes messages one after another over links of equal latency.
 pub fn reach(world: &mut World, peers: &[NodeId], messages: usize) -> Reach {
     const HOP: Duration = Duration::from_millis(10);
-    world.conditions = Conditions { latency: (HOP, HOP), ..Conditions::default() };
+    world.conditions = Conditions { latency: Delay::exactly(HOP), ..Conditions::default() };
     world.watch.get_or_insert_default().messages.clear();
     let spreads: Vec<_> = (0..messages).filter_map(|number| spread(world, peers, number)).collect();
     let everywhere = spreads.iter().filter(|(_, spread)| spread.took.len() == peers.len()).count();

@@ -14,7 +14,7 @@ use rumormill::proto::machine::network::Network;
 use rumormill::proto::membership::registry::Status;
 
 use super::chaos::{fast_config, for_all, must_cover, numbers, peer_addr, with_seeds};
-use super::conditions::Conditions;
+use super::conditions::{Conditions, Delay};
 use super::node::{Kind, NodeId};
 use super::world::World;
 
@@ -33,7 +33,8 @@ fn stop_after_start(number: u64) -> Option<Status> {
         .collect();
     ids[..4].iter().for_each(|id| world.start(*id));
     world.run_for(ms(4_000));
-    world.conditions = Conditions { latency: (ms(1), ms(40)), ..Conditions::default() };
+    world.conditions =
+        Conditions { latency: Delay::between(ms(1), ms(40)), ..Conditions::default() };
     if number % 4 == 1 {
         world.hang(seeds[number as usize / 4 % 3]);
     }
@@ -96,7 +97,8 @@ fn store(world: &World, id: NodeId) -> &StoreState {
 /// One replica makes a durable write and is stopped. Its disk is never read again.
 fn writes_and_leaves(number: u64) {
     let (mut world, ids) = at_rest(number);
-    world.conditions = Conditions { latency: (ms(1), ms(60)), ..Conditions::default() };
+    world.conditions =
+        Conditions { latency: Delay::between(ms(1), ms(60)), ..Conditions::default() };
     let goes = ids[world.rng.random_range(0..ids.len())];
     // A replica that joined a moment ago has links that the others have not accepted yet.
     if world.rng.random_bool(0.5) {

@@ -1,7 +1,8 @@
-//! The liveness mode with members that half work, and so stay members (Do and others, "Limplock", 2013).
+//! The liveness mode with members that half work, and so stay members (Do and others, "Limplock",
+//! 2013).
 //!
-//! A number draws a load and a trouble. The network runs twice, and only the second time with the trouble. The healthy
-//! members may then wait only a little longer for each other.
+//! A number draws a load and a trouble. The network runs twice, and only the second time with the
+//! trouble. The healthy members may then wait only a little longer for each other.
 
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use rumormill::proto::machine::OpenError;
 
 use super::bandwidth::Rates;
 use super::chaos::{for_all, numbers};
+use super::conditions::Unaccepting;
 use super::deployment::{Deployment, Listing, STEP};
 use super::node::NodeId;
 use super::processors::Processors;
@@ -24,7 +26,8 @@ const TOLERATED: Duration = Duration::from_secs(2);
 const TOLERATED_AT_START: Duration = Duration::from_secs(15);
 /// Time in which healthy members link up, if each way between them has led through limping ones.
 const NEW_LINKS: Duration = Duration::from_secs(40);
-/// The same as `TOLERATED` for such members. They link up only once a member is so late that it is named.
+/// The same as `TOLERATED` for such members. They link up only once a member is so late that it is
+/// named.
 const TOLERATED_WITHOUT_LINK: Duration = Duration::from_secs(5);
 const HEALTHY: Rates = Rates::mbit(100.0);
 
@@ -153,7 +156,8 @@ impl<'a> Run<'a> {
                     world.conditions.outgoing_hole |= u64::from(outgoing) << id;
                 }
                 Limp::TakesNoConnections => {
-                    world.conditions.unaccepting = Some((id, OpenError::TimedOut))
+                    world.conditions.unaccepting =
+                        Some(Unaccepting { node: id, error: OpenError::TimedOut })
                 }
             }
         }
@@ -184,8 +188,8 @@ impl<'a> Run<'a> {
         took.ok_or_else(|| format!("the newcomer {}", self.net.obstacle(id).unwrap()))
     }
 
-    /// For each limping peer: the number of its writes at a healthy one, and of the others' writes that it has. A
-    /// part of a snapshot counts as one.
+    /// For each limping peer: the number of its writes at a healthy one, and of the others' writes
+    /// that it has. A part of a snapshot counts as one.
     fn exchanged(&self) -> Vec<u64> {
         let store = |id: NodeId| self.net.world.nodes[id].peer().unwrap().replica().store();
         let healthy = store(self.net.services.audience[0]).context();
@@ -197,7 +201,8 @@ impl<'a> Run<'a> {
         self.limping().into_iter().flat_map(of_peer).collect()
     }
 
-    /// Whether the trouble leaves a way for writes. A processor may be so slow that its peer is declared dead.
+    /// Whether the trouble leaves a way for writes. A processor may be so slow that its peer is
+    /// declared dead.
     fn can_exchange(&self) -> bool {
         let nodes = &self.net.world.nodes;
         let members = nodes[self.net.services.audience[0]].peer().unwrap().members();
@@ -315,10 +320,12 @@ fn the_store_serves_after_a_lost_holder_although_a_member_cannot_be_asked() {
         let (holder, next, member) = (net.peers[9], net.peers[10], net.peers[11]);
         net.services.add_leader(holder);
         net.run_for(3 * SECOND);
-        net.world.conditions.unaccepting = Some((member, OpenError::TimedOut));
+        net.world.conditions.unaccepting =
+            Some(Unaccepting { node: member, error: OpenError::TimedOut });
         net.world.crash(holder);
         net.services.lockers.clear();
-        // A holder that stays away leaves the answer to the member. One that is back answers even for a deaf member.
+        // A holder that stays away leaves the answer to the member. One that is back answers even
+        // for a deaf member.
         if number >= 4 {
             net.world.start(holder);
             net.world.set_rates(member, Rates { down: 10.0, ..HEALTHY });

@@ -1,8 +1,8 @@
 //! The healthy part of a network goes on working, whatever stays broken (invariant 15).
 //!
-//! The method is that of TigerBeetle's "Simulation Testing For Liveness" (2023). After random faults, a run draws a
-//! *core*: a quorum of seeds, and some peers that have the data. Only the core is healed. Each other node stays broken
-//! in a way of its own, and no operator helps.
+//! The method is that of TigerBeetle's "Simulation Testing For Liveness" (2023). After random
+//! faults, a run draws a *core*: a quorum of seeds, and some peers that have the data. Only the
+//! core is healed. Each other node stays broken in a way of its own, and no operator helps.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -12,6 +12,7 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 
 use super::chaos::{for_all, must_cover, numbers, panic_message};
+use super::conditions::{Delay, Traffic};
 use super::deployment::{Deployment, Listing, STEP, Trouble};
 use super::faults::FaultInjector;
 use super::node::{NodeId, State};
@@ -22,7 +23,8 @@ const SECOND: Duration = Duration::from_secs(1);
 const WORKS_WITHIN: Duration = Duration::from_secs(60);
 /// Time after that for which it has to keep working.
 const WATCHED: Duration = Duration::from_secs(30);
-/// Longest time that a write or a message may take, and a program may wait for its turn, in a core that works.
+/// Longest time that a write or a message may take, and a program may wait for its turn, in a core
+/// that works.
 const LAG: Duration = Duration::from_secs(10);
 
 const TROUBLES: [(Trouble, &str); 7] = [
@@ -37,8 +39,8 @@ const TROUBLES: [(Trouble, &str); 7] = [
 const REPLACED: &str = "seeds replaced while they hang";
 const RESTARTED: &str = "restarts of the core";
 
-/// Runs until the core has worked for [`WATCHED`] or has missed its time. Returns the time after which it worked, or else
-/// what it was waiting for.
+/// Runs until the core has worked for [`WATCHED`] or has missed its time. Returns the time after
+/// which it worked, or else what it was waiting for.
 pub fn time_to_work(net: &mut Deployment, core: &[NodeId]) -> Result<Duration, String> {
     let began = net.world.now;
     net.services.audience = core.iter().copied().filter(|id| net.peers.contains(id)).collect();
@@ -78,20 +80,21 @@ impl Run {
         Self { net, rng, listing }
     }
 
-    /// Injects the faults of the other random runs, perhaps with a minute in which the whole network loses packets.
+    /// Injects the faults of the other random runs, perhaps with a minute in which the whole
+    /// network loses packets.
     fn disturb(&mut self, number: u64) -> FaultInjector {
         let mut injector = FaultInjector::new(number, self.net.seeds.clone());
         let mut time = self.rng.random_range(10..30) * SECOND;
         let loss = [(1.0, true), (0.7, false)].choose(&mut self.rng).unwrap();
         if self.rng.random_bool(0.3) {
-            self.net.lose_packets((u64::MAX, u64::MAX), loss.0, loss.1);
+            self.net.lose_packets(Traffic::from_to(u64::MAX, u64::MAX), loss.0, loss.1);
             time += 40 * SECOND;
         }
         let (end, rate) = (self.net.world.now + time, self.rng.random_range(0.01..0.1));
         while self.net.world.now < end {
             injector.step(&mut self.net.world, rate);
             if self.rng.random_bool(0.005) {
-                self.net.world.conditions.disk = (SECOND / 5, SECOND / 5);
+                self.net.world.conditions.disk = Delay::exactly(SECOND / 5);
             }
             self.net.run_for(STEP);
         }
@@ -121,7 +124,8 @@ impl Run {
         Some(seeds)
     }
 
-    /// Breaks each node outside of the core. Returns the peers that still run well enough to be restarted.
+    /// Breaks each node outside of the core. Returns the peers that still run well enough to be
+    /// restarted.
     fn break_others(&mut self, core: &mut [NodeId]) -> Vec<NodeId> {
         let net = &mut self.net;
         let shared = self.rng.random_bool(0.5).then(|| *TROUBLES.choose(&mut self.rng).unwrap());
@@ -142,7 +146,8 @@ impl Run {
                 restartable.push(id);
             }
             if trouble == Trouble::HeavyLoss {
-                // Such a worker gets the lock now and then, and rightly holds the others up until its writes arrive.
+                // Such a worker gets the lock now and then, and rightly holds the others up until
+                // its writes arrive.
                 net.services.end_lockers(&mut net.world, id);
             }
         }
@@ -155,7 +160,8 @@ impl Run {
         restartable
     }
 
-    /// Returns the time after which the core worked, or None if too few peers have kept their data for a core.
+    /// Returns the time after which the core worked, or None if too few peers have kept their data
+    /// for a core.
     fn run(&mut self, number: u64) -> Result<Option<Duration>, String> {
         let mut injector = self.disturb(number);
         injector.end(&mut self.net.world);
@@ -221,8 +227,8 @@ fn a_healthy_core_goes_on_working_whatever_stays_broken() {
     }
 }
 
-/// In each run a peer's disk hangs. In the first two, only that peer has a needed write while the others keep writing. In
-/// the rest it takes the lock, and has anchors that never reach its disk.
+/// In each run a peer's disk hangs. In the first two, only that peer has a needed write while the
+/// others keep writing. In the rest it takes the lock, and has anchors that never reach its disk.
 #[test]
 #[ignore = "deep suite"]
 fn a_hung_disk_holds_up_no_claim_of_the_core() {

@@ -1,7 +1,8 @@
-//! Drawn loads of messages, without a fault. Each subscriber gets each message once, in order and unflagged. A lock
-//! beside the load is kept, and afterwards the network is soon idle.
+//! Drawn loads of messages, without a fault. Each subscriber gets each message once, in order and
+//! unflagged. A lock beside the load is kept, and afterwards the network is soon idle.
 //!
-//! Work takes time here ([`super::processors`]), so a peer that walks its backlog falls further behind.
+//! Work takes time here ([`super::processors`]), so a peer that walks its backlog falls further
+//! behind.
 
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use rumormill::proto::machine::delivery::{Audience, Delivered};
 
 use super::bandwidth::Rates;
 use super::chaos::{for_all, must_cover, numbers};
+use super::conditions::Delay;
 use super::node::NodeId;
 use super::processors::Processors;
 use super::workload::{Workload, missed, value};
@@ -30,8 +32,9 @@ const RETRY: Duration = Duration::from_millis(10);
 const LIST: u64 = 64;
 /// Time without any delivery after which a run is given up.
 const STUCK: Duration = Duration::from_secs(60);
-/// Share of a core that each peer may take once the load has ended. Full lists of many publishers never match, so their
-/// comparisons use up their budget of about a hundredth before they become rare.
+/// Share of a core that each peer may take once the load has ended. Full lists of many publishers
+/// never match, so their comparisons use up their budget of about a hundredth before they become
+/// rare.
 const IDLE: f64 = 0.0125;
 
 /// Runs at the quick size and in the deep suite.
@@ -46,7 +49,8 @@ struct Outcome {
     rate: f64,
     /// The longest time from a message's publication to a delivery, for each publishing peer.
     latest: Vec<Duration>,
-    /// Whether a receiver was so far behind that a publisher had to wait, or a delivery took a second.
+    /// Whether a receiver was so far behind that a publisher had to wait, or a delivery took a
+    /// second.
     was_behind: bool,
     /// Further copies for each delivery.
     duplicates: f64,
@@ -82,7 +86,7 @@ impl<'a> Run<'a> {
     fn new(number: u64, load: &'a Load) -> Self {
         let mut network = Workload::new(2 * number, 3, 0);
         let latency = load.round_trip / 2 + Duration::from_micros(50);
-        network.world.conditions.latency = (latency, latency);
+        network.world.conditions.latency = Delay::exactly(latency);
         let histories = load.clone();
         network.configure = Box::new(move |place, config| match histories.history_of(place) {
             Some(history) => config.history(history),

@@ -1,5 +1,5 @@
-//! Programs that take turns under a lock, and get it in time while the faults last: partial and one-way
-//! cuts, restart loops, stalled disks, reused addresses, and clients that die.
+//! Programs that take turns under a lock, and get it in time while the faults last: partial and
+//! one-way cuts, restart loops, stalled disks, reused addresses, and clients that die.
 
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use rumormill::proto::machine::commands::PeerCommand;
 
 use super::chaos::{fast_config, for_all, numbers, peer_addr, with_seeds};
 use super::claims::{assert_clean, keep_log, write_log};
+use super::conditions::Traffic;
 use super::node::{Kind, NodeId, State};
 use super::programs::{Programs, Stage};
 use super::world::World;
@@ -65,7 +66,7 @@ impl Run {
         let ways = [[(one, other), (other, one)], [(one, other); 2], [(other, one); 2]];
         let until = self.world.now + ms(self.rng.random_range(300..15_000));
         for (from, to) in ways[self.rng.random_range(0..4) % 3] {
-            self.world.conditions.one_way.push((from, to));
+            self.world.conditions.one_way.push(Traffic::from_to(from, to));
             self.later.push((until, PendingStep::Heal(from, to)));
         }
     }
@@ -130,7 +131,7 @@ impl Run {
                 PendingStep::Start(_) => {}
                 PendingStep::Resume(node) => self.world.resume(node),
                 PendingStep::Heal(from, to) => {
-                    self.world.conditions.one_way.retain(|cut| *cut != (from, to))
+                    self.world.conditions.one_way.retain(|cut| *cut != Traffic::from_to(from, to))
                 }
                 PendingStep::Restart { seed, every, until } => {
                     self.world.crash(seed);

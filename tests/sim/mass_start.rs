@@ -10,6 +10,7 @@ use rumormill::proto::machine::commands::PeerCommand;
 use rumormill::proto::machine::network::Network;
 
 use super::chaos::for_all;
+use super::conditions::{Delay, Unaccepting};
 use super::distance::Regions;
 use super::large::{add_peer, join};
 use super::node::{NodeId, seed_addr};
@@ -22,7 +23,8 @@ use crate::support::depth::{from_env, quick_or_deep};
 const SECOND: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(100);
 const GIVE_UP: Duration = Duration::from_secs(120);
-/// Time after the last peer is ready whose work counts too, so that work which is only put off shows.
+/// Time after the last peer is ready whose work counts too, so that work which is only put off
+/// shows.
 const AFTERMATH: Duration = Duration::from_secs(15);
 /// A number whose network has only nodes of this release.
 const NUMBER: u64 = 7;
@@ -50,7 +52,8 @@ pub struct Fleet {
     pub world: World,
     seeds: Vec<NodeId>,
     peers: Vec<NodeId>,
-    /// The joins that restarted seeds have rejected before they had found each other. A seed without a quorum has to.
+    /// The joins that restarted seeds have rejected before they had found each other. A seed
+    /// without a quorum has to.
     early_rejections: u64,
 }
 
@@ -75,8 +78,8 @@ impl Fleet {
         fleet
     }
 
-    /// Starts all processes, and runs until the aftermath is over. Returns the time until all peers were ready and
-    /// listed each other.
+    /// Starts all processes, and runs until the aftermath is over. Returns the time until all peers
+    /// were ready and listed each other.
     pub fn start(&mut self, machine: Machine, watch: Watch) -> Option<Duration> {
         let slowness = 1_000.0 / self.peers.len() as f64;
         let processors = (machine == Machine::Slow).then(|| Box::new(Processors::new(2, slowness)));
@@ -158,7 +161,7 @@ fn pause(load: &mut Workload, nodes: &[NodeId], time: Duration) {
 #[test]
 fn a_join_waits_for_a_peer_that_is_only_slow() {
     let mut load = Workload::new(NUMBER, 3, 3);
-    load.world.conditions.latency = (STEP / 10, STEP / 10);
+    load.world.conditions.latency = Delay::exactly(STEP / 10);
     let id = load.add_peer();
     load.run_until(SECOND, |load| load.logged("registration proposed") > 0).unwrap();
     load.world.hang(id);
@@ -248,7 +251,8 @@ fn seeds_do_not_vote_on_members_that_are_still_returning_after_a_power_cut() {
     let Fleet { mut world, seeds, peers, .. } = Fleet::new(60, Start::WithData);
     world.watch = Some(Box::default());
     seeds.iter().for_each(|id| world.start(*id));
-    // The older half returns at once, and the others in order, so that no peer misses its neighbours. The youngest stays away.
+    // The older half returns at once, and the others in order, so that no peer misses its
+    // neighbours. The youngest stays away.
     let mut returning = peers.clone();
     let registry = world.nodes[seeds[0]].seed().unwrap().registry();
     returning.sort_by_key(|id| {
@@ -276,7 +280,8 @@ fn a_join_that_cannot_succeed_is_denied() {
         load.run_until(60 * SECOND, |load| load.logged("registration denied") > 0).unwrap()
     };
     let behind_a_firewall = time_to_denial(|world| {
-        world.conditions.unaccepting = Some((world.nodes.len(), OpenError::TimedOut));
+        world.conditions.unaccepting =
+            Some(Unaccepting { node: world.nodes.len(), error: OpenError::TimedOut });
     });
     assert!(behind_a_firewall < 2 * SECOND, "{behind_a_firewall:?}");
     let without_quorum = time_to_denial(|world| [1, 2].into_iter().for_each(|id| world.crash(id)));

@@ -16,6 +16,7 @@ use rumormill::proto::message::{
 use rumormill::proto::peer::PeerMachine;
 
 use super::chaos::{fast_config, for_all, numbers, peer_addr, with_seeds};
+use super::conditions::Traffic;
 use super::heal::bits;
 use super::node::{Change, Effect, Input, Kind, NodeId, seed_addr};
 use super::settle::lists;
@@ -245,7 +246,8 @@ fn a_starting_peer_waits_for_the_members_that_one_of_its_seeds_has_missed() {
     for_all(numbers(24, 500), |number| {
         let (mut world, seeds, peers) = network(number, 4, 0);
         let (&newcomer, members) = peers.split_last().unwrap();
-        world.conditions.cuts = vec![(bits(&seeds[2..]), bits(&seeds[..2]) | bits(members))];
+        world.conditions.cuts =
+            vec![Traffic::from_to(bits(&seeds[2..]), bits(&seeds[..2]) | bits(members))];
         members.iter().for_each(|id| world.start(*id));
         until(&mut world, members, PeerMachine::is_ready);
         world.conditions.cuts.clear();

@@ -1,8 +1,9 @@
 //! Under a lock the store behaves like one server (invariant 14).
 //!
-//! Workers take one name with a time to live, and read and write a few keys through its store. They overrun that time,
-//! pause, and die with requests under way. Disks are slow, seeds restart just after a release, and one peer at a time
-//! fails. `LockHistory` judges only what the workers have sent and got.
+//! Workers take one name with a time to live, and read and write a few keys through its store. They
+//! overrun that time, pause, and die with requests under way. Disks are slow, seeds restart just
+//! after a release, and one peer at a time fails. `LockHistory` judges only what the workers have
+//! sent and got.
 
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ use rumormill::proto::machine::claims::{
 use rumormill::proto::machine::commands::{ToHost, ToPeerMachine};
 
 use super::chaos::{fast_config, for_all, must_cover, numbers, peer_addr, with_seeds};
+use super::conditions::Delay;
 use super::node::{Kind, NodeId, State};
 use super::tally::Tally;
 use super::world::World;
@@ -41,13 +43,13 @@ const FAULTY: Duration = ms(40_000);
 /// Time after the faults within which each worker has to be served again.
 const RECOVERY: Duration = ms(60_000);
 /// The least and greatest times of a sync, of which one pair holds at a time.
-const DISKS: [(Duration, Duration); 6] = [
-    (ms(0), ms(0)),
-    (ms(0), ms(2)),
-    (ms(20), ms(22)),
-    (ms(20), ms(22)),
-    (ms(0), ms(300)),
-    (ms(0), ms(1_500)),
+const DISKS: [Delay; 6] = [
+    Delay::between(ms(0), ms(0)),
+    Delay::between(ms(0), ms(2)),
+    Delay::between(ms(20), ms(22)),
+    Delay::between(ms(20), ms(22)),
+    Delay::between(ms(0), ms(300)),
+    Delay::between(ms(0), ms(1_500)),
 ];
 
 /// The three forms of the promise.
@@ -103,7 +105,8 @@ struct Run {
     history: LockHistory,
     has_faults: bool,
     next_disks: Time,
-    /// The peer that has failed, and the time of its repair. It counts as failed until all agree that it is back.
+    /// The peer that has failed, and the time of its repair. It counts as failed until all agree
+    /// that it is back.
     failed: Option<(NodeId, Time)>,
     /// The time at which the seeds that are down start again.
     seeds_start: Time,

@@ -1,4 +1,5 @@
-//! Single troubles, and the time that a network needs to recover from each. The ledger records those times.
+//! Single troubles, and the time that a network needs to recover from each. The ledger records
+//! those times.
 
 use std::time::Duration;
 
@@ -6,6 +7,7 @@ use rumormill::proto::kv::request::Request;
 use rumormill::proto::machine::commands::PeerCommand;
 
 use super::chaos::for_all;
+use super::conditions::Traffic;
 use super::deployment::{Deployment, Listing, STEP, Trouble};
 use super::liveness::time_to_work;
 use super::node::NodeId;
@@ -16,20 +18,23 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// Time that stands for a network which never recovers.
 const NEVER: Duration = Duration::from_secs(300);
 const ALL: u64 = u64::MAX;
+const ALL_TRAFFIC: Traffic = Traffic::from_to(ALL, ALL);
+const TRAFFIC_OF_SEEDS: Traffic = Traffic::from_to(0b111, ALL);
 /// Number of networks in which each trouble is tried.
 const NETWORKS: u64 = 5;
 
-/// A trouble: its name, the seconds that it may cost, and a function that returns those for a number.
+/// A trouble: its name, the seconds that it may cost, and a function that returns those for a
+/// number.
 type Outage = (&'static str, u32, fn(u64) -> Option<Duration>);
 
 const OUTAGES: [Outage; 20] = [
     ("seed-replaced-by-name", 4, seed_replaced_by_name),
     ("seed-replaced-in-a-start", 7, seeds_replaced_in_a_start),
     ("seed-replaced-silently", 4, seed_replaced_without_reset),
-    ("bytes-lost", 4, |number| network_repaired(number, (ALL, ALL), 1.0, 0)),
-    ("bytes-lost-in-a-start", 10, |number| network_repaired(number, (ALL, ALL), 1.0, 8)),
-    ("answers-lost-in-a-start", 10, |number| network_repaired(number, (0b111, ALL), 1.0, 8)),
-    ("heavy-loss-in-a-start", 15, |number| network_repaired(number, (ALL, ALL), 0.7, 8)),
+    ("bytes-lost", 4, |number| network_repaired(number, ALL_TRAFFIC, 1.0, 0)),
+    ("bytes-lost-in-a-start", 10, |number| network_repaired(number, ALL_TRAFFIC, 1.0, 8)),
+    ("answers-lost-in-a-start", 10, |number| network_repaired(number, TRAFFIC_OF_SEEDS, 1.0, 8)),
+    ("heavy-loss-in-a-start", 15, |number| network_repaired(number, ALL_TRAFFIC, 0.7, 8)),
     ("oldest-without-room", 4, oldest_without_room),
     ("oldest-empty-no-seeds", 5, oldest_empty_without_seeds),
     ("restart-with-a-write", 2, |number| write_under_way(number, true)),
@@ -64,7 +69,8 @@ fn write(net: &mut Deployment, id: NodeId) {
     net.world.command(id, PeerCommand::Store { token: 0, request, seen: None });
 }
 
-/// A seed freezes, and its name leads to a successor. Another seed stops, so a lock needs that successor.
+/// A seed freezes, and its name leads to a successor. Another seed stops, so a lock needs that
+/// successor.
 fn seed_replaced_by_name(number: u64) -> Option<Duration> {
     let mut net = Deployment::new(number, 3, Listing::Names, 3);
     net.services.add_leader(net.peers[0]);
@@ -86,7 +92,8 @@ fn seeds_replaced_in_a_start(number: u64) -> Option<Duration> {
     until_ready(&mut net, &[new])
 }
 
-/// A seed hangs, and another machine takes its place. Once all are ready a second seed restarts, which must cost no lock.
+/// A seed hangs, and another machine takes its place. Once all are ready a second seed restarts,
+/// which must cost no lock.
 fn seed_replaced_without_reset(number: u64) -> Option<Duration> {
     let mut net = with_seeds(number, 3);
     net.services.add_leader(net.peers[0]);
@@ -103,15 +110,16 @@ fn seed_replaced_without_reset(number: u64) -> Option<Duration> {
     took.filter(|_| net.services.lockers[0].losses == 0)
 }
 
-/// Packets are lost for a minute, in which `newcomers` start. With a probability of 1, the empty ones are spared.
+/// Packets are lost for a minute, in which `newcomers` start. With a probability of 1, the empty
+/// ones are spared.
 fn network_repaired(
     number: u64,
-    between: (u64, u64),
+    traffic: Traffic,
     probability: f64,
     newcomers: usize,
 ) -> Option<Duration> {
     let mut net = with_seeds(number, 3);
-    net.lose_packets(between, probability, probability == 1.0);
+    net.lose_packets(traffic, probability, probability == 1.0);
     let mut awaited = net.seeds.clone();
     awaited.extend((0..newcomers).map(|_| net.add_peer(&[])));
     net.run_for(MINUTE);
@@ -132,7 +140,8 @@ fn oldest_without_room(number: u64) -> Option<Duration> {
     until_ready(&mut net, &peers[2..])
 }
 
-/// Two empty peers return first, and one of their contacts stays silent. Two peers with the store follow.
+/// Two empty peers return first, and one of their contacts stays silent. Two peers with the store
+/// follow.
 fn oldest_empty_without_seeds(number: u64) -> Option<Duration> {
     let mut net = Deployment::new(number, 0, Listing::Addresses, 1);
     let contacts: [&[usize]; 4] = [&[0, 2], &[0, 1], &[1, 2], &[1, 2]];
@@ -150,7 +159,8 @@ fn oldest_empty_without_seeds(number: u64) -> Option<Duration> {
     until_ready(&mut net, &peers)
 }
 
-/// A stranger's write waits for a hung disk at the end of a grant. The peer may restart with that disk.
+/// A stranger's write waits for a hung disk at the end of a grant. The peer may restart with that
+/// disk.
 fn write_under_way(number: u64, restarts: bool) -> Option<Duration> {
     let mut net = with_seeds(number, 3);
     let [writer, next, _] = net.peers[..] else { unreachable!() };
@@ -171,7 +181,8 @@ fn write_under_way(number: u64, restarts: bool) -> Option<Duration> {
     until_served(&mut net)
 }
 
-/// The seeds pause while a peer starts. That peer takes a lock at once, and crashes after `held_for`.
+/// The seeds pause while a peer starts. That peer takes a lock at once, and crashes after
+/// `held_for`.
 fn crash_after_a_slow_start(number: u64, held_for: Duration) -> Option<Duration> {
     let mut net = with_seeds(number, 2);
     (0..3).for_each(|id| net.world.hang(id));
@@ -200,7 +211,8 @@ fn oldest_broken(number: u64, trouble: Trouble) -> Option<Duration> {
     time_to_work(&mut net, &core).ok()
 }
 
-/// For each trouble its name, and the most seconds that it has cost in a few networks. None may exceed its limit.
+/// For each trouble its name, and the most seconds that it has cost in a few networks. None may
+/// exceed its limit.
 pub fn recovery_times() -> Vec<(&'static str, f64)> {
     for_all(0..OUTAGES.len() as u64, |place| {
         let (name, limit, outage) = OUTAGES[place as usize];

@@ -1,5 +1,5 @@
-//! Partial failures with the default timeouts: what a peer reports while some of its packets are dropped,
-//! and that the others keep a member that works.
+//! Partial failures with the default timeouts: what a peer reports while some of its packets are
+//! dropped, and that the others keep a member that works.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use rumormill::proto::base::address::Incarnation;
 use rumormill::proto::machine::OpenError;
 
 use super::chaos::{for_all, numbers};
+use super::conditions::{Delay, Traffic, Unaccepting};
 use super::heal::{bits, network};
 use super::node::NodeId;
 use super::workload::Workload;
@@ -26,7 +27,8 @@ fn six_peers(number: u64) -> (World, Vec<NodeId>, Vec<NodeId>) {
 }
 
 fn drop_packets(world: &mut World, one: &[NodeId], other: &[NodeId]) {
-    world.conditions.one_way.extend([(bits(one), bits(other)), (bits(other), bits(one))]);
+    let traffic = Traffic::from_to(bits(one), bits(other));
+    world.conditions.one_way.extend([traffic, traffic.reversed()]);
 }
 
 /// The reason, if a peer is not ready.
@@ -106,7 +108,7 @@ fn a_member_that_accepts_no_connections_stays_while_its_open_ones_work() {
         let (mut world, seeds, peers) = six_peers(number);
         let member = peers[number as usize % peers.len()];
         let error = if number % 2 == 0 { OpenError::Unreachable } else { OpenError::TimedOut };
-        world.conditions.unaccepting = Some((member, error));
+        world.conditions.unaccepting = Some(Unaccepting { node: member, error });
         stay_ready(&mut world, &peers, SECOND * 120);
         let alive = |world: &World| -> Vec<Option<Incarnation>> {
             let record = |seed: &NodeId| {
@@ -149,7 +151,7 @@ fn silence_that_only_the_seeds_observe_removes_nobody() {
     for_all(numbers(8, 100), |number| {
         let (mut world, seeds, peers) = network(number, 1 + number as usize % 11);
         (world.checks, world.conditions.is_orderly) = (None, true);
-        let wait = world.between((Duration::ZERO, SECOND * 30));
+        let wait = world.draw(Delay::between(Duration::ZERO, SECOND * 30));
         world.run_for(wait);
         let mut part_of = |ids: &[NodeId]| -> Vec<NodeId> {
             let share = [0.3, 0.7, 1.0][world.rng.random_range(0..3)];

@@ -13,7 +13,7 @@ use rumormill::proto::machine::network::Network;
 use super::chaos::{
     Outcome, Rule, fast_config, finish, for_all, peer_addr, run_checked, with_seeds,
 };
-use super::conditions::Conditions;
+use super::conditions::{Conditions, Delay};
 use super::forged::{ClaimedIdentity, run_with_false_reports};
 use super::node::{Kind, NodeId};
 use super::world::World;
@@ -89,7 +89,7 @@ fn quick_restarts(number: u64, flaw: Flaw) -> Outcome {
     let (mut world, network, _) = with_seeds(number, 3, flaw);
     let peers = peers(&mut world, &network, 5);
     world.run_for(ms(4_000));
-    world.conditions.latency = (ms(1), ms(200));
+    world.conditions.latency = Delay::between(ms(1), ms(200));
     for _ in 0..20 {
         let id = peers[rng.random_range(0..peers.len())];
         world.crash(id);

@@ -19,8 +19,8 @@ use rumormill::proto::message::claims::{FencingToken, ToVoter, VoteRequest};
 use super::node::{Effect, Input, Node, NodeId};
 use super::world::World;
 
-/// Time by which a waiter has to begin earlier than another one to be served first. It needs two round
-/// trips for its place in line.
+/// Time by which a waiter has to begin earlier than another one to be served first. It needs two
+/// round trips for its place in line.
 const HEAD_START: Duration = Duration::from_millis(150);
 /// Time after which a peer has to have connected and registered, once the network lets it.
 const RECONNECTED: Duration = Duration::from_secs(6);
@@ -154,8 +154,8 @@ impl Programs {
         }
     }
 
-    /// Notes an input of a seed. A seed counts a lease from the arrival of its renewal, and a cut link may
-    /// deliver one long after the holder has crashed.
+    /// Notes an input of a seed. A seed counts a lease from the arrival of its renewal, and a cut
+    /// link may deliver one long after the holder has crashed.
     pub fn before_input(&mut self, now: Time, input: &Input) {
         if let Input::Received { message: Envelope::ToVoter { message, .. }, .. } = input
             && let ToVoter::Request(VoteRequest { name, holds: true, .. }) = message
@@ -305,7 +305,7 @@ impl World {
         let is_stalled = self
             .disks
             .get(&seed)
-            .is_some_and(|disk| disk.busy_until.since(self.now) > self.conditions.disk.1 * 20);
+            .is_some_and(|disk| disk.busy_until.since(self.now) > self.conditions.disk.max * 20);
         let is_possible = self.nodes[node].is_up()
             && self.nodes[seed].is_up()
             && !self.conditions.is_cut(node, seed)
@@ -318,8 +318,8 @@ impl World {
         (is_possible, is_member && is_connected && !self.has_lost_bytes(node, seed))
     }
 
-    /// Checks that no waiter that reaches a quorum of these seeds has waited too long for a name without
-    /// a holder. It has to be called after each fault, and often in between.
+    /// Checks that no waiter that reaches a quorum of these seeds has waited too long for a name
+    /// without a holder. It has to be called after each fault, and often in between.
     pub fn check_waits(&mut self, seeds: &[NodeId]) {
         let (now, mut programs) = (self.now, self.programs.take().unwrap_or_default());
         programs.seeds = seeds.len();

@@ -1,8 +1,8 @@
-//! Ordinary troubles from which a network heals without a restart: seeds that move, DNS that is late or
-//! missing, seeds that are wiped or restored, and edits of CONFIG.
+//! Ordinary troubles from which a network heals without a restart: seeds that move, DNS that is
+//! late or missing, seeds that are wiped or restored, and edits of CONFIG.
 //!
-//! No healthy member may vanish from any peer's list. Within 30 s after a trouble, a new peer has joined,
-//! and each peer has got a lock. Odd numbers have a key.
+//! No healthy member may vanish from any peer's list. Within 30 s after a trouble, a new peer has
+//! joined, and each peer has got a lock. Odd numbers have a key.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -18,6 +18,7 @@ use rumormill::proto::machine::network::Network;
 
 use super::chaos::{fast_config, for_all, must_cover, numbers, peer_addr};
 use super::claims::{keep_log, write_log};
+use super::conditions::Delay;
 use super::disk::SeedState;
 use super::keys::SeedFiles;
 use super::node::{Kind, NodeId, seed_addr};
@@ -286,8 +287,9 @@ impl Site {
         self.heals("swapped addresses");
     }
 
-    /// Each seed restarts at a new IP as soon as the one before it is ready, as in a rollout of Kubernetes. Its old
-    /// address stays silent, and the DNS of the peers lags. A lock with the default lease is kept.
+    /// Each seed restarts at a new IP as soon as the one before it is ready, as in a rollout of
+    /// Kubernetes. Its old address stays silent, and the DNS of the peers lags. A lock with the
+    /// default lease is kept.
     fn roll_seeds(&mut self, downtime: Range<u64>) {
         let lock = (self.seeds.len() >= 3).then(|| self.hold(secs(5)));
         for id in self.seeds.clone() {
@@ -384,8 +386,8 @@ impl Site {
         }
     }
 
-    /// All seeds lose their disks. With a key they may lose their identities too, and then the operator has
-    /// to decide at each peer.
+    /// All seeds lose their disks. With a key they may lose their identities too, and then the
+    /// operator has to decide at each peer.
     fn wipe(&mut self) {
         self.stop_seeds();
         let (seeds, keeps_identities) = (self.seeds.clone(), self.rng.random_bool(0.5));
@@ -553,7 +555,8 @@ fn two_more_seeds_and_two_less_cost_no_lock_on_a_starved_machine() {
         let mut site = Site::new(number, true, &[0, 1, 2]);
         site.use_default_timing();
         site.world.conditions.is_orderly = true;
-        site.world.conditions.disk = (Duration::from_millis(20), Duration::from_millis(200));
+        site.world.conditions.disk =
+            Delay::between(Duration::from_millis(20), Duration::from_millis(200));
         let lock = site.hold(secs(20));
         for seeds in [&[0, 1, 2, 3, 4][..], &[0, 1, 2]] {
             site.request_seeds(seeds);
@@ -571,14 +574,15 @@ fn two_more_seeds_and_two_less_cost_no_lock_on_a_starved_machine() {
     });
 }
 
-/// Each seed with the new CONFIG proposes the next list, and an attempt takes longer than the shortest backoff.
+/// Each seed with the new CONFIG proposes the next list, and an attempt takes longer than the
+/// shortest backoff.
 #[test]
 fn seeds_with_slow_disks_agree_on_a_new_list() {
     for_all(numbers(6, 60), |number| {
         let mut site = Site::new(number, false, &[0, 1, 2]);
         site.use_default_timing();
         let write = Duration::from_millis([150, 400, 900][number as usize % 3]);
-        site.world.conditions.disk = (write / 2, write);
+        site.world.conditions.disk = Delay::between(write / 2, write);
         site.request_seeds(&[0, 1, 2, 3, 4]);
         site.pass(write * 40);
         site.wait("an edit of CONFIG", |site| site.without_the_list());

@@ -1,6 +1,6 @@
-//! Random networks with limited links, regions, large payloads and some faults. Afterwards each member has
-//! every accepted message. One that was much slower than the rest, or had a fault of its own, may report
-//! a gap instead. Runs without a fault also check how long the messages took.
+//! Random networks with limited links, regions, large payloads and some faults. Afterwards each
+//! member has every accepted message. One that was much slower than the rest, or had a fault of its
+//! own, may report a gap instead. Runs without a fault also check how long the messages took.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -30,8 +30,8 @@ const DEEP_RUNS: u64 = 60;
 const FLOOD_EVERY: u64 = 12;
 /// Bytes of a flood: more than the 16 MiB that a peer keeps of one origin.
 const FLOOD_BYTES: std::ops::Range<usize> = 18 << 20..24 << 20;
-/// The bounds of what crosses a link in one round trip. A flood keeps their usual values: with tiny ones, each
-/// member is so slow that it may miss messages.
+/// The bounds of what crosses a link in one round trip. A flood keeps their usual values: with tiny
+/// ones, each member is so slow that it may miss messages.
 const RATE_BOUNDS: [Bound; 2] = [Bound::Offered, Bound::Answered];
 /// Bytes of the smallest payload or value.
 const SMALLEST: usize = 100;
@@ -42,7 +42,8 @@ const LARGEST_VALUE: usize = 300_000;
 /// limits. The second part keeps a link that is merely slow from failing a run.
 const SETTLES_WITHIN: Duration = Duration::from_secs(90);
 
-/// Without a fault, no message takes longer than this multiple of what the links need. The usual one is 1.
+/// Without a fault, no message takes longer than this multiple of what the links need. The usual
+/// one is 1.
 const MAX_SLOWNESS: f64 = 20.0;
 
 /// Kinds of events that must occur at least once in all runs together.
@@ -106,7 +107,7 @@ impl Run {
         load.world.tally.add("runs in regions", u64::from(load.world.conditions.regions.is_some()));
         load.world.tally.add("runs without seeds", u64::from(seeds == 0));
         let latency = *[2, 2, 10, 40].choose(&mut rng).unwrap();
-        load.world.conditions.latency.1 = Duration::from_millis(latency);
+        load.world.conditions.latency.max = Duration::from_millis(latency);
         let (excused, undo, offered, lowest_rate, has_faults, rates, longest) = Default::default();
         let routes = SmallRng::seed_from_u64(number);
         Self { rng, load, excused, undo, offered, lowest_rate, has_faults, routes, rates, longest }
@@ -283,7 +284,7 @@ impl Run {
         let conditions = &self.load.world.conditions;
         let distances = conditions.regions.iter().flat_map(|it| it.one_way.as_flattened());
         let round_trip =
-            2 * (distances.copied().fold(self.longest, Duration::max) + conditions.latency.1);
+            2 * (distances.copied().fold(self.longest, Duration::max) + conditions.latency.max);
         let of_clients = self.load.world.clients.as_ref().map_or(0, |clients| clients.offered);
         let unit = (self.offered + of_clients) as f64 / self.lowest_rate + round_trip.as_secs_f64();
         let times = self.load.accepted.keys().filter_map(|message| {

@@ -20,7 +20,7 @@ use rumormill::proto::message::{Answer, Envelope, Greeting, Purpose, Refusal, Re
 
 use super::bandwidth::frame_size;
 use super::check::Side;
-use super::conditions::{HELD_BACK, PacketLoss, SMALL_PACKET, has_node};
+use super::conditions::{Delay, HELD_BACK, PacketLoss, SMALL_PACKET, Traffic, has_node};
 use super::distance::one_way;
 use super::dns::Resolved;
 use super::node::{Kind, NodeId, State};
@@ -44,7 +44,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
 /// The time after which the kernel may give up a connection without answers, and after which it has
 /// done so.
-const GIVES_UP: (Duration, Duration) = (Duration::from_secs(4), Duration::from_secs(12));
+const GIVES_UP: Delay = Delay::between(Duration::from_secs(4), Duration::from_secs(12));
 
 /// The interval at which a close is repeated while a partition blocks it.
 const RETRY: Duration = Duration::from_millis(500);
@@ -175,7 +175,7 @@ impl World {
         let at = (0..trips).fold(self.now, |at, _| at + self.travels(id, target.unwrap_or(id)));
         let accepts = |node: NodeId| {
             self.nodes[node].state != State::Down
-                && self.conditions.unaccepting.as_ref().is_none_or(|(full, _)| *full != node)
+                && self.conditions.error_of_callers(node).is_none()
         };
         if target.is_some_and(accepts) {
             self.links[link].patience = patience;
@@ -202,8 +202,8 @@ impl World {
             return self.repeat(link, 1, Action::Knock { link, hello });
         }
         self.links[link].losses[1] = 0;
-        let error = self.conditions.unaccepting.as_ref().filter(|(node, _)| Some(*node) == called);
-        if error.is_some_and(|(_, error)| *error == OpenError::TimedOut) {
+        let error = called.and_then(|called| self.conditions.error_of_callers(called));
+        if error == Some(&OpenError::TimedOut) {
             return;
         }
         let accepts = |target: &NodeId| self.nodes[*target].state != State::Down && error.is_none();
@@ -413,7 +413,7 @@ impl World {
         if held_back {
             self.tally.one("overtaken frames");
             self.links[link].disorderly = true;
-            at = at + self.between((Duration::ZERO, HELD_BACK));
+            at = at + self.draw(Delay::between(Duration::ZERO, HELD_BACK));
         } else {
             self.links[link].floor[end] = at;
         }
@@ -561,9 +561,7 @@ impl World {
     /// As [`drops`](Self::drops), without the partitions.
     fn loses(&mut self, from: NodeId, to: NodeId, packet: Packet) -> bool {
         let applies = |loss: &&PacketLoss| {
-            has_node(loss.senders, from)
-                && has_node(loss.receivers, to)
-                && !(loss.spares_empty && packet == Packet::Empty)
+            loss.traffic.includes(from, to) && !(loss.spares_empty && packet == Packet::Empty)
         };
         let losses = self.conditions.packet_losses.iter().filter(applies);
         let probability = losses.map(|loss| loss.probability).fold(0.0, f64::max);
@@ -644,11 +642,11 @@ impl World {
     /// Separates the nodes in `one` from those in `other` until [`World::heal`].
     pub fn cut_between(&mut self, one: u64, other: u64) {
         self.tally.one("cuts");
-        self.conditions.cuts.push((one, other));
+        self.conditions.cuts.push(Traffic::from_to(one, other));
         for link in 0..self.links.len() {
             let open = self.links[link].ends.iter().any(|end| end.phase == Phase::Open);
             if open && self.is_cut(link) {
-                let at = self.now + self.between(GIVES_UP);
+                let at = self.now + self.draw(GIVES_UP);
                 self.schedule(at, Action::Break { link });
             }
         }
@@ -721,7 +719,7 @@ impl World {
         let (apart, loss) = regions.map(|it| (it.one_way(from, to), it.loss)).unwrap_or_default();
         let is_resent = !apart.is_zero() && self.chance(loss);
         let resent = if is_resent { RESENT + 2 * apart } else { Duration::ZERO };
-        distance + apart + resent + self.between(self.conditions.latency)
+        distance + apart + resent + self.draw(self.conditions.latency)
     }
 
     fn crosses(&mut self, link: usize) -> Duration {

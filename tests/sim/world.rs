@@ -23,7 +23,7 @@ use rumormill::proto::seed::SeedMachine;
 
 use super::bandwidth::Bandwidth;
 use super::check::Checks;
-use super::conditions::{Conditions, has_node};
+use super::conditions::{Conditions, Delay, has_node};
 use super::disk::{Disk, SeedState};
 use super::dns::Dns;
 use super::keys::{ConfigFile, SeedFiles};
@@ -619,7 +619,7 @@ impl World {
             Effect::Persist { batch, changes } => {
                 let life = self.nodes[id].life;
                 let slowness = self.slow_disks.get(&id).copied().unwrap_or_default();
-                let done = self.now + self.between(self.conditions.disk) + slowness;
+                let done = self.now + self.draw(self.conditions.disk) + slowness;
                 let is_seed = self.nodes[id].is_seed();
                 let (mut records, mut writes) = (Vec::new(), Vec::new());
                 for change in changes {
@@ -698,8 +698,13 @@ impl World {
         }
     }
 
-    pub fn between(&mut self, (low, high): (Duration, Duration)) -> Duration {
-        if low >= high { low } else { self.rng.random_range(low..=high) }
+    /// Draws a delay. A fixed one takes no random number.
+    pub fn draw(&mut self, delay: Delay) -> Duration {
+        if delay.min >= delay.max {
+            delay.min
+        } else {
+            self.rng.random_range(delay.min..=delay.max)
+        }
     }
 
     /// Adds the new violations to the trace.
