@@ -1,8 +1,8 @@
 //! Limited bandwidth: an uplink and a downlink for each node, and the send queue of the real host
 //! (src/node/host/connection.rs, src/node/host/queue.rs) for each direction of a connection.
 //!
-//! Bytes flow like a fluid. The flows share the uplinks and downlinks max-min fairly, so a flow to a
-//! slow receiver leaves the rest of the uplink to the others. A frame whose last byte has left
+//! Bytes flow like a fluid. The flows share the uplinks and downlinks max-min fairly, so a flow to
+//! a slow receiver leaves the rest of the uplink to the others. A frame whose last byte has left
 //! travels with the latency of [`super::wire`].
 //!
 //! The model leaves out TCP's slow start and retransmissions, and the queues of routers. Handshakes
@@ -17,8 +17,8 @@ use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::message::{Envelope, Message, StoreSync};
 
-use super::check::Side;
 use super::node::{NodeId, State};
+use super::wire::Side;
 use super::world::{Action, World};
 
 /// Bytes that the kernels of both ends buffer. No frame overtakes them.
@@ -102,6 +102,9 @@ struct Frame {
 }
 
 /// One direction of a connection, for as long as it has bytes to send.
+///
+/// A byte is first `queued` at the host, then `buffered` in the socket, and then sent. A frame
+/// waits in one of the two lanes until the socket takes its first byte.
 #[derive(Default)]
 struct Flow {
     from: NodeId,
@@ -137,27 +140,37 @@ struct Flow {
 impl Flow {
     /// Moves the bytes that have left since the last call, and returns their number.
     fn advance(&mut self, now: Time) -> f64 {
-        let passed = now.micros().saturating_sub(self.updated.micros()) as f64 / 1e6;
-        let writable = if self.is_sender_hung { 0.0 } else { self.queued };
-        let sent = (self.rate * passed).min(self.buffered + writable);
-        let written = (SOCKET_BUFFER - self.buffered + sent).clamp(0.0, writable);
+        let seconds = now.micros().saturating_sub(self.updated.micros()) as f64 / 1e6;
         self.updated = now;
+
+        // The link takes bytes out of the socket at the flow's rate, and the host refills the
+        // socket from its queue.
+        let writable = if self.is_sender_hung { 0.0 } else { self.queued };
+        let sent = (self.rate * seconds).min(self.buffered + writable);
+        let written = (SOCKET_BUFFER - self.buffered + sent).clamp(0.0, writable);
         self.queued -= written;
         self.buffered += written - sent;
         self.begun_sent += sent;
         self.begun_unsent -= sent;
+
+        // The new bytes in the socket belong to the next frames of the queue, the urgent ones
+        // first.
         while self.begun_unsent < self.buffered - EPSILON
             && let Some(frame) = self.urgent.pop_front().or_else(|| self.data.pop_front())
         {
             self.begun_unsent += frame.size;
             self.begun.push_back(frame);
         }
+
         sent
     }
 
     /// Removes the first frame if its last byte has left.
     fn pop_sent(&mut self) -> Option<Envelope> {
-        self.begun.front().filter(|frame| frame.size <= self.begun_sent + EPSILON)?;
+        if self.begun.front()?.size > self.begun_sent + EPSILON {
+            return None;
+        }
+
         let frame = self.begun.pop_front()?;
         self.begun_sent -= frame.size;
         self.reported = self.updated;
@@ -173,7 +186,9 @@ impl Flow {
             self.begun_unsent -= frame.size;
             lost.push(frame);
         }
-        (self.queued, self.buffered) = (0.0, self.begun_unsent.max(0.0));
+
+        self.queued = 0.0;
+        self.buffered = self.begun_unsent.max(0.0);
         lost.into_iter().map(|frame| frame.message).collect()
     }
 
@@ -181,9 +196,21 @@ impl Flow {
         self.begun.is_empty() && self.urgent.is_empty() && self.data.is_empty()
     }
 
+    /// The time of the flow's next update: when it changes, or when the next report is due.
+    fn next_update(&self, now: Time) -> Time {
+        let report = self.reported + REPORT_INTERVAL;
+        self.next_change().map_or(report, |micros| report.min(now + Duration::from_micros(micros)))
+    }
+
     /// Microseconds until a frame is complete, the queue is relieved, or the socket runs dry.
+    /// Returns `None` if no bytes move.
     fn next_change(&self) -> Option<u64> {
-        let mut bytes = self.begun.front().filter(|_| self.rate > 0.0)?.size - self.begun_sent;
+        let is_moving = self.rate > 0.0;
+        if !is_moving {
+            return None;
+        }
+
+        let mut bytes = self.begun.front()?.size - self.begun_sent;
         if self.is_sender_hung {
             bytes = bytes.min(self.buffered);
         } else if self.is_congested {
@@ -191,17 +218,36 @@ impl Flow {
         }
         Some((bytes / self.rate * 1e6) as u64 + 1)
     }
+
+    /// The indices of the sender's uplink and of the receiver's downlink, in a list that has both
+    /// for each node.
+    fn links(&self) -> [usize; 2] {
+        [2 * self.from, 2 * self.to + 1]
+    }
 }
 
 /// An effect of a flow that the world has to carry out.
 enum Outcome {
+    /// The last byte of a message has left.
     Sent(Envelope),
+    /// A message was dropped with the queue.
     Lost(Envelope),
+    /// This many bytes of an incomplete frame have left.
     Arriving(usize),
     Congested,
     Relieved,
+    /// A frame did not fit into the queue, which ends the connection.
     Overfull,
+    /// The queue is empty, and the sender's close follows.
     Closed,
+}
+
+/// An uplink or a downlink while the rates are shared out.
+struct Capacity {
+    /// Bytes a second that no flow has got yet.
+    free: f64,
+    /// The number of its flows that have no rate yet.
+    users: f64,
 }
 
 /// The rates and the flows of a world.
@@ -218,39 +264,49 @@ pub struct Bandwidth {
 }
 
 impl Bandwidth {
+    /// Makes room for this many nodes. The links of new ones have no limit.
     fn include(&mut self, nodes: usize) {
         self.rates.resize(nodes, Rates::UNLIMITED);
         self.sent.resize(nodes, 0.0);
     }
 
-    /// Sets max-min fair rates: the link with the smallest share fixes the rate of its flows, and
-    /// the other flows share what is left.
+    /// Sets max-min fair rates for these flows. `rates` has the uplink and the downlink of each
+    /// node.
     fn share(rates: &[Rates], mut flows: Vec<&mut Flow>) {
         if let [flow] = &mut flows[..] {
             flow.rate = rates[flow.from].up.min(rates[flow.to].down);
             return;
         }
-        // The free rate and the number of flows of each uplink and downlink.
-        let mut links: Vec<(f64, f64)> =
-            rates.iter().flat_map(|rates| [(rates.up, 0.0), (rates.down, 0.0)]).collect();
-        let links_of = |flow: &Flow| [2 * flow.from, 2 * flow.to + 1];
-        for flow in &flows {
-            links_of(flow).into_iter().for_each(|link| links[link].1 += 1.0);
+
+        let mut links: Vec<Capacity> = rates
+            .iter()
+            .flat_map(|rates| [rates.up, rates.down])
+            .map(|free| Capacity { free, users: 0.0 })
+            .collect();
+        for link in flows.iter().flat_map(|flow| flow.links()) {
+            links[link].users += 1.0;
         }
+
         while !flows.is_empty() {
-            let (mut narrowest, mut share) = (0, f64::INFINITY);
-            for (link, (free, users)) in links.iter().enumerate() {
+            // The narrowest link has the smallest share for each of its flows.
+            let mut narrowest = 0;
+            let mut share = f64::INFINITY;
+            for (link, Capacity { free, users }) in links.iter().enumerate() {
                 if *users > 0.0 && free / users < share {
-                    (narrowest, share) = (link, free / users);
+                    narrowest = link;
+                    share = free / users;
                 }
             }
+
+            // That share fixes the rate of its flows. The other flows share what is left in the
+            // next rounds.
             flows.retain_mut(|flow| {
-                let used = links_of(flow);
-                let is_limited = used[0] == narrowest || used[1] == narrowest;
+                let is_limited = flow.links().contains(&narrowest);
                 if is_limited {
                     flow.rate = share;
-                    for link in used {
-                        links[link] = (links[link].0 - share, links[link].1 - 1.0);
+                    for link in flow.links() {
+                        links[link].free -= share;
+                        links[link].users -= 1.0;
                     }
                 }
                 !is_limited
@@ -270,17 +326,22 @@ impl World {
 
     /// The bytes that a node has sent since the model was turned on.
     pub fn bytes_sent(&self, id: NodeId) -> f64 {
-        self.bandwidth.as_ref().and_then(|all| all.sent.get(id).copied()).unwrap_or(0.0)
+        self.bandwidth.as_ref().and_then(|bandwidth| bandwidth.sent.get(id).copied()).unwrap_or(0.0)
     }
 
     /// Adds a message to the send queue of a connection.
     pub(super) fn enqueue(&mut self, side: Side, message: Envelope, size: usize) {
-        let ((from, to), now) = (self.nodes_of(side), self.now);
+        let (from, to) = self.nodes_of(side);
+        let now = self.now;
         let Some(bandwidth) = &mut self.bandwidth else { return };
         bandwidth.include(self.nodes.len());
-        let new = || Flow { from, to, updated: now, reported: now, ..Flow::default() };
-        let flow = bandwidth.flows.entry(side).or_insert_with(new);
+
+        let new_flow = || Flow { from, to, updated: now, reported: now, ..Flow::default() };
+        let flow = bandwidth.flows.entry(side).or_insert_with(new_flow);
         bandwidth.sent[from] += flow.advance(now);
+
+        // After a frame that does not fit, the queue takes no more. The next update ends the
+        // connection.
         let size = size as f64;
         flow.is_overfull |= flow.queued + size > MAX_QUEUE;
         if !flow.is_overfull {
@@ -288,14 +349,17 @@ impl World {
             lane.push_back(Frame { message, size });
             flow.queued += size;
         }
+
         // Like the real host, this one reports congestion after the machine's turn.
         self.transmit_at(now);
     }
 
     /// Puts a close behind the queued frames. Returns false if there are none.
     pub(super) fn enqueue_close(&mut self, side: Side) -> bool {
-        let flow = self.bandwidth.as_mut().and_then(|all| all.flows.get_mut(&side));
-        flow.map(|flow| flow.closes = true).is_some()
+        let Some(bandwidth) = &mut self.bandwidth else { return false };
+        let Some(flow) = bandwidth.flows.get_mut(&side) else { return false };
+        flow.closes = true;
+        true
     }
 
     /// Drops the queues of a process that has ended. Its kernel still sends the socket buffers.
@@ -318,17 +382,23 @@ impl World {
         }
     }
 
-    /// Advances all flows to the present, and shares the links anew.
+    /// Advances all flows to the present, shares the links anew, and carries out what has happened
+    /// to the flows.
     pub(super) fn transmit(&mut self) {
+        // An event that an earlier one has replaced does nothing.
         let now = self.now;
-        let Some(mut bandwidth) = self.bandwidth.take_if(|all| all.due == Some(now)) else {
+        let Some(mut bandwidth) = self.bandwidth.take_if(|bandwidth| bandwidth.due == Some(now))
+        else {
             return;
         };
+
         let mut outcomes = Vec::new();
         bandwidth.flows.retain(|side, flow| {
             bandwidth.sent[flow.from] += flow.advance(now);
             self.update(*side, flow, &mut |outcome| outcomes.push((*side, outcome)))
         });
+
+        // A flow gets a rate only if it has bytes in the socket, and its receiver reads them.
         let mut moving = Vec::new();
         for (side, flow) in &mut bandwidth.flows {
             let is_read = self.nodes[flow.to].state != State::Hung && !self.is_stalled(*side);
@@ -341,11 +411,10 @@ impl World {
             }
         }
         Bandwidth::share(&bandwidth.rates, moving);
-        let next = bandwidth.flows.values().map(|flow| {
-            let report = flow.reported + REPORT_INTERVAL;
-            flow.next_change().map_or(report, |at| report.min(now + Duration::from_micros(at)))
-        });
-        let next = next.min();
+        let next = bandwidth.flows.values().map(|flow| flow.next_update(now)).min();
+
+        // The outcomes call machines, which may send. So the flows have to be back in the world
+        // first.
         bandwidth.due = None;
         self.bandwidth = Some(bandwidth);
         for (side, outcome) in outcomes {
@@ -363,18 +432,27 @@ impl World {
         while let Some(message) = flow.pop_sent() {
             report(Outcome::Sent(message));
         }
+
         if self.is_receiver_gone(side) {
             flow.buffered = 0.0;
-            flow.drop_queue().into_iter().for_each(|message| report(Outcome::Lost(message)));
+            for message in flow.drop_queue() {
+                report(Outcome::Lost(message));
+            }
             return false;
         }
-        if std::mem::take(&mut flow.is_overfull) {
+
+        // The host closes a connection whose queue is full. The bytes in the socket still leave.
+        if flow.is_overfull {
+            flow.is_overfull = false;
             self.tally.one(FULL_QUEUES);
             self.tally.add(FULL_QUEUES_OF_READERS, u64::from(!flow.was_unread));
-            flow.drop_queue().into_iter().for_each(|message| report(Outcome::Lost(message)));
+            for message in flow.drop_queue() {
+                report(Outcome::Lost(message));
+            }
             flow.is_congested = false;
             report(Outcome::Overfull);
         }
+
         if flow.is_congested && flow.queued < LOW_WATER {
             flow.is_congested = false;
             report(Outcome::Relieved);
@@ -382,12 +460,15 @@ impl World {
             flow.is_congested = true;
             report(Outcome::Congested);
         }
+
         if flow.is_empty() {
             if flow.closes {
                 report(Outcome::Closed);
             }
             return false;
         }
+
+        // While a frame is incomplete, its receiver regularly learns how much of it has arrived.
         if self.now >= flow.reported + REPORT_INTERVAL {
             flow.reported = self.now;
             if flow.rate > 0.0 {
@@ -397,37 +478,41 @@ impl World {
         true
     }
 
-    fn apply_outcome(&mut self, side: Side, outcome: Outcome) {
-        let (link, from) = side;
+    /// Carries out an outcome of the flow that this side sends.
+    fn apply_outcome(&mut self, from: Side, outcome: Outcome) {
         match outcome {
             Outcome::Sent(message) => {
-                self.tally.add(PAYLOAD_COPIES, payloads(&message) as u64);
-                let (sender, receiver) = self.nodes_of(side);
-                if let Envelope::Base(Message::StoreSync(StoreSync::SnapshotPart { .. })) = message
-                    && let Some(bandwidth) = &mut self.bandwidth
-                {
-                    *bandwidth.snapshot_parts.entry(receiver).or_default() += 1;
-                }
-                if self
-                    .conditions
-                    .regions
-                    .as_ref()
-                    .is_some_and(|it| it.of[sender] != it.of[receiver])
-                {
-                    self.tally.add(CROSSINGS, payloads(&message) as u64);
-                }
-                self.propagate(link, 1 - from, message);
+                self.count_sent(from, &message);
+                self.propagate(from.opposite(), message);
             }
             Outcome::Lost(message) => {
                 if let Some(checks) = &mut self.checks {
-                    checks.lost(side, &message);
+                    checks.lost(from, &message);
                 }
             }
-            Outcome::Arriving(bytes) => self.propagate_part(link, 1 - from, bytes),
-            Outcome::Congested => self.report_congestion(side, true),
-            Outcome::Relieved => self.report_congestion(side, false),
-            Outcome::Overfull => self.abort(side),
-            Outcome::Closed => self.tell_other_end(link, from),
+            Outcome::Arriving(bytes) => self.propagate_part(from.opposite(), bytes),
+            Outcome::Congested => self.report_congestion(from, true),
+            Outcome::Relieved => self.report_congestion(from, false),
+            Outcome::Overfull => self.abort(from),
+            Outcome::Closed => self.send_close(from),
+        }
+    }
+
+    /// Counts the payloads of a message that has left its sender, and the parts of snapshots.
+    fn count_sent(&mut self, from: Side, message: &Envelope) {
+        let (sender, receiver) = self.nodes_of(from);
+        self.tally.add(PAYLOAD_COPIES, payloads(message) as u64);
+
+        if let Envelope::Base(Message::StoreSync(StoreSync::SnapshotPart { .. })) = message
+            && let Some(bandwidth) = &mut self.bandwidth
+        {
+            *bandwidth.snapshot_parts.entry(receiver).or_default() += 1;
+        }
+
+        if let Some(regions) = &self.conditions.regions
+            && regions.of[sender] != regions.of[receiver]
+        {
+            self.tally.add(CROSSINGS, payloads(message) as u64);
         }
     }
 }
@@ -499,14 +584,9 @@ mod tests {
             world.set_rates(id, RATES);
         }
         let hello = Network::without_seeds("a").hello(Role::Peer, peer_addr(0), 0, Purpose::Link);
-        world.dial(
-            0,
-            2,
-            peer_addr(1),
-            hello.clone().into(),
-            (Duration::from_secs(1), Duration::ZERO),
-        );
-        world.dial(0, 4, peer_addr(2), hello.into(), (Duration::from_secs(1), Duration::ZERO));
+        let within = Duration::from_secs(1);
+        world.dial(0, 2, peer_addr(1), hello.clone().into(), within, Duration::ZERO);
+        world.dial(0, 4, peer_addr(2), hello.into(), within, Duration::ZERO);
         world.run_for(Duration::ZERO);
         (world, inputs)
     }
@@ -555,8 +635,8 @@ mod tests {
         world.run_for(Duration::from_millis(100));
         world.send(0, 2, Message::Ping(1).into());
         world.run_for(Duration::from_millis(800));
-        let (link, end) = world.nodes[0].conns.remove(&2).unwrap();
-        world.hang_up(link, end);
+        let side = world.nodes[0].conns.remove(&2).unwrap();
+        world.hang_up(side);
         world.run_for(Duration::from_secs(1));
         assert_eq!(times(&inputs, 1, "ping"), [300]);
         assert_eq!(times(&inputs, 0, "congested"), [0]);

@@ -29,6 +29,7 @@ use super::disk::{Disk, SeedState};
 use super::node::{Change, Effect, Input, Node, NodeId, seed_addr};
 use super::stores::Stores;
 use super::tally::Tally;
+use super::wire::Side;
 
 /// The change of the store that a change on disk contains, if any.
 fn write_of(change: &Change) -> Option<StoreChange> {
@@ -59,9 +60,6 @@ pub type Transition = (ChangeKind, Addr, Incarnation);
 
 /// One run of a process: the node, and how often it was started before.
 pub type ProcessId = (NodeId, u32);
-
-/// One direction of a link: the link's number, and the end that sends.
-pub type Side = (usize, usize);
 
 /// The result of a seed's own connection to a peer.
 #[derive(Clone, Copy, Debug)]
@@ -342,7 +340,8 @@ impl Checks {
             }
             Event::Note { what: "seed list in force", .. } => tally.one("seed lists"),
             Event::Note { what: "no seed any more", .. } => tally.one("seeds taken out"),
-            // The seed has emptied its registry, and logs the records that it fetches as a new process does.
+            // The seed has emptied its registry, and logs the records that it fetches as a new
+            // process does.
             Event::Note { what: "removed seed applies again", .. } => {
                 self.logged.retain(|(run, _)| *run != (id, node.life));
             }

@@ -234,8 +234,7 @@ impl FaultInjector {
             Some(7) => self.congest(world),
             Some(8) => {
                 let Some(id) = self.a_peer(world) else { return };
-                let links: Vec<usize> =
-                    world.nodes[id].conns.values().map(|(link, _)| *link).collect();
+                let links = world.links_of(id);
                 if let Some(link) = links.choose(&mut self.rng) {
                     world.tally.one("links broken");
                     world.break_link(*link);

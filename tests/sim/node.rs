@@ -17,6 +17,7 @@ use rumormill::proto::machine::network::Network;
 use rumormill::proto::peer::PeerMachine;
 use rumormill::proto::seed::SeedMachine;
 
+use super::wire::Side;
 use super::world::START;
 
 /// A node's index in the world's list.
@@ -182,7 +183,7 @@ pub struct Node {
     /// The machine, or `None` while the node is down.
     pub body: Option<Body>,
     /// Open and half-open connections: the link of each, and which of its ends this node has.
-    pub conns: SortedMap<Conn, (usize, usize)>,
+    pub conns: SortedMap<Conn, Side>,
     /// The number of the next incoming connection. These numbers are odd, and the machine uses the
     /// even ones.
     pub incoming: Conn,

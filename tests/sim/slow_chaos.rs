@@ -212,7 +212,7 @@ impl Run {
                 self.undo.push(Undo::Heal);
             }
             _ => {
-                let links: Vec<usize> = world.nodes[id].conns.values().map(|of| of.0).collect();
+                let links = world.links_of(id);
                 if let Some(link) = links.choose(&mut self.rng) {
                     world.tally.one("links broken");
                     world.note(id, || "== loses a connection".to_owned());

@@ -2,7 +2,12 @@
 //!
 //! A link delivers in order like a TCP connection, unless the conditions say otherwise. It can also
 //! lose, duplicate, delay and reorder single messages. TCP would not, but a process that reads too
-//! slowly loses messages as well.
+//! slowly loses messages as well. *Orderly* connections have none of these faults: they lose only
+//! packets, and repeat those as TCP does.
+//!
+//! Each step of a connection is an event that schedules the next one. A handshake is `dial`,
+//! `knock`, `answer` and `answered`. A message passes `send`, the queues of [`super::bandwidth`] if
+//! links are limited, `propagate`, `arrive` and `deliver`.
 
 use std::time::Duration;
 
@@ -19,18 +24,18 @@ use rumormill::proto::message::Message;
 use rumormill::proto::message::{Answer, Envelope, Greeting, Purpose, Refusal, Refused, Response};
 
 use super::bandwidth::frame_size;
-use super::check::Side;
-use super::conditions::{Delay, HELD_BACK, PacketLoss, SMALL_PACKET, Traffic, has_node};
+use super::conditions::{Delay, HELD_BACK, SMALL_PACKET, Traffic, has_node};
 use super::distance::one_way;
 use super::dns::Resolved;
 use super::node::{Kind, NodeId, State};
 use super::world::{Action, World};
 
-/// Interval at which a host checks a patient dial.
+/// Interval at which a host checks a *patient* dial: one that goes on after its timeout, because
+/// the called kernel has accepted the connection.
 const DIAL_CHECK: Duration = Duration::from_secs(1);
 /// Time without an acknowledgement after which the caller's host ends such a dial.
 const UNACKNOWLEDGED: Duration = Duration::from_secs(3);
-/// The same time for the answer, at the called host.
+/// Time after which the called host ends a connection whose answer is not acknowledged.
 const ANSWER_UNACKNOWLEDGED: Duration = Duration::from_secs(5);
 
 /// Time after which TCP first repeats lost bytes, if connections are orderly. It doubles with each
@@ -42,12 +47,39 @@ const MAX_RESENT: Duration = Duration::from_secs(120);
 #[cfg(test)]
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
-/// The time after which the kernel may give up a connection without answers, and after which it has
-/// done so.
+/// Time after which the kernel gives up a connection without answers.
 const GIVES_UP: Delay = Delay::between(Duration::from_secs(4), Duration::from_secs(12));
 
 /// The interval at which a close is repeated while a partition blocks it.
 const RETRY: Duration = Duration::from_millis(500);
+
+/// The end of a link that has opened it.
+const CALLER: usize = 0;
+/// The other end.
+const CALLED: usize = 1;
+
+/// One end of a link. It also stands for the direction in which that end sends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Side {
+    pub link: usize,
+    /// [`CALLER`] or [`CALLED`].
+    pub end: usize,
+}
+
+impl Side {
+    fn caller(link: usize) -> Self {
+        Self { link, end: CALLER }
+    }
+
+    fn called(link: usize) -> Self {
+        Self { link, end: CALLED }
+    }
+
+    /// The other end of the same link.
+    pub fn opposite(self) -> Self {
+        Self { link: self.link, end: 1 - self.end }
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Packet {
@@ -56,72 +88,112 @@ enum Packet {
     Bytes,
 }
 
+/// The state of one end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// The hello has been sent.
-    Nobody,
+    /// The hello has not reached the called end yet.
+    AwaitsHello,
     /// The caller waits for the answer.
     Calling,
     /// The called side has not answered yet.
     Called,
     Open,
     Gone,
-    /// Its machine was replaced, and has sent no reset. The next packet that arrives causes one.
+    /// Its computer was replaced, and has sent no reset. The next packet that arrives causes one.
     Vanished,
 }
 
-/// One side of a link.
+/// The process at one end of a link.
 #[derive(Clone, Copy, Debug)]
 struct End {
+    /// Until the hello arrives, the called end has the caller's node here.
     node: NodeId,
     conn: Conn,
     phase: Phase,
 }
 
-/// A connection between two nodes. End 0 has opened it. A process uses each connection number once,
-/// and all its connections end with it.
+/// The traffic towards one end of a link.
+#[derive(Default)]
+struct Inbound {
+    /// When the last message in order arrives. The next one does not arrive before it.
+    last_in_order: Time,
+    /// When the last message of all arrives. A close arrives after it.
+    last_of_all: Time,
+    /// The messages that wait for TCP's next attempt or for the answer to the hello, oldest first.
+    held: Vec<Envelope>,
+    /// How often in a row the bytes were lost.
+    losses: u32,
+    /// The numbers of replicas in this direction, if sizes matter.
+    numbers: Option<Box<ReplicaNumbers>>,
+}
+
+/// The tables with which two hosts replace the names of replicas by numbers.
+#[derive(Default)]
+struct ReplicaNumbers {
+    at_sender: Numbering,
+    at_receiver: Naming,
+}
+
+/// A connection between two nodes. A process uses each connection number once, and all its
+/// connections end with it.
 pub struct Link {
+    /// By [`CALLER`] and [`CALLED`], like `inbound`.
     ends: [End; 2],
+    inbound: [Inbound; 2],
     /// The address that the caller has dialled, and the one to which that has led.
     dialled: Addr,
     to: Addr,
     /// The answer of DNS at the dial. It differs from `to` if a hint has led to the seed.
     looked_up: Option<Addr>,
-    /// The time for which the caller still waits after its timeout, once the called machine has
+    /// The time for which the caller still waits after its timeout, once the called kernel has
     /// accepted the connection.
     patience: Duration,
-    /// When the called machine last acknowledged a packet of the dial.
+    /// When the called kernel last acknowledged a packet of the dial.
     acknowledged: Time,
     /// When the answer was sent, if it has been lost.
     answer_lost: Option<Time>,
-    /// When the last message in order arrives at each end. The next one does not arrive before it.
-    floor: [Time; 2],
-    /// When the last message of all arrives at each end. A close arrives after it.
-    last: [Time; 2],
     /// True if the link has duplicated or reordered a message, as no TCP connection does.
     disorderly: bool,
-    /// The messages for each end that wait for the end of a partition, oldest first.
-    held: [Vec<Envelope>; 2],
-    /// For each end, how often in a row the bytes for it were lost.
-    losses: [u32; 2],
-    /// The numbers of replicas in the direction from each end, if sizes matter.
-    numbers: [Option<Box<(Numbering, Naming)>>; 2],
 }
 
+/// The handshake.
 impl World {
+    /// Opens a connection for a machine, and sends its hello. The dial fails after `within` without
+    /// an answer. If the called kernel has accepted the connection, the caller waits for up to
+    /// `patience` longer.
     pub(super) fn dial(
         &mut self,
         id: NodeId,
         conn: Conn,
-        to: Addr,
+        dialled: Addr,
         mut hello: Greeting,
-        (within, patience): (Duration, Duration),
+        within: Duration,
+        patience: Duration,
     ) {
         hello.base.identity = self.identity(id);
         let hello = self.hello_on_wire(id, hello);
-        let (dialled, resolved) = (to, self.resolve(id, to));
-        let Resolved { addr: to, delay } =
-            resolved.unwrap_or(Resolved { addr: to, delay: Duration::ZERO });
+        let resolved = self.resolve(id, dialled);
+        let link = self.add_link(id, conn, dialled, resolved.map_or(dialled, |found| found.addr));
+
+        // A probe for a near member has a shorter limit, which far members have to miss.
+        let is_for_near = match &self.nodes[id].kind {
+            Kind::Peer(config) => within < config.detection.probe_timeout,
+            Kind::Seed(_) | Kind::Script => false,
+        };
+        self.schedule(self.now + within, Action::GiveUp { link, is_for_near });
+        if let Some(watch) = &mut self.watch {
+            watch.count_dial(hello.base.role, hello.purpose, is_for_near);
+        }
+
+        match resolved {
+            Some(resolved) => self.send_hello(link, resolved, hello, patience),
+            None => self.schedule(self.now + Duration::from_millis(1), Action::Unresolved { link }),
+        }
+    }
+
+    /// Adds the link of a new dial, which has led to the address `to`. Returns the link's number.
+    fn add_link(&mut self, id: NodeId, conn: Conn, dialled: Addr, to: Addr) -> usize {
+        let link = self.links.len();
         let node = &mut self.nodes[id];
         assert!(
             conn.is_multiple_of(2) && conn > node.opened,
@@ -129,133 +201,147 @@ impl World {
             node.addr
         );
         node.opened = conn;
-        let link = self.links.len();
-        node.conns.insert(conn, (link, 0));
+        node.conns.insert(conn, Side::caller(link));
+
         let caller = End { node: id, conn, phase: Phase::Calling };
-        let callee = End { node: id, conn: 0, phase: Phase::Nobody };
-        let never = Time::default();
-        let (floor, last) = ([never; 2], [never; 2]);
-        let (ends, held) = ([caller, callee], Default::default());
+        let called = End { node: id, conn: 0, phase: Phase::AwaitsHello };
         self.links.push(Link {
-            ends,
+            ends: [caller, called],
+            inbound: Default::default(),
             dialled,
             to,
             looked_up: self.look_up(id, dialled),
             patience: Duration::ZERO,
             acknowledged: self.now,
             answer_lost: None,
-            floor,
-            last,
             disorderly: false,
-            held,
-            losses: [0; 2],
-            numbers: [None, None],
         });
-        // A probe for a near member has a shorter limit, which far members have to miss.
-        let is_for_near = matches!(&self.nodes[id].kind, Kind::Peer(config) if within < config.detection.probe_timeout);
-        self.schedule(self.now + within, Action::GiveUp { link, is_for_near });
-        if let Some(watch) = &mut self.watch {
-            watch.count_dial(hello.base.role, hello.purpose, is_for_near);
-        }
-        if resolved.is_none() {
-            return self.schedule(self.now + Duration::from_millis(1), Action::Unresolved { link });
-        }
-        let target = self.places.get(&to).copied();
-        if target.is_some_and(|target| !self.has_round_trip(id, target))
-            || self.dns.silent.contains(&to)
-            || has_node(self.conditions.undialling, id)
+        link
+    }
+
+    /// Schedules the arrival of a new link's hello at the called host, unless the dial is lost. The
+    /// caller learns of such a loss only by its timeout.
+    fn send_hello(&mut self, link: usize, to: Resolved, hello: Greeting, patience: Duration) {
+        let caller = self.links[link].ends[CALLER].node;
+        let called = self.places.get(&to.addr).copied();
+        if called.is_some_and(|called| !self.has_round_trip(caller, called))
+            || self.dns.silent.contains(&to.addr)
+            || has_node(self.conditions.undialling, caller)
             || self.is_handshake_lost()
         {
             self.tally.one("lost frames");
             return;
         }
-        // TCP takes a round trip before the hello, and so do the keys of a link.
-        let before = if self.keyed && hello.purpose != Purpose::Probe { 4 } else { 2 };
-        let trips = if self.conditions.regions.is_some() { before + 1 } else { 1 };
-        let at = (0..trips).fold(self.now, |at, _| at + self.travels(id, target.unwrap_or(id)));
-        let accepts = |node: NodeId| {
-            self.nodes[node].state != State::Down
-                && self.conditions.error_of_callers(node).is_none()
-        };
-        if target.is_some_and(accepts) {
+
+        // TCP takes a round trip before the hello, and so do the keys of a link. Only a world with
+        // regions counts them.
+        let trips_before = if self.keyed && hello.purpose != Purpose::Probe { 4 } else { 2 };
+        let trips = if self.conditions.regions.is_some() { trips_before + 1 } else { 1 };
+        let mut at = self.now;
+        for _ in 0..trips {
+            at = at + self.draw_latency(caller, called.unwrap_or(caller));
+        }
+
+        if called.is_some_and(|called| self.accepts_connections(called)) {
             self.links[link].patience = patience;
         }
+
+        // On shared cores, first the called process and then the caller has to take a step of the
+        // handshake.
         let mut next = Action::Knock { link, hello };
-        if let (Some(_), Some(target)) = (&self.processors, target) {
-            for node in [id, target] {
-                next = Action::HandshakeStep { node, next: Box::new(next) };
-            }
+        if self.processors.is_some()
+            && let Some(called) = called
+        {
+            next = Action::HandshakeStep { node: caller, next: Box::new(next) };
+            next = Action::HandshakeStep { node: called, next: Box::new(next) };
         }
-        self.schedule(at + delay, next);
+        self.schedule(at + to.delay, next);
     }
 
-    /// Handles an arriving hello, as the host does before it calls the machine.
+    /// Whether the kernel of a node accepts new connections. It also does so while the process
+    /// hangs.
+    fn accepts_connections(&self, id: NodeId) -> bool {
+        self.nodes[id].state != State::Down && self.conditions.error_of_callers(id).is_none()
+    }
+
+    /// Handles a hello that reaches the called address, as the host does before it calls the
+    /// machine.
     pub(super) fn knock(&mut self, link: usize, hello: Greeting) {
-        if self.links[link].ends[0].phase != Phase::Calling {
+        let End { node: caller, phase, .. } = self.links[link].ends[CALLER];
+        if phase != Phase::Calling {
             return;
         }
-        let caller = self.links[link].ends[0].node;
+
+        // TCP repeats a hello whose packet is lost.
         let called = self.places.get(&self.links[link].to).copied();
         if self.conditions.is_orderly
             && called.is_some_and(|called| self.drops(caller, called, Packet::Bytes))
         {
-            return self.repeat(link, 1, Action::Knock { link, hello });
+            return self.repeat(Side::called(link), Action::Knock { link, hello });
         }
-        self.links[link].losses[1] = 0;
+        self.inbound(Side::called(link)).losses = 0;
+
+        // If no process accepts the connection, the caller gets a reset, unless the test wants it
+        // to time out.
         let error = called.and_then(|called| self.conditions.error_of_callers(called));
         if error == Some(&OpenError::TimedOut) {
             return;
         }
-        let accepts = |target: &NodeId| self.nodes[*target].state != State::Down && error.is_none();
-        let Some(target) = called.filter(accepts) else {
-            let at = self.now + self.travels(called.unwrap_or(caller), caller);
+        let Some(called) = called.filter(|called| self.accepts_connections(*called)) else {
+            let at = self.now + self.draw_latency(called.unwrap_or(caller), caller);
             self.schedule(at, Action::Unreachable { link });
             return;
         };
-        let network = self.nodes[target].config();
-        let refused =
-            network.and_then(|network| (network.name != hello.network).then_some(Refused::Network));
-        let node = &mut self.nodes[target];
+
+        let node = &mut self.nodes[called];
         let conn = node.incoming;
         node.incoming += 2;
-        node.conns.insert(conn, (link, 1));
-        self.links[link].ends[1] = End { node: target, conn, phase: Phase::Called };
-        match refused {
-            Some(reason) => {
-                let refusal = Refusal { reason, others: Vec::new() };
-                self.answer(target, conn, Answer::Refused(refusal).into());
-            }
-            None => {
-                let version = self.version_of((link, 0));
-                self.give(target, Input::Incoming { conn, hello, version });
-            }
+        node.conns.insert(conn, Side::called(link));
+        self.links[link].ends[CALLED] = End { node: called, conn, phase: Phase::Called };
+
+        // The host itself refuses a caller from another network.
+        if node.config().is_some_and(|network| network.name != hello.network) {
+            let refusal = Refusal { reason: Refused::Network, others: Vec::new() };
+            self.answer(called, conn, Answer::Refused(refusal).into());
+        } else {
+            let version = self.version_of(Side::caller(link));
+            self.give(called, Input::Incoming { conn, hello, version });
         }
     }
 
+    /// Sends a node's answer to the hello on one of its incoming connections. It does nothing if
+    /// that connection has ended or has its answer already.
     pub(super) fn answer(&mut self, id: NodeId, conn: Conn, mut answer: Response) {
         if let Response::Base(Answer::Welcome(welcome)) = &mut answer {
             welcome.identity = self.identity(id);
         }
-        let Some(&(link, end)) = self.nodes[id].conns.get(&conn) else { return };
-        if end != 1 || self.links[link].ends[1].phase != Phase::Called {
+        let Some(&side) = self.nodes[id].conns.get(&conn) else { return };
+        if side.end != CALLED || self.end_at(side).phase != Phase::Called {
             return;
         }
-        let answer = self.answer_on_wire((link, 1), answer);
-        match answer {
-            Response::Base(Answer::Welcome(_)) => self.links[link].ends[1].phase = Phase::Open,
-            _ => {
-                self.links[link].ends[1].phase = Phase::Gone;
-                self.nodes[id].conns.remove(&conn);
-            }
+
+        // A welcome opens this end. After a refusal the host closes it.
+        let answer = self.answer_on_wire(side, answer);
+        if matches!(answer, Response::Base(Answer::Welcome(_))) {
+            self.set_phase(side, Phase::Open);
+        } else {
+            self.set_phase(side, Phase::Gone);
+            self.nodes[id].conns.remove(&conn);
         }
-        if !self.conditions.is_orderly && self.is_cut(link) || self.is_handshake_lost() {
+
+        // On an orderly connection a partition only delays the answer, which `answered` handles.
+        let link = side.link;
+        let is_lost_in_partition = !self.conditions.is_orderly && self.is_cut(link);
+        if is_lost_in_partition || self.is_handshake_lost() {
             self.tally.one("lost frames");
             return self.lose_answer(link);
         }
-        let at = self.now + self.crosses(link);
-        let link_ends = &mut self.links[link];
-        link_ends.floor[0] = at;
-        link_ends.last[0] = at;
+
+        // No later message and no close may arrive before the answer.
+        let at = self.now + self.draw_link_latency(link);
+        let to_caller = self.inbound(side.opposite());
+        to_caller.last_in_order = at;
+        to_caller.last_of_all = at;
         self.schedule(at, Action::Answered { link, answer });
     }
 
@@ -263,344 +349,378 @@ impl World {
         self.links[link].answer_lost.get_or_insert(self.now);
     }
 
-    /// Ends a patient dial as a host does, if the called machine no longer acknowledges it or has
-    /// reset it, or if its name has moved.
+    /// Checks a dial that goes on after its timeout, because the called kernel has accepted it. As
+    /// a host does, it ends the dial if that kernel no longer acknowledges it or has reset it, or
+    /// if the dialled name has moved. Otherwise it schedules the next check.
     pub(super) fn check_dial(&mut self, link: usize) {
-        let Link { ends: [caller, called], dialled, to, looked_up, losses, answer_lost, .. } =
+        let Link { ends: [caller, called], dialled, to, looked_up, answer_lost, .. } =
             self.links[link];
         if caller.phase != Phase::Calling {
             return;
         }
-        let is_hello_lost = called.phase == Phase::Nobody && losses[1] > 0;
-        let is_answered = !is_hello_lost && self.has_round_trip(caller.node, called.node);
-        if is_answered {
+
+        let is_hello_lost =
+            called.phase == Phase::AwaitsHello && self.links[link].inbound[CALLED].losses > 0;
+        let is_reachable = !is_hello_lost && self.has_round_trip(caller.node, called.node);
+        if is_reachable {
             self.links[link].acknowledged = self.now;
         }
-        let is_gone = called.phase == Phase::Vanished
-            || answer_lost.is_some_and(|at| at + ANSWER_UNACKNOWLEDGED <= self.now);
         let is_silent = self.links[link].acknowledged + UNACKNOWLEDGED <= self.now;
-        let has_moved =
-            self.look_up(caller.node, dialled).is_some_and(|at| at != to && Some(at) != looked_up);
-        if is_answered && is_gone || is_silent || has_moved {
+
+        // A kernel that no longer has the connection answers with a reset.
+        let is_forgotten = called.phase == Phase::Vanished
+            || answer_lost.is_some_and(|at| at + ANSWER_UNACKNOWLEDGED <= self.now);
+        let is_reset = is_reachable && is_forgotten;
+
+        // An unchanged answer of DNS is no move, even if a hint has led the dial elsewhere.
+        let has_moved = self
+            .look_up(caller.node, dialled)
+            .is_some_and(|addr| addr != to && Some(addr) != looked_up);
+
+        if is_reset || is_silent || has_moved {
             self.give_up(link, false);
         } else {
             self.schedule(self.now + DIAL_CHECK, Action::CheckDial { link });
         }
     }
 
+    /// Handles the answer to a hello when it reaches the caller. A welcome opens the connection,
+    /// and any other answer fails the dial.
     pub(super) fn answered(&mut self, link: usize, answer: Response) {
-        let End { node, conn, phase } = self.links[link].ends[0];
+        let caller = Side::caller(link);
+        let End { node, conn, phase } = self.end_at(caller);
         if phase != Phase::Calling {
             return;
         }
-        if self.conditions.is_orderly && self.drops_bytes_for(link, 0) {
+
+        // TCP repeats an answer whose packet is lost.
+        if self.conditions.is_orderly && self.drops_bytes_for(caller) {
             self.lose_answer(link);
-            return self.repeat(link, 0, Action::Answered { link, answer });
+            return self.repeat(caller, Action::Answered { link, answer });
         }
-        match OpenFailure::check(answer) {
-            Ok(welcome) => {
-                self.links[link].ends[0].phase = Phase::Open;
-                let (seed, at) = (welcome.from, self.links[link].to);
-                let version = self.version_of((link, 0));
-                self.give(node, Input::Opened { conn, welcome, version });
-                if seed.is_of_name() && self.nodes[node].conns.contains_key(&conn) {
-                    self.command(node, AboutSeeds::Reached { seed, at });
-                }
-                self.deliver_held(link, 0);
-            }
-            Err(failure) => self.dial_failed(link, failure),
+
+        let welcome = match OpenFailure::check(answer) {
+            Ok(welcome) => welcome,
+            Err(failure) => return self.dial_failed(link, failure),
+        };
+        let seed = welcome.from;
+        let version = self.version_of(caller);
+        self.set_phase(caller, Phase::Open);
+        self.give(node, Input::Opened { conn, welcome, version });
+
+        // If the machine keeps a connection to a seed with a name, it learns the address at which
+        // that seed was reached.
+        if seed.is_of_name() && self.nodes[node].conns.contains_key(&conn) {
+            self.command(node, AboutSeeds::Reached { seed, at: self.links[link].to });
         }
+
+        // Messages may have waited behind the answer.
+        self.deliver_held(caller);
     }
 
-    pub(super) fn ends_with(&mut self, link: usize, error: OpenError) {
-        if self.links[link].ends[0].phase == Phase::Calling {
+    /// Fails a dial with this error, unless it has ended.
+    pub(super) fn fail_if_calling(&mut self, link: usize, error: OpenError) {
+        if self.links[link].ends[CALLER].phase == Phase::Calling {
             self.dial_failed(link, error.into());
         }
     }
 
+    /// Handles the timeout of a dial that has no answer yet. A dial with patience gets that further
+    /// time once. Any other one fails.
     pub(super) fn give_up(&mut self, link: usize, is_for_near: bool) {
         let patience = std::mem::take(&mut self.links[link].patience);
-        if self.links[link].ends[0].phase == Phase::Calling {
-            if !patience.is_zero() {
-                self.schedule(self.now + patience, Action::GiveUp { link, is_for_near });
-                return self.check_dial(link);
-            }
-            self.tally.one(if is_for_near {
-                "members that are not near"
-            } else {
-                "dials timed out"
-            });
-            self.dial_failed(link, OpenError::TimedOut.into());
-            self.tell_other_end(link, 0);
+        if self.links[link].ends[CALLER].phase != Phase::Calling {
+            return;
         }
+
+        if !patience.is_zero() {
+            self.schedule(self.now + patience, Action::GiveUp { link, is_for_near });
+            return self.check_dial(link);
+        }
+
+        self.tally.one(if is_for_near { "members that are not near" } else { "dials timed out" });
+        self.dial_failed(link, OpenError::TimedOut.into());
+        self.send_close(Side::caller(link));
     }
 
     fn dial_failed(&mut self, link: usize, error: OpenFailure) {
-        let End { node, conn, .. } = self.links[link].ends[0];
-        self.links[link].ends[0].phase = Phase::Gone;
+        let End { node, conn, .. } = self.links[link].ends[CALLER];
+        self.links[link].ends[CALLER].phase = Phase::Gone;
         self.nodes[node].conns.remove(&conn);
         self.give(node, Input::OpenFailed { conn, error });
     }
+}
 
+/// The messages.
+impl World {
+    /// Sends a machine's message over one of its connections. The conditions of the network may
+    /// lose or duplicate it.
     pub(super) fn send(&mut self, id: NodeId, conn: Conn, message: Envelope) {
         // Messages on a connection that this side has closed are dropped, as in any host.
-        let Some(&(link, from)) = self.nodes[id].conns.get(&conn) else { return };
-        if self.links[link].ends[from].phase != Phase::Open {
+        let Some(&from) = self.nodes[id].conns.get(&conn) else { return };
+        if self.end_at(from).phase != Phase::Open {
             return;
         }
-        let Some(message) = self.message_on_wire((link, from), message) else { return };
-        let short = self.numbered((link, from), &message);
+
+        // A link of an earlier protocol version may have no form for the message.
+        let Some(message) = self.message_on_wire(from, message) else { return };
+        let short = self.shortened_form(from, &message);
         if let Some(watch) = &mut self.watch {
             watch.weigh(short.as_ref().unwrap_or(&message));
         }
-        let lost = self.may_disturb(&message) && (self.is_cut(link) || self.is_lost());
+
+        let is_lost = self.may_disturb(&message) && (self.is_cut(from.link) || self.is_lost());
         if let Some(checks) = &mut self.checks {
-            let excused = self.links[link].disorderly;
-            checks.sent(&self.nodes[id], (link, from), &message, lost, excused);
+            let is_disorderly = self.links[from.link].disorderly;
+            checks.sent(&self.nodes[id], from, &message, is_lost, is_disorderly);
         }
-        if lost {
+        if is_lost {
             self.tally.one("lost frames");
             return;
         }
-        let end = 1 - from;
+
         if !self.conditions.is_orderly && self.chance(self.conditions.twice) {
             self.tally.one("doubled frames");
-            self.links[link].disorderly = true;
-            self.post(link, end, message.clone(), short.as_ref());
+            self.links[from.link].disorderly = true;
+            self.post(from, message.clone(), short.as_ref());
         }
-        self.post(link, end, message, short.as_ref());
+        self.post(from, message, short.as_ref());
     }
 
-    /// Whether a message may be lost or overtaken. The last frame of a seed's records vouches for
-    /// the earlier ones, which relies on TCP.
+    /// Whether a message may be lost or overtaken.
     fn may_disturb(&self, message: &Envelope) -> bool {
-        let is_part = matches!(
+        // The last frame of a seed's records vouches for the earlier ones, which relies on TCP.
+        let is_earlier_frame = matches!(
             message,
             Envelope::Base(Message::Council(Council::Records { done: None, .. }))
         );
-        !(self.conditions.is_orderly || is_part && Bound::RecordsOfFrame.was_reached())
+        let needs_order = is_earlier_frame && Bound::RecordsOfFrame.was_reached();
+        !self.conditions.is_orderly && !needs_order
     }
 
-    /// The form in which a host sends a message of the store, if sizes matter in this run.
-    fn numbered(&mut self, side: Side, message: &Envelope) -> Option<Envelope> {
-        let is_weighed = self.watch.as_ref().is_some_and(|watch| watch.sent.is_some());
-        if !(is_weighed || self.bandwidth.is_some())
-            || !Numbering::applies_to(message)
-            || self.has_old_end(side)
-        {
+    /// The form in which a host sends a message of the store, with numbers for the names of
+    /// replicas. Returns `None` if the message or the link has no such form, or if sizes do not
+    /// matter in this run.
+    fn shortened_form(&mut self, from: Side, message: &Envelope) -> Option<Envelope> {
+        let counts_bytes = self.watch.as_ref().is_some_and(|watch| watch.sent.is_some());
+        let sizes_matter = counts_bytes || self.bandwidth.is_some();
+        if !sizes_matter || !Numbering::applies_to(message) || self.has_old_end(from) {
             return None;
         }
-        let (sender, receiver) = &mut **self.links[side.0].numbers[side.1].get_or_insert_default();
-        let short = sender.shorten(message)?;
-        assert!(receiver.restore(short.clone()).is_ok_and(|restored| restored == *message));
+
+        // Only the size of the short form is used. So this checks that the receiver would get the
+        // same message.
+        let numbers = self.inbound(from.opposite()).numbers.get_or_insert_default();
+        let short = numbers.at_sender.shorten(message)?;
+        assert!(
+            numbers.at_receiver.restore(short.clone()).is_ok_and(|restored| restored == *message)
+        );
         Some(short)
     }
 
-    fn post(&mut self, link: usize, end: usize, message: Envelope, short: Option<&Envelope>) {
+    /// Lets a message leave its sender: at once, or through the send queue if links are limited.
+    /// Its short form then gives its size.
+    fn post(&mut self, from: Side, message: Envelope, short: Option<&Envelope>) {
         if self.bandwidth.is_some() {
             let size = frame_size(short.unwrap_or(&message));
-            self.enqueue((link, 1 - end), message, size);
+            self.enqueue(from, message, size);
         } else {
-            self.propagate(link, end, message);
+            self.propagate(from.opposite(), message);
         }
     }
 
     /// Carries a message that has left its sender to an end of a link.
-    pub(super) fn propagate(&mut self, link: usize, end: usize, message: Envelope) {
-        let held_back = self.may_disturb(&message) && self.chance(self.conditions.overtaken);
-        let mut at = self.now + self.crosses(link);
-        at = at.max(self.links[link].floor[end]);
-        if held_back {
+    pub(super) fn propagate(&mut self, to: Side, message: Envelope) {
+        let is_overtaken = self.may_disturb(&message) && self.chance(self.conditions.overtaken);
+        let mut at = self.draw_arrival_in_order(to);
+
+        // Later messages do not wait for one that is held back, and so they can overtake it.
+        if is_overtaken {
             self.tally.one("overtaken frames");
-            self.links[link].disorderly = true;
+            self.links[to.link].disorderly = true;
             at = at + self.draw(Delay::between(Duration::ZERO, HELD_BACK));
         } else {
-            self.links[link].floor[end] = at;
+            self.inbound(to).last_in_order = at;
         }
-        let last = &mut self.links[link].last[end];
-        *last = at.max(*last);
-        self.schedule(at, Action::Frame { link, end, message });
+
+        let inbound = self.inbound(to);
+        inbound.last_of_all = at.max(inbound.last_of_all);
+        self.schedule(at, Action::Frame { to, message });
     }
 
     /// Carries a part of a message to an end of a link, in order with the whole messages.
-    pub(super) fn propagate_part(&mut self, link: usize, end: usize, bytes: usize) {
-        let at = (self.now + self.crosses(link)).max(self.links[link].floor[end]);
-        self.links[link].floor[end] = at;
-        self.schedule(at, Action::Part { link, end, bytes });
+    pub(super) fn propagate_part(&mut self, to: Side, bytes: usize) {
+        let at = self.draw_arrival_in_order(to);
+        self.inbound(to).last_in_order = at;
+        self.schedule(at, Action::Part { to, bytes });
     }
 
-    pub(super) fn part_arrives(&mut self, link: usize, end: usize, bytes: usize) {
-        let End { node, conn, phase } = self.links[link].ends[end];
-        let is_held = self.is_blocked(link, end) || !self.links[link].held[end].is_empty();
-        if phase == Phase::Open
-            && self.nodes[node].is_up()
-            && !is_held
-            && !self.has_black_hole(link, end)
-        {
+    /// Draws when bytes that leave now reach an end, if they overtake no earlier ones.
+    fn draw_arrival_in_order(&mut self, to: Side) -> Time {
+        let at = self.now + self.draw_link_latency(to.link);
+        at.max(self.inbound(to).last_in_order)
+    }
+
+    /// Reports to a machine that `bytes` of an incomplete message have arrived, unless something
+    /// stops them.
+    pub(super) fn part_arrives(&mut self, to: Side, bytes: usize) {
+        let End { node, conn, phase } = self.end_at(to);
+        let is_reading = phase == Phase::Open && self.nodes[node].is_up();
+        let is_stopped =
+            self.is_blocked(to) || self.has_held_messages(to) || self.has_black_hole(to);
+        if is_reading && !is_stopped {
             self.give(node, Input::Arriving { conn, bytes });
         }
     }
 
-    fn has_black_hole(&self, link: usize, end: usize) -> bool {
-        let (from, to) = self.nodes_of((link, 1 - end));
-        let is_behind = |node: NodeId| has_node(self.conditions.black_hole, node);
-        let is_lost =
-            is_behind(to) && !is_behind(from) || has_node(self.conditions.outgoing_hole, from);
-        is_lost && self.nodes[from].is_peer()
+    /// Whether the large packets for this end are lost. That applies only to those that a peer
+    /// sends.
+    fn has_black_hole(&self, to: Side) -> bool {
+        let (sender, receiver) = self.nodes_of(to.opposite());
+        let hole = self.conditions.black_hole;
+        let enters_hole = has_node(hole, receiver) && !has_node(hole, sender);
+        let is_lost = enters_hole || has_node(self.conditions.outgoing_hole, sender);
+        is_lost && self.nodes[sender].is_peer()
     }
 
-    fn is_too_large(&self, link: usize, end: usize, message: &Envelope) -> bool {
+    /// Whether a black hole stops this message.
+    fn is_too_large(&self, to: Side, message: &Envelope) -> bool {
         let mut frame = Vec::new();
-        self.has_black_hole(link, end)
+        self.has_black_hole(to)
             && codec::encode_envelope(message, codec::HIGHEST, &mut frame).is_ok()
             && frame.len() > SMALL_PACKET
     }
 
-    /// The sender and the receiver of one direction of a link.
-    pub(super) fn nodes_of(&self, (link, from): Side) -> (NodeId, NodeId) {
-        let ends = &self.links[link].ends;
-        (ends[from].node, ends[1 - from].node)
-    }
-
     /// True if a partition stops the bytes in one direction of an orderly link.
-    pub(super) fn is_stalled(&self, (link, from): Side) -> bool {
-        self.conditions.is_orderly && self.is_blocked(link, 1 - from)
+    pub(super) fn is_stalled(&self, from: Side) -> bool {
+        self.conditions.is_orderly && self.is_blocked(from.opposite())
     }
 
-    pub(super) fn is_receiver_gone(&self, (link, from): Side) -> bool {
-        matches!(self.links[link].ends[1 - from].phase, Phase::Gone | Phase::Vanished)
+    pub(super) fn is_receiver_gone(&self, from: Side) -> bool {
+        matches!(self.end_at(from.opposite()).phase, Phase::Gone | Phase::Vanished)
     }
 
     /// Reports to a sender that its queue has passed the high-water or the low-water mark.
-    pub(super) fn report_congestion(&mut self, (link, from): Side, is_congested: bool) {
-        let End { node, conn, phase } = self.links[link].ends[from];
-        if phase == Phase::Open && is_congested {
+    pub(super) fn report_congestion(&mut self, from: Side, is_congested: bool) {
+        let End { node, conn, phase } = self.end_at(from);
+        if phase != Phase::Open {
+            return;
+        }
+
+        if is_congested {
             self.tally.one("congestions");
             self.give(node, Input::Congested { conn });
-        } else if phase == Phase::Open {
+        } else {
             self.give(node, Input::Relieved { conn });
         }
     }
 
-    /// Ends one side of a link because its queue is full, and reports that to the machine.
-    pub(super) fn abort(&mut self, (link, from): Side) {
-        let End { node, conn, phase } = self.links[link].ends[from];
-        if phase == Phase::Open {
-            self.note(node, || format!("== closes connection {conn}: queue full"));
-            self.nodes[node].conns.remove(&conn);
-            self.hang_up(link, from);
-            self.give(node, Input::Closed { conn });
+    /// Handles a message at the end of its way. On an orderly connection its first packet may turn
+    /// out to be lost.
+    pub(super) fn arrive(&mut self, to: Side, message: Envelope) {
+        let is_behind_answer =
+            self.conditions.is_orderly && self.end_at(to).phase == Phase::Calling;
+        if is_behind_answer || self.has_held_messages(to) {
+            return self.inbound(to).held.push(message);
         }
-    }
 
-    pub(super) fn arrive(&mut self, link: usize, end: usize, message: Envelope) {
-        let Link { held, ends, .. } = &mut self.links[link];
-        if !held[end].is_empty() || self.conditions.is_orderly && ends[end].phase == Phase::Calling
-        {
-            return held[end].push(message);
+        if self.conditions.is_orderly && self.drops_bytes_for(to) {
+            self.inbound(to).held.push(message);
+            return self.repeat(to, Action::Resend { to });
         }
-        if self.conditions.is_orderly && self.drops_bytes_for(link, end) {
-            self.links[link].held[end].push(message);
-            return self.repeat(link, end, Action::Resend { link, end });
-        }
-        self.deliver(link, end, message);
+
+        self.deliver(to, message);
     }
 
     /// Hands a message whose first packet has arrived to its machine, unless a black hole stops the
     /// rest.
-    fn deliver(&mut self, link: usize, end: usize, message: Envelope) {
-        if !self.links[link].held[end].is_empty() {
-            return self.links[link].held[end].push(message);
+    fn deliver(&mut self, to: Side, message: Envelope) {
+        // TCP delivers nothing after a message that is stuck.
+        if self.has_held_messages(to) {
+            return self.inbound(to).held.push(message);
         }
-        if self.conditions.is_orderly && self.is_too_large(link, end, &message) {
-            self.links[link].held[end].push(message);
-            return self.schedule(self.now + RESENT, Action::Resend { link, end });
+        if self.conditions.is_orderly && self.is_too_large(to, &message) {
+            self.inbound(to).held.push(message);
+            return self.schedule(self.now + RESENT, Action::Resend { to });
         }
-        let End { node, conn, phase } = self.links[link].ends[end];
+
+        let End { node, conn, phase } = self.end_at(to);
         if phase == Phase::Open {
             return self.give(node, Input::Received { conn, message });
         }
+
+        // No process reads this end, so the message is lost. A computer that was replaced answers
+        // with a reset.
         if phase == Phase::Vanished {
-            self.hang_up(link, end);
+            self.hang_up(to);
         }
         if let Some(checks) = &mut self.checks {
-            checks.lost((link, 1 - end), &message);
+            checks.lost(to.opposite(), &message);
         }
     }
 
-    fn deliver_held(&mut self, link: usize, end: usize) {
-        self.links[link].losses[end] = 0;
-        for message in std::mem::take(&mut self.links[link].held[end]) {
-            self.deliver(link, end, message);
+    /// Delivers the messages that have waited for an end, now that packets reach it.
+    fn deliver_held(&mut self, to: Side) {
+        self.inbound(to).losses = 0;
+        for message in std::mem::take(&mut self.inbound(to).held) {
+            self.deliver(to, message);
         }
     }
 
-    pub(super) fn resend(&mut self, link: usize, end: usize) {
-        if self.links[link].ends[end].phase == Phase::Gone {
-            self.links[link].held[end].clear();
-        } else if self.drops_bytes_for(link, end) {
-            self.repeat(link, end, Action::Resend { link, end });
+    /// Makes TCP's next attempt with the messages that wait for an end.
+    pub(super) fn resend(&mut self, to: Side) {
+        if self.end_at(to).phase == Phase::Gone {
+            self.inbound(to).held.clear();
+        } else if self.drops_bytes_for(to) {
+            self.repeat(to, Action::Resend { to });
         } else {
-            self.deliver_held(link, end);
+            self.deliver_held(to);
         }
     }
 
     /// Schedules TCP's next attempt with the bytes for an end.
-    fn repeat(&mut self, link: usize, end: usize, attempt: Action) {
-        let losses = &mut self.links[link].losses[end];
+    fn repeat(&mut self, to: Side, attempt: Action) {
+        let losses = &mut self.inbound(to).losses;
         let pause = RESENT.saturating_mul(2_u32.saturating_pow(*losses)).min(MAX_RESENT);
         *losses += 1;
         self.schedule(self.now + pause, attempt);
     }
+}
 
-    /// Draws whether one packet is lost.
-    fn drops(&mut self, from: NodeId, to: NodeId, packet: Packet) -> bool {
-        self.conditions.is_blocked(from, to) || self.loses(from, to, packet)
-    }
-
-    /// As [`drops`](Self::drops), without the partitions.
-    fn loses(&mut self, from: NodeId, to: NodeId, packet: Packet) -> bool {
-        let applies = |loss: &&PacketLoss| {
-            loss.traffic.includes(from, to) && !(loss.spares_empty && packet == Packet::Empty)
-        };
-        let losses = self.conditions.packet_losses.iter().filter(applies);
-        let probability = losses.map(|loss| loss.probability).fold(0.0, f64::max);
-        self.chance(probability)
-    }
-
-    fn drops_bytes_for(&mut self, link: usize, end: usize) -> bool {
-        let (from, to) = self.nodes_of((link, 1 - end));
-        // TCP sends little more while its acknowledgements are lost.
-        self.drops(from, to, Packet::Bytes) || self.loses(to, from, Packet::Empty)
-    }
-
-    /// Draws whether an empty packet and its answer arrive.
-    fn has_round_trip(&mut self, from: NodeId, to: NodeId) -> bool {
-        !self.drops(from, to, Packet::Empty) && !self.drops(to, from, Packet::Empty)
-    }
-
-    /// True if no message reaches this end of a link.
-    fn is_blocked(&self, link: usize, end: usize) -> bool {
-        let ends = &self.links[link].ends;
-        self.conditions.is_blocked(ends[1 - end].node, ends[end].node)
+/// Closes, resets and partitions.
+impl World {
+    /// Ends one side of a link because its queue is full, and reports that to the machine.
+    pub(super) fn abort(&mut self, side: Side) {
+        let End { node, conn, phase } = self.end_at(side);
+        if phase == Phase::Open {
+            self.note(node, || format!("== closes connection {conn}: queue full"));
+            self.nodes[node].conns.remove(&conn);
+            self.hang_up(side);
+            self.give(node, Input::Closed { conn });
+        }
     }
 
     /// Ends one side of a link, because its process has closed it or ended.
-    pub(super) fn hang_up(&mut self, link: usize, end: usize) {
-        self.links[link].ends[end].phase = Phase::Gone;
-        self.tell_other_end(link, end);
+    pub(super) fn hang_up(&mut self, side: Side) {
+        self.set_phase(side, Phase::Gone);
+        self.send_close(side);
     }
 
-    pub(super) fn tell_other_end(&mut self, link: usize, end: usize) {
-        if self.enqueue_close((link, end)) {
+    /// Sends the close of one end to the other end, behind all that was sent before it.
+    pub(super) fn send_close(&mut self, from: Side) {
+        // If frames are still in the send queue, this is called again once they have left.
+        if self.enqueue_close(from) {
             return;
         }
-        let other = 1 - end;
-        let at = self.now + self.crosses(link);
-        match self.links[link].ends[other].phase {
-            Phase::Gone | Phase::Vanished | Phase::Nobody => {}
+
+        let link = from.link;
+        let to = from.opposite();
+        let at = self.now + self.draw_link_latency(link);
+        let has_sent_answer = self.links[link].inbound[CALLER].last_of_all != Time::default();
+        match self.end_at(to).phase {
+            Phase::Gone | Phase::Vanished | Phase::AwaitsHello => {}
             // The caller learns at once that no answer comes, unless that is lost too.
-            Phase::Calling if self.links[link].last[0] == Time::default() => {
+            Phase::Calling if !has_sent_answer => {
                 if self.is_cut(link) {
                     self.lose_answer(link);
                 } else {
@@ -608,28 +728,36 @@ impl World {
                 }
             }
             Phase::Calling | Phase::Called | Phase::Open => {
-                let at = at.max(self.links[link].last[other]);
-                self.schedule(at, Action::Close { link, end: other });
+                let at = at.max(self.inbound(to).last_of_all);
+                self.schedule(at, Action::Close { to });
             }
         }
     }
 
-    pub(super) fn close_arrives(&mut self, link: usize, end: usize) {
-        let End { node, conn, phase } = self.links[link].ends[end];
-        let is_behind_answer = phase == Phase::Calling && self.links[link].losses[end] > 0;
+    /// Handles a close or a reset that reaches an end of a link. If it cannot pass yet, it is tried
+    /// again later.
+    pub(super) fn close_arrives(&mut self, to: Side) {
+        let phase = self.end_at(to).phase;
+        let is_behind_answer = phase == Phase::Calling && self.inbound(to).losses > 0;
         if !matches!(phase, Phase::Called | Phase::Open) && !is_behind_answer {
             return;
         }
-        let (from, to) = self.nodes_of((link, 1 - end));
-        if self.is_cut(link)
-            || is_behind_answer
-            || !self.links[link].held[end].is_empty()
-            || self.drops(from, to, Packet::Empty)
-        {
-            self.schedule(self.now + RETRY, Action::Close { link, end });
+
+        // A close passes no partition, and overtakes no bytes that TCP still has to repeat.
+        let (sender, receiver) = self.nodes_of(to.opposite());
+        let must_wait = self.is_cut(to.link) || is_behind_answer || self.has_held_messages(to);
+        if must_wait || self.drops(sender, receiver, Packet::Empty) {
+            self.schedule(self.now + RETRY, Action::Close { to });
             return;
         }
-        self.links[link].ends[end].phase = Phase::Gone;
+
+        self.report_close(to);
+    }
+
+    /// Ends one side of a link, and reports that to its machine.
+    fn report_close(&mut self, side: Side) {
+        let End { node, conn, .. } = self.end_at(side);
+        self.set_phase(side, Phase::Gone);
         self.nodes[node].conns.remove(&conn);
         self.give(node, Input::Closed { conn });
     }
@@ -643,9 +771,11 @@ impl World {
     pub fn cut_between(&mut self, one: u64, other: u64) {
         self.tally.one("cuts");
         self.conditions.cuts.push(Traffic::from_to(one, other));
+
+        // The kernels give up the open connections across the partition, if it lasts long enough.
         for link in 0..self.links.len() {
-            let open = self.links[link].ends.iter().any(|end| end.phase == Phase::Open);
-            if open && self.is_cut(link) {
+            let is_open = self.links[link].ends.iter().any(|end| end.phase == Phase::Open);
+            if is_open && self.is_cut(link) {
                 let at = self.now + self.draw(GIVES_UP);
                 self.schedule(at, Action::Break { link });
             }
@@ -667,70 +797,151 @@ impl World {
 
     /// Resets a link. Both ends are informed.
     pub fn break_link(&mut self, link: usize) {
-        if self.links[link].ends[0].phase == Phase::Calling {
-            return; // that end has its own deadline
+        // A caller that still waits for its answer has its own deadline.
+        if self.links[link].ends[CALLER].phase == Phase::Calling {
+            return;
         }
-        for end in 0..2 {
-            let End { node, conn, phase } = self.links[link].ends[end];
-            if phase == Phase::Open {
-                self.links[link].ends[end].phase = Phase::Gone;
-                self.nodes[node].conns.remove(&conn);
-                self.give(node, Input::Closed { conn });
+
+        for side in [Side::caller(link), Side::called(link)] {
+            if self.end_at(side).phase == Phase::Open {
+                self.report_close(side);
             }
         }
     }
 
     /// Resets all links of a node, as a change of its IP does.
     pub fn break_links_of(&mut self, id: NodeId) {
-        let links: Vec<usize> = self.nodes[id].conns.values().map(|(link, _)| *link).collect();
-        links.into_iter().for_each(|link| self.break_link(link));
+        for link in self.links_of(id) {
+            self.break_link(link);
+        }
     }
 
-    /// Ends a node together with its kernel, so that its connections get no reset.
+    /// Ends a node together with its kernel, so that its connections get no reset. The other ends
+    /// learn of it by their keep-alive probes.
     #[cfg(test)]
     pub fn vanish(&mut self, id: NodeId) {
-        for (link, end) in std::mem::take(&mut self.nodes[id].conns).into_values() {
-            self.links[link].ends[end].phase = Phase::Vanished;
-            self.schedule(self.now + KEEP_ALIVE, Action::Close { link, end: 1 - end });
+        for side in std::mem::take(&mut self.nodes[id].conns).into_values() {
+            self.set_phase(side, Phase::Vanished);
+            self.schedule(self.now + KEEP_ALIVE, Action::Close { to: side.opposite() });
         }
         self.crash(id);
     }
+}
 
-    /// Whether bytes between two nodes wait for TCP's next attempt.
-    pub fn has_lost_bytes(&self, id: NodeId, other: NodeId) -> bool {
-        self.nodes[id].conns.values().any(|(link, end)| {
-            let Link { ends, held, .. } = &self.links[*link];
-            ends[1 - end].node == other && held.iter().any(|held| !held.is_empty())
-        })
+/// The state of the links.
+impl World {
+    fn end_at(&self, side: Side) -> End {
+        self.links[side.link].ends[side.end]
+    }
+
+    fn set_phase(&mut self, side: Side, phase: Phase) {
+        self.links[side.link].ends[side.end].phase = phase;
+    }
+
+    fn inbound(&mut self, to: Side) -> &mut Inbound {
+        &mut self.links[to.link].inbound[to.end]
+    }
+
+    fn has_held_messages(&self, to: Side) -> bool {
+        !self.links[to.link].inbound[to.end].held.is_empty()
+    }
+
+    /// The sender and the receiver of one direction of a link.
+    pub(super) fn nodes_of(&self, from: Side) -> (NodeId, NodeId) {
+        (self.end_at(from).node, self.end_at(from.opposite()).node)
+    }
+
+    /// The links of a node's open and half-open connections.
+    pub fn links_of(&self, id: NodeId) -> Vec<usize> {
+        self.nodes[id].conns.values().map(|side| side.link).collect()
     }
 
     /// A node's open connections.
     pub fn open_conns(&self, id: NodeId) -> Vec<Conn> {
-        let is_open =
-            |(link, end): &(usize, usize)| self.links[*link].ends[*end].phase == Phase::Open;
         let conns = self.nodes[id].conns.iter();
-        conns.filter(|(_, place)| is_open(place)).map(|(conn, _)| *conn).collect()
+        conns
+            .filter(|(_, side)| self.end_at(**side).phase == Phase::Open)
+            .map(|(conn, _)| *conn)
+            .collect()
     }
 
-    /// The latency of a message from one node to another.
-    fn travels(&mut self, from: NodeId, to: NodeId) -> Duration {
-        let distance = if self.conditions.far_apart { one_way(from, to) } else { Duration::ZERO };
-        let regions = self.conditions.regions.as_ref();
-        let (apart, loss) = regions.map(|it| (it.one_way(from, to), it.loss)).unwrap_or_default();
-        let is_resent = !apart.is_zero() && self.chance(loss);
-        let resent = if is_resent { RESENT + 2 * apart } else { Duration::ZERO };
-        distance + apart + resent + self.draw(self.conditions.latency)
+    /// Whether bytes between two nodes wait for TCP's next attempt.
+    pub fn has_lost_bytes(&self, id: NodeId, other: NodeId) -> bool {
+        let sides = self.nodes[id].conns.values();
+        let mut to_other = sides.filter(|side| self.end_at(side.opposite()).node == other);
+        to_other
+            .any(|side| self.has_held_messages(*side) || self.has_held_messages(side.opposite()))
     }
 
-    fn crosses(&mut self, link: usize) -> Duration {
-        let [a, b] = self.links[link].ends;
-        self.travels(a.node, b.node)
-    }
-
-    /// True if a partition separates the two ends of a link.
+    /// True if a partition separates the two ends of a link, in either direction.
     fn is_cut(&self, link: usize) -> bool {
-        let [a, b] = &self.links[link].ends;
-        self.conditions.is_cut(a.node, b.node)
+        let [caller, called] = &self.links[link].ends;
+        self.conditions.is_cut(caller.node, called.node)
+    }
+
+    /// True if a partition lets no message reach this end of a link.
+    fn is_blocked(&self, to: Side) -> bool {
+        let (sender, receiver) = self.nodes_of(to.opposite());
+        self.conditions.is_blocked(sender, receiver)
+    }
+}
+
+/// The random losses and delays.
+impl World {
+    /// Draws whether one packet is lost, in a partition or by chance.
+    fn drops(&mut self, from: NodeId, to: NodeId, packet: Packet) -> bool {
+        self.conditions.is_blocked(from, to) || self.loses(from, to, packet)
+    }
+
+    /// Draws whether one packet is lost by chance. Of the losses that apply to it, the greatest one
+    /// counts.
+    fn loses(&mut self, from: NodeId, to: NodeId, packet: Packet) -> bool {
+        let mut probability = 0.0_f64;
+        for loss in &self.conditions.packet_losses {
+            let is_spared = loss.spares_empty && packet == Packet::Empty;
+            if loss.traffic.includes(from, to) && !is_spared {
+                probability = probability.max(loss.probability);
+            }
+        }
+        self.chance(probability)
+    }
+
+    /// Draws whether the next bytes for this end of a link are lost.
+    fn drops_bytes_for(&mut self, to: Side) -> bool {
+        let (sender, receiver) = self.nodes_of(to.opposite());
+        // TCP sends little more while its acknowledgements are lost.
+        self.drops(sender, receiver, Packet::Bytes) || self.loses(receiver, sender, Packet::Empty)
+    }
+
+    /// Draws whether an empty packet and its answer arrive.
+    fn has_round_trip(&mut self, from: NodeId, to: NodeId) -> bool {
+        !self.drops(from, to, Packet::Empty) && !self.drops(to, from, Packet::Empty)
+    }
+
+    /// Draws the latency of a message from one node to another.
+    fn draw_latency(&mut self, from: NodeId, to: NodeId) -> Duration {
+        let mut latency =
+            if self.conditions.far_apart { one_way(from, to) } else { Duration::ZERO };
+
+        if let Some(regions) = &self.conditions.regions {
+            let apart = regions.one_way(from, to);
+            latency += apart;
+
+            // A packet between two regions may be lost. TCP's repetition then costs its timer and a
+            // round trip.
+            if !apart.is_zero() && self.chance(regions.loss) {
+                latency += RESENT + 2 * apart;
+            }
+        }
+
+        latency + self.draw(self.conditions.latency)
+    }
+
+    /// Draws the latency of a link. Both directions have the distance from the caller to the called
+    /// node.
+    fn draw_link_latency(&mut self, link: usize) -> Duration {
+        let [caller, called] = self.links[link].ends;
+        self.draw_latency(caller.node, called.node)
     }
 
     fn is_handshake_lost(&mut self) -> bool {

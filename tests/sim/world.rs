@@ -37,7 +37,7 @@ use super::trace::{Trace, shortened};
 use super::versions::{old_nodes, old_version};
 use super::volume::Volume;
 use super::watch::Watch;
-use super::wire::Link;
+use super::wire::{Link, Side};
 use rumormill::proto::base::planted::{ClaimFlaw, OrderFlaw};
 
 /// The start time of every simulation, a day in 2026.
@@ -66,15 +66,15 @@ pub enum Action {
     /// The caller's host checks a patient dial.
     CheckDial { link: usize },
     /// A message reaches an end of a link.
-    Frame { link: usize, end: usize, message: Envelope },
+    Frame { to: Side, message: Envelope },
     /// A part of a message reaches an end of a link.
-    Part { link: usize, end: usize, bytes: usize },
+    Part { to: Side, bytes: usize },
     /// The flows over limited links have to be updated.
     Transmit,
     /// The messages that a partition has held back are sent again.
-    Resend { link: usize, end: usize },
+    Resend { to: Side },
     /// The other side's close or reset reaches an end of a link.
-    Close { link: usize, end: usize },
+    Close { to: Side },
     /// A link that a partition has blocked for long breaks at both ends, unless the partition ends
     /// before.
     Break { link: usize },
@@ -269,15 +269,15 @@ impl World {
             }
             Action::Knock { link, hello } => self.knock(link, hello),
             Action::Answered { link, answer } => self.answered(link, answer),
-            Action::Unreachable { link } => self.ends_with(link, OpenError::Unreachable),
-            Action::Unresolved { link } => self.ends_with(link, OpenError::Unresolved),
+            Action::Unreachable { link } => self.fail_if_calling(link, OpenError::Unreachable),
+            Action::Unresolved { link } => self.fail_if_calling(link, OpenError::Unresolved),
             Action::GiveUp { link, is_for_near } => self.give_up(link, is_for_near),
             Action::CheckDial { link } => self.check_dial(link),
-            Action::Frame { link, end, message } => self.arrive(link, end, message),
-            Action::Part { link, end, bytes } => self.part_arrives(link, end, bytes),
+            Action::Frame { to, message } => self.arrive(to, message),
+            Action::Part { to, bytes } => self.part_arrives(to, bytes),
             Action::Transmit => self.transmit(),
-            Action::Resend { link, end } => self.resend(link, end),
-            Action::Close { link, end } => self.close_arrives(link, end),
+            Action::Resend { to } => self.resend(to),
+            Action::Close { to } => self.close_arrives(to),
             Action::Break { link } => self.break_if_cut(link),
             Action::HandshakeStep { node, next } => self.queue_handshake_step(node, next),
             Action::CoreIsFree { after } => self.core_is_free(after),
@@ -466,8 +466,8 @@ impl World {
         node.body = None;
         node.backlog.clear();
         node.wake = None;
-        for (link, end) in std::mem::take(&mut node.conns).into_values() {
-            self.hang_up(link, end);
+        for side in std::mem::take(&mut node.conns).into_values() {
+            self.hang_up(side);
         }
         if self.nodes[id].is_seed() && !self.disks_survive {
             self.lose_disk(id);
@@ -598,7 +598,7 @@ impl World {
         }
         match effect {
             Effect::Open { conn, to, hello, within, patience } => {
-                self.dial(id, conn, to, hello, (within, patience))
+                self.dial(id, conn, to, hello, within, patience)
             }
             Effect::Answer { conn, answer } => self.answer(id, conn, answer),
             Effect::Send { conn, message } => self.send(id, conn, message),
@@ -608,8 +608,8 @@ impl World {
                 }
             }
             Effect::Close { conn } => {
-                if let Some((link, end)) = self.nodes[id].conns.remove(&conn) {
-                    self.hang_up(link, end);
+                if let Some(side) = self.nodes[id].conns.remove(&conn) {
+                    self.hang_up(side);
                 }
             }
             Effect::Persist { .. } if has_node(self.hung_disks, id) => {
