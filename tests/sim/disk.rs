@@ -46,9 +46,12 @@ impl<C: Content> Default for Disk<C> {
 }
 
 impl<C: Content> Disk<C> {
-    /// Starts a write, which is not yet synced.
-    pub fn write(&mut self, batch: u64, changes: Vec<C::Change>) {
+    /// Starts a write, and returns when it will be synced: at `earliest`, or with the write before
+    /// it.
+    pub fn write(&mut self, batch: u64, changes: Vec<C::Change>, earliest: Time) -> Time {
         self.unsynced.push_back(Batch { number: batch, changes });
+        self.busy_until = earliest.max(self.busy_until);
+        self.busy_until
     }
 
     /// Syncs all writes up to `batch`.

@@ -16,6 +16,7 @@ use super::chaos::{for_all, must_cover, numbers};
 use super::node::NodeId;
 use super::tally::Tally;
 use super::workload::{Job, Workload, missed, value};
+use super::world::Replied;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Runs at the quick size and in the deep suite.
@@ -128,7 +129,7 @@ impl Run {
     fn broken(&mut self) -> Vec<String> {
         let mut broken = Vec::new();
         let (mut holders, mut answers) = (SortedMap::new(), 0);
-        for (_, id, reply) in self.load.world.replies.take().unwrap() {
+        for Replied { peer: id, reply, .. } in self.load.world.replies.take().unwrap() {
             match reply {
                 ToHost::Delivered(delivered) => {
                     holders.entry(delivered.message.id).or_insert((id, 0)).1 +=

@@ -20,7 +20,7 @@ use super::conditions::Delay;
 use super::node::NodeId;
 use super::processors::Processors;
 use super::workload::{Workload, missed, value};
-use super::world::World;
+use super::world::{Replied, World};
 use crate::support::drawn_load::{Load, Publisher, Subscriber};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -181,7 +181,7 @@ impl<'a> Run<'a> {
             self.world.processors.as_mut().unwrap().pause(self.peers[pause.peer], pause.length);
         }
         self.world.run_for(STEP);
-        for (at, id, reply) in self.world.replies.replace(Vec::new()).unwrap() {
+        for Replied { at, peer: id, reply } in self.world.take_replies() {
             let place = id - self.peers[0];
             match reply {
                 ToHost::Accepted { ids, rest, .. } => {

@@ -26,7 +26,7 @@ use super::chaos::{fast_config, for_all, must_cover, numbers, peer_addr, with_se
 use super::conditions::Delay;
 use super::node::{Kind, NodeId, State};
 use super::tally::Tally;
-use super::world::World;
+use super::world::{Replied, World};
 use crate::support::lock_history::{Answer, LockHistory};
 
 const fn ms(millis: u64) -> Duration {
@@ -165,7 +165,7 @@ impl Run {
 
     fn step(&mut self) {
         self.world.run_for(STEP);
-        for (_, peer, reply) in self.world.replies.replace(Vec::new()).unwrap_or_default() {
+        for Replied { peer, reply, .. } in self.world.take_replies() {
             self.hear(peer, reply);
         }
         for index in 0..self.workers.len() {

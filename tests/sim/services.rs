@@ -1,7 +1,9 @@
-//! Ordinary programs at the peers, and what they are waiting for. None of them takes an operator's step.
+//! Ordinary programs at the peers, and what they are waiting for. None of them takes an operator's
+//! step.
 //!
-//! A *poster* writes a key and publishes a message at intervals, watches all keys, and uses no lock. A *worker* takes
-//! the lock of a job, reads and writes through its fenced store, and releases it. A *leader* does so without a release.
+//! A *poster* writes a key and publishes a message at intervals, watches all keys, and uses no
+//! lock. A *worker* takes the lock of a job, reads and writes through its fenced store, and
+//! releases it. A *leader* does so without a release.
 
 use std::time::Duration;
 
@@ -20,13 +22,14 @@ use rumormill::proto::machine::commands::{PeerCommand, ToHost, ToPeerMachine};
 
 use super::node::NodeId;
 use super::workload::value;
-use super::world::World;
+use super::world::{Replied, World};
 
 /// Interval of each program's work.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Time for which a program waits for a lock before it asks again.
 const WAIT: Duration = Duration::from_secs(10);
-/// Further time for the next turn after a rightful refusal, because each worker then waits for the writes in vain.
+/// Further time for the next turn after a rightful refusal, because each worker then waits for the
+/// writes in vain.
 const EXCUSED: Duration = Duration::from_secs(20);
 /// First number of these programs' requests. Those of the fault injector are lower.
 const FIRST_TOKEN: u64 = 1 << 40;
@@ -142,7 +145,8 @@ impl Services {
         Some(format!("the {name} at {} does not go on: {failure}", addr(peer)))
     }
 
-    /// The time for which the oldest post or a worker has been waiting, without the worker's own pause.
+    /// The time for which the oldest post or a worker has been waiting, without the worker's own
+    /// pause.
     pub fn longest_wait(&self, now: Time) -> Duration {
         let post = self.posts.values().next().map(|post| post.at);
         let lockers = self.lockers.iter().map(|locker| locker.served + PAUSE);
@@ -151,7 +155,7 @@ impl Services {
 
     pub fn step(&mut self, world: &mut World) {
         world.replica_disks.values().for_each(|disk| self.durable.merge(&disk.kept.context()));
-        for (_, peer, reply) in world.replies.replace(Vec::new()).unwrap_or_default() {
+        for Replied { peer, reply, .. } in world.take_replies() {
             self.hear(world, peer, reply);
         }
         for (peer, life) in &mut self.posters {

@@ -1,5 +1,5 @@
-//! Networks just beyond the usual bounds: the 66th peer without seeds, the 17th writer, the 65th sibling. Their size
-//! changes no meaning.
+//! Networks just beyond the usual bounds: the 66th peer without seeds, the 17th writer, the 65th
+//! sibling. Their size changes no meaning.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::chaos::for_all;
 use super::large::{join, peer_addr};
 use super::node::{Kind, NodeId};
 use super::workload::{Job, Workload, value};
-use super::world::World;
+use super::world::{Replied, World};
 use crate::support::depth::{from_env, quick_or_deep};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -57,7 +57,7 @@ fn ask(world: &mut World, id: NodeId, request: Request, seen: Option<Seen>) -> R
     world.replies = Some(Vec::new());
     world.command(id, PeerCommand::Store { token: TOKEN, request, seen });
     loop {
-        for (.., reply) in world.replies.replace(Vec::new()).unwrap() {
+        for Replied { reply, .. } in world.take_replies() {
             if let ToHost::Stored { token: TOKEN, reply } = reply {
                 return reply;
             }
@@ -259,7 +259,8 @@ fn unsigned_gossip_is_rolled_out_and_back_without_a_lost_message() {
         for id in &peers {
             load.offer(*id, &Job::Publish(10), 70, Duration::ZERO);
         }
-        // A peer that checks signatures again cannot get the unsigned messages before these, and waits for them once.
+        // A peer that checks signatures again cannot get the unsigned messages before these, and
+        // waits for them once.
         load.run_for(if is_signed { 6 * SECOND } else { SECOND });
         assert_eq!(load.accepted.len(), 420);
 

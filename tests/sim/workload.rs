@@ -22,7 +22,7 @@ use super::chaos::peer_addr;
 use super::check::Checks;
 use super::distance::Regions;
 use super::node::{Kind, NodeId, seed_addr};
-use super::world::World;
+use super::world::{Replied, World};
 
 /// Time after which a client repeats a refused request.
 const RETRY: Duration = Duration::from_millis(10);
@@ -242,7 +242,7 @@ impl Workload {
     }
 
     fn read_replies(&mut self) {
-        for (at, id, reply) in self.world.replies.replace(Vec::new()).unwrap_or_default() {
+        for Replied { at, peer: id, reply } in self.world.take_replies() {
             if let ToHost::Delivered(delivered) = &reply {
                 self.delivered.entry(id).or_default().entry(delivered.message.id).or_insert(at);
             }

@@ -1,19 +1,28 @@
 //! Time, the nodes, and the queue of events.
+//!
+//! The world is the host of every machine. It takes the next [`Action`] from its queue, sets the
+//! time to that of the action, and turns it into an input of a machine. The effects of that turn
+//! become further actions: a message arrives after a latency, and a write is synced after the time
+//! that the disk takes.
+//!
+//! A test adds and starts nodes, and lets time pass with [`World::run_for`]. In between it sends
+//! commands and injects faults.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
-use super::clients::Clients;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use rumormill::net::codec::{ProtocolVersion, VERSION_13};
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::identity::Identity;
+use rumormill::proto::base::planted::{ClaimFlaw, OrderFlaw};
 use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::base::version_vector::Seen;
 use rumormill::proto::kv::request::seen_of;
 use rumormill::proto::machine::commands::{ToHost, ToPeerMachine};
+use rumormill::proto::machine::config::{PeerConfig, SeedConfig};
 use rumormill::proto::machine::interface::StateMachine;
 use rumormill::proto::machine::{Conn, OpenError};
 use rumormill::proto::membership::seed_list::SeedList;
@@ -23,6 +32,7 @@ use rumormill::proto::seed::SeedMachine;
 
 use super::bandwidth::Bandwidth;
 use super::check::Checks;
+use super::clients::Clients;
 use super::conditions::{Conditions, Delay, has_node};
 use super::disk::{Disk, SeedState};
 use super::dns::Dns;
@@ -38,7 +48,6 @@ use super::versions::{old_nodes, old_version};
 use super::volume::Volume;
 use super::watch::Watch;
 use super::wire::{Link, Side};
-use rumormill::proto::base::planted::{ClaimFlaw, OrderFlaw};
 
 /// The start time of every simulation, a day in 2026.
 pub const START: Time = Time::from_millis(1_795_206_851_000);
@@ -90,6 +99,20 @@ pub enum Action {
     CoreIsFree { after: Option<NodeId> },
 }
 
+/// A reply of a peer to its programs.
+pub struct Replied {
+    pub at: Time,
+    pub peer: NodeId,
+    pub reply: ToHost,
+}
+
+/// The small files in which a peer remembers other peers.
+#[derive(Clone, Default)]
+struct PeerFiles {
+    lineage: String,
+    neighbours: Vec<Addr>,
+}
+
 /// The whole simulated world.
 pub struct World {
     pub now: Time,
@@ -107,7 +130,7 @@ pub struct World {
     pub(super) volumes: SortedMap<NodeId, Volume>,
     /// The lineage and the neighbours that each peer had at its last end, unless it has lost its
     /// disk.
-    peer_files: SortedMap<NodeId, (String, Vec<Addr>)>,
+    peer_files: SortedMap<NodeId, PeerFiles>,
     /// True if a peer without seeds dials the neighbours of its last run.
     pub keeps_neighbours: bool,
     /// True if disks survive crashes.
@@ -122,8 +145,10 @@ pub struct World {
     pub tells_peers: bool,
     /// What each node knew about the seeds at its last end.
     pub(super) seed_files: SortedMap<NodeId, SeedFiles>,
+    /// The node that a dial of each address reaches.
     pub(super) places: HashMap<Addr, NodeId>,
     pub dns: Dns,
+    /// All links of the run, also those that have ended.
     pub(super) links: Vec<Link>,
     pub conditions: Conditions,
     /// The limits of the links, or `None` if messages take no time to send.
@@ -140,7 +165,7 @@ pub struct World {
     /// Records for a spectator, if there is one.
     pub watch: Option<Box<Watch>>,
     /// The replies of all peers that a test has not taken yet, if it wants them.
-    pub replies: Option<Vec<(Time, NodeId, ToHost)>>,
+    pub replies: Option<Vec<Replied>>,
     pub tally: Tally,
     /// The version vectors that clients of the store were given, by the token of their last
     /// request.
@@ -151,8 +176,10 @@ pub struct World {
     pub programs: Option<Programs>,
     /// The programs that use several features together, if there are any.
     pub clients: Option<Box<Clients>>,
+    /// The defects that are planted in each machine.
     claim_flaw: ClaimFlaw,
     order_flaw: OrderFlaw,
+    /// An empty list whose memory each turn uses for its effects.
     effects: Vec<Effect>,
 }
 
@@ -214,6 +241,7 @@ impl World {
         node
     }
 
+    /// Queues an event. One for a time that has passed happens next, after those that are due now.
     pub fn schedule(&mut self, at: Time, action: Action) {
         self.queue.push(at.max(self.now), action);
     }
@@ -237,28 +265,19 @@ impl World {
         self.run_until(self.now + time);
     }
 
+    /// Carries out one event. An event for a process names that process's life, and does nothing in
+    /// a later one.
     fn act(&mut self, action: Action) {
         match action {
             Action::Wake { node, life, due } => self.wake(node, life, due),
             Action::Persisted { node, life, batch } => {
                 if self.nodes[node].life == life {
-                    if self.nodes[node].is_seed() {
-                        self.disks.entry(node).or_default().sync(batch);
-                        self.check_disks();
-                    } else {
-                        self.replica_disks.entry(node).or_default().sync(batch);
-                        self.report_room(node);
-                    }
-                    if let Some(took) = self.slow_disks.get(&node) {
-                        self.give(node, Input::DiskSynced(*took));
-                    }
-                    self.give(node, Input::Persisted { batch });
+                    self.finish_write(node, batch);
                 }
             }
             Action::DiskStalls { node, life } => {
-                if self.nodes[node].life == life
-                    && !std::mem::replace(&mut self.nodes[node].has_stalled, true)
-                {
+                if self.nodes[node].life == life && !self.nodes[node].has_stalled {
+                    self.nodes[node].has_stalled = true;
                     self.give(node, Input::DiskStalled(true));
                 }
             }
@@ -284,55 +303,78 @@ impl World {
         }
     }
 
-    /// Starts a process on a node that is down.
+    /// Takes the replies of the peers since the last call. Later ones are recorded too.
+    pub fn take_replies(&mut self) -> Vec<Replied> {
+        self.replies.replace(Vec::new()).unwrap_or_default()
+    }
+}
+
+/// The lives of processes.
+impl World {
+    /// Starts a process on a node that is down. It reads the node's present CONFIG and its disk.
     pub fn start(&mut self, id: NodeId) {
         let rng_seed = self.rng.random();
-        let signer = self.signer(id);
         let Some(ConfigFile { network, .. }) = self.read_config(id) else { return };
-        let SeedFiles { notes, pins } = self.seed_files.get(&id).cloned().unwrap_or_default();
+
         let body = match self.nodes[id].kind.clone() {
             Kind::Seed(mut config) => {
                 config.network = network;
-                let disk = self.disks.entry(id).or_default();
-                let kept = disk.kept.registry.iter().map(|(peer, record)| (*peer, record.clone()));
-                let mut seed = SeedMachine::new(config, rng_seed).with_claim_flaw(self.claim_flaw);
-                if let Some(signer) = signer {
-                    seed = seed.signing(signer, []);
-                }
-                let seed = seed.recalling(notes, pins);
-                let founders = disk.kept.founders.iter().copied();
-                let seed = seed.recovered(disk.kept.standing, founders, kept);
-                let seed = seed.with_claims(disk.kept.claims.values().cloned());
-                let seed = seed
-                    .with_last_holders(disk.kept.last_holders.clone(), disk.kept.missed_holders);
-                Body::Seed(Box::new(seed.with_lists(disk.kept.lists.clone())))
+                Body::Seed(Box::new(self.load_seed(id, config, rng_seed)))
             }
             Kind::Peer(mut config) => {
-                let has_seeds = network.has_seeds();
                 config.network = network;
-                let store = self.replica_disks.entry(id).or_default().kept.store();
-                let mut peer = PeerMachine::new(config, rng_seed)
-                    .with_claim_flaw(self.claim_flaw)
-                    .with_order_flaw(self.order_flaw);
-                if let Some(shared) = &self.shared {
-                    peer = peer.sharing(shared);
-                }
-                if let Some(signer) = signer {
-                    peer = peer.signing(signer);
-                }
-                if has_seeds {
-                    peer = peer.recalling(notes, pins);
-                }
-                let (lineage, neighbours) = self.peer_files.get(&id).cloned().unwrap_or_default();
-                peer = peer.with_lineage(&lineage);
-                if self.keeps_neighbours {
-                    peer = peer.linked_before(neighbours);
-                }
-                Body::Peer(Box::new(peer.recovered(store)))
+                Body::Peer(Box::new(self.load_peer(id, config, rng_seed)))
             }
             Kind::Script => return,
         };
         self.launch(id, body);
+    }
+
+    /// Makes the machine of a seed from the node's files and its disk.
+    fn load_seed(&mut self, id: NodeId, config: SeedConfig, rng_seed: u64) -> SeedMachine {
+        let mut seed = SeedMachine::new(config, rng_seed).with_claim_flaw(self.claim_flaw);
+        if let Some(signer) = self.signer(id) {
+            seed = seed.signing(signer, []);
+        }
+
+        let SeedFiles { notes, pins } = self.seed_files.get(&id).cloned().unwrap_or_default();
+        let kept = &self.disks.entry(id).or_default().kept;
+        let records = kept.registry.iter().map(|(peer, record)| (*peer, record.clone()));
+        seed.recalling(notes, pins)
+            .recovered(kept.standing, kept.founders.iter().copied(), records)
+            .with_claims(kept.claims.values().cloned())
+            .with_last_holders(kept.last_holders.clone(), kept.missed_holders)
+            .with_lists(kept.lists.clone())
+    }
+
+    /// Makes the machine of a peer from the node's files and the disk of its replica.
+    fn load_peer(&mut self, id: NodeId, config: PeerConfig, rng_seed: u64) -> PeerMachine {
+        let has_seeds = config.network.has_seeds();
+        let store = self.replica_disks.entry(id).or_default().kept.store();
+
+        let mut peer = PeerMachine::new(config, rng_seed)
+            .with_claim_flaw(self.claim_flaw)
+            .with_order_flaw(self.order_flaw);
+        if let Some(shared) = &self.shared {
+            peer = peer.sharing(shared);
+        }
+        if let Some(signer) = self.signer(id) {
+            peer = peer.signing(signer);
+        }
+
+        // The small files have what the last process knew about the seeds and the other peers.
+        if has_seeds {
+            let SeedFiles { notes, pins } = self.seed_files.get(&id).cloned().unwrap_or_default();
+            peer = peer.recalling(notes, pins);
+        }
+        let PeerFiles { lineage, neighbours } =
+            self.peer_files.get(&id).cloned().unwrap_or_default();
+        peer = peer.with_lineage(&lineage);
+        if self.keeps_neighbours {
+            peer = peer.linked_before(neighbours);
+        }
+
+        peer.recovered(store)
     }
 
     /// Plants a defect in all processes, also in those that run.
@@ -340,8 +382,11 @@ impl World {
         self.plant_both(flaw, OrderFlaw::None);
     }
 
+    /// Plants a defect of the claims and one of the order in all processes, also in those that run.
     pub fn plant_both(&mut self, flaw: ClaimFlaw, of_order: OrderFlaw) {
-        (self.claim_flaw, self.order_flaw) = (flaw, of_order);
+        self.claim_flaw = flaw;
+        self.order_flaw = of_order;
+
         for node in &mut self.nodes {
             node.body = node.body.take().map(|body| match body {
                 Body::Seed(seed) => Body::Seed(Box::new(seed.with_claim_flaw(flaw))),
@@ -353,34 +398,38 @@ impl World {
         }
     }
 
+    /// Begins a new life of a node with this machine, and gives the machine its first inputs. It
+    /// does nothing unless the node is down.
     fn launch(&mut self, id: NodeId, body: Body) {
         let node = &mut self.nodes[id];
         if node.state != State::Down {
             return;
         }
-        let (life, ahead) = (node.life + 1, node.ahead);
-        let (disks_lost, disk_lost_at) = (node.disks_lost, node.disk_lost_at);
-        let fresh = Node::new(node.addr, node.kind.clone());
+
+        // Only the offset of the clock and the history of the disk outlast a process.
+        let life = node.life + 1;
         *node = Node {
             life,
-            ahead,
-            disks_lost,
-            disk_lost_at,
+            ahead: node.ahead,
+            disks_lost: node.disks_lost,
+            disk_lost_at: node.disk_lost_at,
             state: State::Up,
             body: Some(body),
-            ..fresh
+            ..Node::new(node.addr, node.kind.clone())
         };
-        let life = node.life;
         if let Some(checks) = &mut self.checks {
             checks.stores.has_earlier_releases |=
                 self.old_nodes != 0 && self.old_version < VERSION_13;
         }
+
         self.note(id, || format!("== starts, life {life}"));
         self.mount_volume(id);
         self.give(id, Input::Start);
+
         // A host sends this once a program follows the members. Large networks have no programs,
         // and save the memory.
-        if !self.nodes[id].is_seed() && (self.checks.is_some() || self.replies.is_some()) {
+        let has_programs = self.checks.is_some() || self.replies.is_some();
+        if has_programs && !self.nodes[id].is_seed() {
             self.command(id, ToPeerMachine::FollowMembers);
         }
     }
@@ -394,7 +443,7 @@ impl World {
         self.end(id);
     }
 
-    /// Confirmed registrations must be on enough disks.
+    /// Checks that the confirmed registrations are on enough disks.
     fn check_disks(&mut self) {
         if let Some(checks) = &mut self.checks {
             checks.disks(&self.disks);
@@ -434,29 +483,19 @@ impl World {
         self.replica_disks.entry(id).or_default().kept = copy;
     }
 
+    /// Ends a node's process, after a crash or when its machine has stopped.
     fn end(&mut self, id: NodeId) {
         self.tally_counters(id);
-        if let Some(network) = self.nodes[id].network() {
-            self.seed_files.entry(id).or_default().keep(network);
-        }
-        if let Some(peer) = self.nodes[id].peer() {
-            self.peer_files.insert(id, (peer.lineage(), peer.neighbours()));
-        }
-        if self.nodes[id].is_seed() {
-            self.disks.entry(id).or_default().crash(&mut self.rng);
-        } else if self.nodes[id].is_peer() {
-            let replica_disk = self.replica_disks.entry(id).or_default();
-            replica_disk.crash(&mut self.rng);
-            if let (Some(checks), Some(peer)) = (&mut self.checks, self.nodes[id].peer()) {
-                checks.stores.ends(peer.replica().store().name(), &replica_disk.kept.context());
-            }
-        }
+        self.leave_data_on_disk(id);
+
         if let Some(checks) = &mut self.checks {
             checks.ended(&self.nodes[id].addr);
         }
         if let Some(programs) = &mut self.programs {
             programs.peer_ended(id, self.now);
         }
+
+        // All that the process had in memory is lost.
         self.drop_queues(id);
         if let Some(processors) = &mut self.processors {
             processors.drop_work(id);
@@ -466,11 +505,37 @@ impl World {
         node.body = None;
         node.backlog.clear();
         node.wake = None;
+
+        // The kernel closes its connections.
         for side in std::mem::take(&mut node.conns).into_values() {
             self.hang_up(side);
         }
+
         if self.nodes[id].is_seed() && !self.disks_survive {
             self.lose_disk(id);
+        }
+    }
+
+    /// Decides what the next process of a node finds, when the present one ends. The small files
+    /// have the machine's last state. Of the unsynced writes only a random first part stays.
+    fn leave_data_on_disk(&mut self, id: NodeId) {
+        let node = &self.nodes[id];
+        if let Some(network) = node.network() {
+            self.seed_files.entry(id).or_default().keep(network);
+        }
+        if let Some(peer) = node.peer() {
+            self.peer_files
+                .insert(id, PeerFiles { lineage: peer.lineage(), neighbours: peer.neighbours() });
+        }
+
+        if node.is_seed() {
+            self.disks.entry(id).or_default().crash(&mut self.rng);
+        } else if node.is_peer() {
+            let replica_disk = self.replica_disks.entry(id).or_default();
+            replica_disk.crash(&mut self.rng);
+            if let (Some(checks), Some(peer)) = (&mut self.checks, node.peer()) {
+                checks.stores.ends(peer.replica().store().name(), &replica_disk.kept.context());
+            }
         }
     }
 
@@ -484,14 +549,16 @@ impl World {
     }
 
     /// Continues the process like SIGCONT. All inputs that arrived meanwhile and all late timers
-    /// are due at once, in random order.
+    /// are due at once. A random draw decides whether the timers or the inputs come first.
     pub fn resume(&mut self, id: NodeId) {
         if self.nodes[id].state != State::Hung {
             return;
         }
+
         self.note(id, || "== goes on".to_owned());
         self.nodes[id].state = State::Up;
         self.transmit_at(self.now);
+
         if self.rng.random() {
             self.tick_if_due(id);
         }
@@ -502,7 +569,11 @@ impl World {
         }
         self.rearm(id);
     }
+}
 
+/// The turns of the machines.
+impl World {
+    /// Gives a machine the command of a program or an operator.
     pub fn command(&mut self, id: NodeId, command: impl Into<ToPeerMachine>) {
         self.give(id, Input::Command(command.into()));
     }
@@ -524,78 +595,99 @@ impl World {
         }
     }
 
+    /// Runs one turn of a node's machine: it handles the input now, and the world carries out the
+    /// effects.
     pub(super) fn feed(&mut self, id: NodeId, input: Input) {
-        let now = self.now;
+        self.observe_input(id, &input);
+
+        // The machine sees the time of its own clock.
         let node = &mut self.nodes[id];
-        self.trace.feed((now, id, &input));
-        self.trace.line(now, &node.addr, || shortened(format_args!("<- {input:?}")));
-        if let Some(checks) = &mut self.checks {
-            checks.before(now, id, node, &input);
-        }
-        if let Some(programs) = &mut self.programs {
-            programs.before_input(now, &input);
-        }
-        if let Some(watch) = &mut self.watch {
-            watch.turns += 1;
-        }
-        if let Some(processors) = &mut self.processors {
-            processors.charge_input(&input);
-        }
-        let clock = node.clock(now);
+        let clock = node.clock(self.now);
         let Some(body) = &mut node.body else { return };
         let mut effects = std::mem::take(&mut self.effects);
         body.handle(clock, input, &mut effects);
-        if let Some(processors) = &mut self.processors {
-            processors.charge_visits();
-        }
-        if let Some(checks) = &mut self.checks {
-            let disk = self.replica_disks.get(&id).map(|replica_disk| replica_disk.kept.context());
-            checks.after(now, id, node, &effects, disk.as_ref(), &mut self.tally);
-        }
-        self.trace_violations();
-        if let Some(programs) = &mut self.programs {
-            programs.observe(self.now, id, &self.nodes[id], &effects);
-        }
+        self.observe_turn(id, &effects);
+
+        // An effect may end the process. The later ones then do not happen.
         for effect in effects.drain(..) {
             if self.nodes[id].state != State::Down {
                 self.apply(id, effect);
             }
         }
         self.effects = effects;
+
         self.rearm(id);
     }
 
-    fn apply(&mut self, id: NodeId, effect: Effect) {
-        let addr = self.nodes[id].addr;
-        self.trace.feed(&effect);
-        self.trace.line(self.now, &addr, || match &effect {
+    /// Shows an input to the trace, the checkers and the counters, before the machine gets it.
+    fn observe_input(&mut self, id: NodeId, input: &Input) {
+        let node = &self.nodes[id];
+        self.trace.feed((self.now, id, input));
+        self.trace.line(self.now, &node.addr, || shortened(format_args!("<- {input:?}")));
+
+        if let Some(checks) = &mut self.checks {
+            checks.before(self.now, id, node, input);
+        }
+        if let Some(programs) = &mut self.programs {
+            programs.before_input(self.now, input);
+        }
+
+        if let Some(watch) = &mut self.watch {
+            watch.turns += 1;
+        }
+        if let Some(processors) = &mut self.processors {
+            processors.charge_input(input);
+        }
+    }
+
+    /// Charges for the work of a turn, and shows all its effects to the checkers before any of them
+    /// happens.
+    fn observe_turn(&mut self, id: NodeId, effects: &[Effect]) {
+        if let Some(processors) = &mut self.processors {
+            processors.charge_visits();
+        }
+
+        if let Some(checks) = &mut self.checks {
+            let disk = self.replica_disks.get(&id).map(|replica_disk| replica_disk.kept.context());
+            checks.after(self.now, id, &self.nodes[id], effects, disk.as_ref(), &mut self.tally);
+        }
+        self.trace_violations();
+
+        if let Some(programs) = &mut self.programs {
+            programs.observe(self.now, id, &self.nodes[id], effects);
+        }
+    }
+
+    /// Shows one effect to the trace and the counters.
+    fn observe_effect(&mut self, id: NodeId, effect: &Effect) {
+        self.trace.feed(effect);
+        self.trace.line(self.now, &self.nodes[id].addr, || match effect {
             Effect::Log(event) => format!("   {event}"),
             Effect::Reply(reply) => shortened(format_args!("-> {reply:?}")),
             effect => shortened(format_args!("-> {effect:?}")),
         });
+
         if let Some(processors) = &mut self.processors {
-            processors.charge_effect(&effect);
+            processors.charge_effect(effect);
         }
-        if let Some(watch) = &mut self.watch {
-            match &effect {
-                Effect::Log(event) => watch.log(event),
-                Effect::Persist { .. } => watch.disk_writes += 1,
-                Effect::Reply(ToHost::Delivered(delivered)) => {
-                    if let Some(message) = delivered.in_turn() {
-                        watch.deliver(self.now, message.id);
-                    }
+
+        let Some(watch) = &mut self.watch else { return };
+        match effect {
+            Effect::Log(event) => watch.log(event),
+            Effect::Persist { .. } => watch.disk_writes += 1,
+            Effect::Reply(ToHost::Delivered(delivered)) => {
+                if let Some(message) = delivered.in_turn() {
+                    watch.deliver(self.now, message.id);
                 }
-                _ => {}
             }
+            _ => {}
         }
-        if let (Some(clients), Effect::Reply(reply)) = (&mut self.clients, &effect)
-            && clients.hear(&self.nodes[id], (id, self.nodes[id].life), reply)
-        {
-            return;
-        }
-        if let (Some(replies), Effect::Reply(reply)) = (&mut self.replies, &effect) {
-            replies.push((self.now, id, reply.clone()));
-        }
+    }
+
+    /// Carries out one effect of a node's machine, as its host would.
+    fn apply(&mut self, id: NodeId, effect: Effect) {
+        self.observe_effect(id, &effect);
+
         match effect {
             Effect::Open { conn, to, hello, within, patience } => {
                 self.dial(id, conn, to, hello, within, patience)
@@ -612,86 +704,129 @@ impl World {
                     self.hang_up(side);
                 }
             }
-            Effect::Persist { .. } if has_node(self.hung_disks, id) => {
-                let life = self.nodes[id].life;
-                self.schedule(self.now + DISK_STALL, Action::DiskStalls { node: id, life });
-            }
-            Effect::Persist { batch, changes } => {
-                let life = self.nodes[id].life;
-                let slowness = self.slow_disks.get(&id).copied().unwrap_or_default();
-                let done = self.now + self.draw(self.conditions.disk) + slowness;
-                let is_seed = self.nodes[id].is_seed();
-                let (mut records, mut writes) = (Vec::new(), Vec::new());
-                for change in changes {
-                    match change {
-                        Change::Registry(change) => records.push(change),
-                        Change::Store(change) => writes.push(change),
-                    }
-                }
-                if let Some(volume) = self.volumes.get_mut(&id) {
-                    writes = volume.admit(writes);
-                }
-                let busy_until = if is_seed {
-                    let disk = self.disks.entry(id).or_default();
-                    disk.write(batch, records);
-                    &mut disk.busy_until
-                } else {
-                    let replica_disk = self.replica_disks.entry(id).or_default();
-                    replica_disk.write(batch, writes);
-                    &mut replica_disk.busy_until
-                };
-                let done = done.max(*busy_until);
-                *busy_until = done;
-                self.schedule(done, Action::Persisted { node: id, life, batch });
-            }
-            Effect::Reply(ToHost::Stored { token, reply }) => {
-                self.tally.one("store answers");
-                if let Some(seen) = seen_of(&reply) {
-                    self.sessions.insert(token, seen.clone());
-                }
-            }
+            Effect::Persist { batch, changes } => self.begin_write(id, batch, changes),
+            Effect::Reply(reply) => self.pass_on_reply(id, &reply),
             Effect::Stopped => {
                 self.note(id, || "== has left".to_owned());
                 self.end(id);
                 self.nodes[id].left = true;
             }
-            Effect::Log(_) | Effect::Reply(_) => {}
+            Effect::Log(_) => {}
         }
     }
 
+    /// Passes a peer's reply to the simulated programs and to the test.
+    fn pass_on_reply(&mut self, id: NodeId, reply: &ToHost) {
+        // The test does not get the answers to the requests of these clients.
+        if let Some(clients) = &mut self.clients {
+            let is_theirs = clients.hear(&self.nodes[id], (id, self.nodes[id].life), reply);
+            if is_theirs {
+                return;
+            }
+        }
+
+        if let Some(replies) = &mut self.replies {
+            replies.push(Replied { at: self.now, peer: id, reply: reply.clone() });
+        }
+
+        // A client of the store sends the metadata of this answer with its next request.
+        if let ToHost::Stored { token, reply } = reply {
+            self.tally.one("store answers");
+            if let Some(seen) = seen_of(reply) {
+                self.sessions.insert(*token, seen.clone());
+            }
+        }
+    }
+
+    /// Writes a batch of changes to a node's disk, and schedules its sync. Until then a crash may
+    /// lose it.
+    fn begin_write(&mut self, id: NodeId, batch: u64, changes: Vec<Change>) {
+        // A disk that hangs loses the batch, and the host reports the stall after a while.
+        let life = self.nodes[id].life;
+        if has_node(self.hung_disks, id) {
+            return self.schedule(self.now + DISK_STALL, Action::DiskStalls { node: id, life });
+        }
+
+        let mut records = Vec::new();
+        let mut writes = Vec::new();
+        for change in changes {
+            match change {
+                Change::Registry(change) => records.push(change),
+                Change::Store(change) => writes.push(change),
+            }
+        }
+        if let Some(volume) = self.volumes.get_mut(&id) {
+            writes = volume.admit(writes);
+        }
+
+        let slowness = self.slow_disks.get(&id).copied().unwrap_or_default();
+        let earliest = self.now + self.draw(self.conditions.disk) + slowness;
+        let synced = if self.nodes[id].is_seed() {
+            self.disks.entry(id).or_default().write(batch, records, earliest)
+        } else {
+            self.replica_disks.entry(id).or_default().write(batch, writes, earliest)
+        };
+        self.schedule(synced, Action::Persisted { node: id, life, batch });
+    }
+
+    /// Makes a batch durable, and reports that to the node's machine.
+    fn finish_write(&mut self, id: NodeId, batch: u64) {
+        if self.nodes[id].is_seed() {
+            self.disks.entry(id).or_default().sync(batch);
+            self.check_disks();
+        } else {
+            self.replica_disks.entry(id).or_default().sync(batch);
+            self.report_room(id);
+        }
+
+        // Only a slow disk reports the time of its sync.
+        if let Some(took) = self.slow_disks.get(&id) {
+            self.give(id, Input::DiskSynced(*took));
+        }
+        self.give(id, Input::Persisted { batch });
+    }
+
+    /// Handles the event of a machine's timer, unless an earlier one has replaced it.
     fn wake(&mut self, id: NodeId, life: u32, due: Time) {
         let node = &mut self.nodes[id];
         if node.life != life || node.wake != Some(due) {
             return;
         }
         node.wake = None;
-        if node.is_up() && self.processors.is_some() {
+
+        // A process that hangs gets its tick when it is resumed.
+        if !node.is_up() {
+            return;
+        }
+        if self.processors.is_some() {
             self.line_up(id);
-        } else if node.is_up() {
+        } else {
             self.tick_if_due(id);
             self.rearm(id);
         }
     }
 
     pub(super) fn tick_if_due(&mut self, id: NodeId) {
-        let wanted = self.nodes[id].wake_at();
-        if wanted.is_some_and(|at| at <= self.now) {
-            let node = &mut self.nodes[id];
-            let again = node.ticked == Some(self.now);
-            node.ticked = Some(self.now);
-            node.spins = if again { node.spins + 1 } else { 0 };
-            assert!(node.spins < MAX_SPINS, "{} wants a tick at {} for ever", node.addr, self.now);
-            self.feed(id, Input::Tick);
+        let node = &mut self.nodes[id];
+        if node.wake_at().is_none_or(|at| at > self.now) {
+            return;
         }
+
+        // A machine that always requests another tick at once would stop the time of the run.
+        let is_same_instant = node.ticked == Some(self.now);
+        node.ticked = Some(self.now);
+        node.spins = if is_same_instant { node.spins + 1 } else { 0 };
+        assert!(node.spins < MAX_SPINS, "{} wants a tick at {} for ever", node.addr, self.now);
+
+        self.feed(id, Input::Tick);
     }
 
     /// Queues the machine's next tick if it is earlier than the queued one.
     pub(super) fn rearm(&mut self, id: NodeId) {
-        let now = self.now;
         let node = &mut self.nodes[id];
         let Some(at) = node.wake_at() else { return };
-        let at = at.max(now);
-        if node.wake.is_none_or(|set| at < set) {
+        let at = at.max(self.now);
+        if node.wake.is_none_or(|queued| at < queued) {
             node.wake = Some(at);
             let life = node.life;
             self.schedule(at, Action::Wake { node: id, life, due: at });
@@ -706,7 +841,10 @@ impl World {
             self.rng.random_range(delay.min..=delay.max)
         }
     }
+}
 
+/// The records of a run, and views of its nodes.
+impl World {
     /// Adds the new violations to the trace.
     fn trace_violations(&mut self) {
         let Some(checks) = &mut self.checks else { return };
@@ -723,32 +861,28 @@ impl World {
 
     /// Adds the counters of a peer's process to the tally.
     pub fn tally_counters(&mut self, id: NodeId) {
-        let Some(counters) = self.nodes[id].peer().map(|peer| peer.counters().clone()) else {
-            return;
-        };
+        let Some(peer) = self.nodes[id].peer() else { return };
+
+        let counters = peer.counters();
         self.tally.add("duplicates", counters.duplicates);
         self.tally.add("prunes", counters.prunes);
         self.tally.add("grafts", counters.grafts);
         self.tally.add("wants", counters.wants);
         self.tally.add("resent", counters.resent);
         self.tally.add("sync rounds", counters.sync.rounds);
-        let repairs = counters.sync.rounds.saturating_sub(counters.sync.matched);
-        self.tally.add("sync repairs", repairs);
-        if let Some(store) = self.nodes[id].peer().map(|peer| peer.replica().counters().clone()) {
-            self.tally.add("writes", store.written);
-            self.tally.add("writes repaired", store.repaired);
-            self.tally.add("snapshots", store.snapshots);
-            self.tally.add("requests behind", store.behind);
-        }
+        self.tally.add("sync repairs", counters.sync.rounds.saturating_sub(counters.sync.matched));
+
+        let store = peer.replica().counters();
+        self.tally.add("writes", store.written);
+        self.tally.add("writes repaired", store.repaired);
+        self.tally.add("snapshots", store.snapshots);
+        self.tally.add("requests behind", store.behind);
     }
 
     /// The running peers among these nodes, each with its neighbours.
     pub fn neighbours_of(&self, ids: &[NodeId]) -> Vec<(Addr, Vec<Addr>)> {
-        let named = ids.iter().filter_map(|id| {
-            let node = &self.nodes[*id];
-            Some((node.addr, node.peer()?.neighbours()))
-        });
-        named.collect()
+        let nodes = ids.iter().map(|id| &self.nodes[*id]);
+        nodes.filter_map(|node| Some((node.addr, node.peer()?.neighbours()))).collect()
     }
 
     /// The latest seed list in force at any running seed.
