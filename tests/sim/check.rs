@@ -14,7 +14,7 @@ use rumormill::proto::base::limits::Limit;
 use rumormill::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::proto::base::time::Time;
 use rumormill::proto::base::version_vector::VersionVector;
-use rumormill::proto::kv::request::StoreChange;
+use rumormill::proto::kv::request::{Reply, StoreChange};
 use rumormill::proto::machine::commands::{Delivery, ToHost};
 use rumormill::proto::machine::event::Event;
 use rumormill::proto::machine::interface::OpenFailure;
@@ -31,12 +31,18 @@ use super::stores::Stores;
 use super::tally::Tally;
 use super::wire::Side;
 
-/// The change of the store that a change on disk contains, if any.
-fn write_of(change: &Change) -> Option<StoreChange> {
-    match change {
-        Change::Store(change) => Some(change.clone()),
-        Change::Registry(_) => None,
+/// The changes of the store that the effects of a turn write to the disk.
+fn store_changes(effects: &[Effect]) -> Vec<StoreChange> {
+    let mut all = Vec::new();
+    for effect in effects {
+        let Effect::Persist { changes, .. } = effect else { continue };
+        for change in changes {
+            if let Change::Store(change) = change {
+                all.push(change.clone());
+            }
+        }
     }
+    all
 }
 
 /// A broken invariant.
@@ -56,10 +62,53 @@ impl fmt::Display for Violation {
 }
 
 /// A change of one record, as seeds log it.
-pub type Transition = (ChangeKind, Addr, Incarnation);
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Transition {
+    kind: ChangeKind,
+    peer: Addr,
+    incarnation: Incarnation,
+}
 
-/// One run of a process: the node, and how often it was started before.
-pub type ProcessId = (NodeId, u32);
+impl fmt::Display for Transition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the {} of {} in incarnation {}", self.kind.words(), self.peer, self.incarnation)
+    }
+}
+
+/// One run of a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ProcessId {
+    pub node: NodeId,
+    /// How often the node was started, including this time.
+    pub life: u32,
+}
+
+/// The turn of a machine that is checked.
+#[derive(Clone, Copy)]
+pub struct Turn<'a> {
+    pub now: Time,
+    pub id: NodeId,
+    pub node: &'a Node,
+}
+
+impl Turn<'_> {
+    fn process(self) -> ProcessId {
+        ProcessId { node: self.id, life: self.node.life }
+    }
+}
+
+/// The peer that runs at an address.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct RunningPeer {
+    life: u32,
+    incarnation: Incarnation,
+}
+
+/// A connection of a seed to a peer that has opened or failed.
+struct Probe {
+    at: Time,
+    result: ProbeResult,
+}
 
 /// The result of a seed's own connection to a peer.
 #[derive(Clone, Copy, Debug)]
@@ -92,24 +141,30 @@ pub struct Publication {
 
 /// The data that the checker keeps of a run.
 pub struct Checks {
+    /// The quorum of the seeds, until a disk has a seed list.
     quorum: usize,
     /// True in a network without seeds, where peers remove each other.
     pub open: bool,
     pub violations: Vec<Violation>,
+    /// The number of violations that [`Checks::unseen`] has returned.
     seen: usize,
     /// The time of the last fault, once the run is calm.
     pub calm_since: Option<Time>,
+    /// The address of each connection that a seed is opening.
     dials: SortedMap<(NodeId, Conn), Addr>,
-    probe_results: HashMap<(NodeId, Addr), Vec<(Time, ProbeResult)>>,
+    /// The recent probes, by seed and peer.
+    probes: HashMap<(NodeId, Addr), Vec<Probe>>,
     /// Seeds that voted for each change after a probe of their own.
     votes: HashMap<Transition, SortedSet<NodeId>>,
+    /// The commits that each process has logged.
     logged: HashSet<(ProcessId, Transition)>,
+    /// The commits that any process has logged.
     committed: HashSet<Transition>,
     /// The last incarnation of each peer that a quorum of seeds confirmed.
-    answered: SortedMap<Addr, Incarnation>,
-    /// Which process at an address had which incarnation, and which one runs there now.
+    confirmed: SortedMap<Addr, Incarnation>,
+    /// Which life of the node at an address had which incarnation.
     lives: HashMap<(Addr, Incarnation), u32>,
-    running: HashMap<Addr, (u32, Incarnation)>,
+    running: HashMap<Addr, RunningPeer>,
     /// Messages sent over each link and direction, and whether the last copy was lost.
     sent: HashMap<(Side, MessageId), bool>,
     /// Whether a peer has had no room for a message that arrived, and so needs it again.
@@ -125,6 +180,7 @@ pub struct Checks {
 }
 
 impl Checks {
+    /// A checker that has seen nothing, for a network whose seeds have this quorum.
     pub fn new(quorum: usize) -> Self {
         Self {
             quorum,
@@ -133,11 +189,11 @@ impl Checks {
             seen: 0,
             calm_since: None,
             dials: SortedMap::new(),
-            probe_results: HashMap::new(),
+            probes: HashMap::new(),
             votes: HashMap::new(),
             logged: HashSet::new(),
             committed: HashSet::new(),
-            answered: SortedMap::new(),
+            confirmed: SortedMap::new(),
             lives: HashMap::new(),
             running: HashMap::new(),
             sent: HashMap::new(),
@@ -157,6 +213,7 @@ impl Checks {
         new
     }
 
+    /// Records a violation, unless its invariant has [`KEPT`] of them already.
     pub fn violate(&mut self, invariant: u8, whose: Addr, what: String) {
         let same = self.violations.iter().filter(|violation| violation.invariant == invariant);
         if same.count() < KEPT {
@@ -166,23 +223,35 @@ impl Checks {
 
     /// True if that change was ever logged as committed.
     pub fn was_committed(&self, kind: ChangeKind, peer: &Addr) -> bool {
-        self.committed.iter().any(|(committed, whose, _)| *committed == kind && whose == peer)
+        self.committed.iter().any(|change| change.kind == kind && change.peer == *peer)
     }
 
-    /// Called before a node handles an input.
-    pub fn before(&mut self, now: Time, id: NodeId, node: &Node, input: &Input) {
+    /// Whether the last fault is so long ago that no running peer may be declared dead.
+    fn is_calm(&self, now: Time) -> bool {
+        self.calm_since.is_some_and(|since| now > since + AFTERMATH)
+    }
+
+    /// Called before a node handles an input. If the input ends a dial of a seed, it records the
+    /// result as a probe, by which the seed's next votes are judged.
+    pub fn before(&mut self, turn: Turn<'_>, input: &Input) {
+        let Turn { now, id, node } = turn;
         if !node.is_seed() {
             return;
         }
-        let (conn, probe_result) = match input {
+
+        let (conn, result) = match input {
+            // The dials of the seed's last process have ended with it.
             Input::Start => {
                 self.dials.retain(|(seed, _), _| *seed != id);
                 return;
             }
-            Input::Opened { conn, welcome, .. } => {
-                let (incarnation, leaving) = (welcome.incarnation, welcome.leaving);
-                (conn, ProbeResult::Answered { incarnation, leaving })
-            }
+            Input::Opened { conn, welcome, .. } => (
+                conn,
+                ProbeResult::Answered {
+                    incarnation: welcome.incarnation,
+                    leaving: welcome.leaving,
+                },
+            ),
             Input::OpenFailed {
                 conn,
                 error: OpenFailure::Base(OpenError::Refused(_)) | OpenFailure::Stranger(_),
@@ -190,88 +259,67 @@ impl Checks {
             Input::OpenFailed { conn, .. } => (conn, ProbeResult::Nothing),
             _ => return,
         };
+
         if let Some(peer) = self.dials.remove(&(id, *conn)) {
-            let probe_results = self.probe_results.entry((id, peer)).or_default();
-            probe_results.retain(|(at, _)| now.since(*at) <= FRESH);
-            probe_results.push((now, probe_result));
+            let probes = self.probes.entry((id, peer)).or_default();
+            probes.retain(|probe| now.since(probe.at) <= FRESH);
+            probes.push(Probe { at: now, result });
         }
     }
 
-    /// Called after a node has handled an input with these effects.
+    /// Checks the effects of a turn, after the node has handled its input. `disk` is the version
+    /// vector on the disk of a peer's replica.
     pub fn after(
         &mut self,
-        now: Time,
-        id: NodeId,
-        node: &Node,
+        turn: Turn<'_>,
         effects: &[Effect],
         disk: Option<&VersionVector>,
         tally: &mut Tally,
     ) {
-        let before = self.running.get(&node.addr).copied();
-        if let Some(incarnation) = node.incarnation()
-            && before != Some((node.life, incarnation))
-        {
-            self.running.insert(node.addr, (node.life, incarnation));
-            if let Some(life) = self.lives.insert((node.addr, incarnation), node.life)
-                && life != node.life
-            {
-                let what = format!("takes incarnation {incarnation}, which life {life} had");
-                self.violate(3, node.addr, what);
-            }
-        }
+        let node = turn.node;
+        let before_turn = self.running.get(&node.addr).copied();
+        self.check_incarnation(node);
+
         // One turn may answer several clients. Each answer is judged by all writes of the turn.
-        let mut writes: Vec<StoreChange> = Vec::new();
-        for effect in effects {
-            if let Effect::Persist { changes, .. } = effect {
-                writes.extend(changes.iter().filter_map(write_of));
-            }
-        }
-        let store = node.peer().map(|peer| peer.replica().store());
-        if let Some(what) = store.and_then(|store| self.stores.keeps(store, &writes)) {
+        if let Some(peer) = node.peer()
+            && let Some(what) =
+                self.stores.check_changes(peer.replica().store(), &store_changes(effects))
+        {
             self.violate(7, node.addr, what);
         }
+
         for effect in effects {
             match effect {
                 Effect::Open { conn, to, .. } if node.is_seed() => {
-                    self.dials.insert((id, *conn), *to);
+                    self.dials.insert((turn.id, *conn), *to);
                 }
-                Effect::Log(event) => self.logs(now, id, node, event, tally),
+                Effect::Log(event) => self.check_event(turn, event, tally),
                 Effect::Reply(ToHost::Delivered(delivered)) => {
                     if let Some(message) = delivered.in_turn() {
-                        self.delivers(now, id, node, message, tally);
+                        self.check_delivery(turn, message, tally);
                     }
                 }
                 Effect::Reply(ToHost::Registered) => {
-                    self.registered.entry((id, node.life)).or_insert(now);
+                    self.registered.entry(turn.process()).or_insert(turn.now);
+
                     // In the same turn the peer may receive the record of its own death and raise
                     // its incarnation. The seeds confirmed the earlier one.
-                    let incarnation = before.map_or(0, |(_, incarnation)| incarnation);
-                    self.answered.insert(node.addr, incarnation);
+                    let incarnation = before_turn.map_or(0, |peer| peer.incarnation);
+                    self.confirmed.insert(node.addr, incarnation);
                 }
-                Effect::Reply(ToHost::Member(diff))
-                    if diff.before.alive().is_some()
-                        && diff
-                            .after
-                            .record
-                            .as_ref()
-                            .is_some_and(|record| record.status == Status::Dead) =>
-                {
-                    let peer = &diff.address;
-                    // Peers without seeds decide one death at a time, so the log counts deaths
-                    // there.
-                    let is_calm = self.calm_since.is_some_and(|since| now > since + AFTERMATH);
-                    if is_calm && self.open && self.running.contains_key(peer) {
-                        let what = format!("drops {peer}, which runs and can be reached");
-                        self.violate(4, node.addr, what);
+                Effect::Reply(ToHost::Member(diff)) => {
+                    let is_dead = diff
+                        .after
+                        .record
+                        .as_ref()
+                        .is_some_and(|record| record.status == Status::Dead);
+                    if is_dead && diff.before.alive().is_some() {
+                        self.check_death_at_peer(turn, &diff.address);
                     }
                 }
                 Effect::Reply(ToHost::Stored { token, reply }) => {
-                    if let (Some(peer), Some(disk)) = (node.peer(), disk) {
-                        let store = peer.replica().store();
-                        let wrong = self.stores.answers(*token, reply, store, disk);
-                        if let Some(what) = wrong.or_else(|| self.stores.judge(store)) {
-                            self.violate(7, node.addr, what);
-                        }
+                    if let Some(disk) = disk {
+                        self.check_store_answer(node, *token, reply, disk);
                     }
                 }
                 _ => {}
@@ -279,36 +327,80 @@ impl Checks {
         }
     }
 
-    /// A confirmed registration must be known to every quorum of seeds that may vote, even after a
-    /// minority of the disks is lost (invariant 2).
+    /// Records the present incarnation of a peer. No earlier process at its address may have had it
+    /// (invariant 3).
+    fn check_incarnation(&mut self, node: &Node) {
+        let Some(incarnation) = node.incarnation() else { return };
+        let running = RunningPeer { life: node.life, incarnation };
+        if self.running.get(&node.addr) == Some(&running) {
+            return;
+        }
+
+        self.running.insert(node.addr, running);
+        if let Some(life) = self.lives.insert((node.addr, incarnation), node.life)
+            && life != node.life
+        {
+            let what = format!("takes incarnation {incarnation}, which life {life} had");
+            self.violate(3, node.addr, what);
+        }
+    }
+
+    /// A peer has marked a member as dead. In a calm network that member may not run (invariant 4).
+    fn check_death_at_peer(&mut self, turn: Turn<'_>, member: &Addr) {
+        // Without seeds each peer decides by itself. With seeds `check_commit` judges the deaths.
+        if self.open && self.is_calm(turn.now) && self.running.contains_key(member) {
+            let what = format!("drops {member}, which runs and can be reached");
+            self.violate(4, turn.node.addr, what);
+        }
+    }
+
+    /// Checks a peer's answer to a client of the store, and then all values of its replica
+    /// (invariant 7).
+    fn check_store_answer(&mut self, node: &Node, token: u64, reply: &Reply, disk: &VersionVector) {
+        let Some(peer) = node.peer() else { return };
+        let store = peer.replica().store();
+        let wrong_answer = self.stores.check_answer(token, reply, store, disk);
+        if let Some(what) = wrong_answer.or_else(|| self.stores.judge(store)) {
+            self.violate(7, node.addr, what);
+        }
+    }
+
+    /// Checks the disks of the seeds after one of them has changed. A confirmed registration must
+    /// be known to every quorum of seeds that may vote, even after a minority of the disks is lost
+    /// (invariant 2).
     pub fn disks(&mut self, disks: &SortedMap<NodeId, Disk<SeedState>>) {
-        let mut forgotten = Vec::new();
+        // The list in force is the latest one on any disk. Without one, all seeds count.
         let lists = disks.values().filter_map(|disk| disk.kept.lists.lists.last());
         let in_force = lists.max_by_key(|list| list.number);
         let quorum = in_force.map_or(self.quorum, SeedList::quorum);
-        let is_seed = |id: &NodeId| {
-            let place = u8::try_from(*id).unwrap_or(u8::MAX);
-            in_force.is_none_or(|list| list.contains(&seed_addr(place)))
-        };
-        for (peer, incarnation) in &self.answered {
-            let voting = disks
-                .iter()
-                .filter(|(id, _)| is_seed(id))
-                .map(|(_, disk)| &disk.kept)
-                .filter(|kept| kept.standing == BootstrapStage::Voting);
-            let ignorant = voting.filter(|kept| !kept.knows(peer, *incarnation)).count();
-            let known = disks.values().any(|disk| disk.kept.knows(peer, *incarnation));
-            if ignorant >= quorum || !known {
-                forgotten.push((*peer, *incarnation, ignorant));
+
+        let mut voters = Vec::new();
+        for (id, disk) in disks {
+            let addr = || seed_addr(u8::try_from(*id).unwrap_or(u8::MAX));
+            let is_listed = in_force.is_none_or(|list| list.contains(&addr()));
+            if is_listed && disk.kept.standing == BootstrapStage::Voting {
+                voters.push(&disk.kept);
             }
         }
-        for (peer, incarnation, ignorant) in forgotten {
-            let what = format!(
-                "was answered for in incarnation {incarnation}, and {ignorant} seeds that vote know \
-                 nothing of it"
-            );
+
+        // A registration is forgotten if the voters without it are a quorum, or if no disk has it.
+        let mut forgotten = Vec::new();
+        for (&peer, &incarnation) in &self.confirmed {
+            let ignorant = voters.iter().filter(|kept| !kept.knows(&peer, incarnation)).count();
+            let is_on_a_disk = disks.values().any(|disk| disk.kept.knows(&peer, incarnation));
+            if ignorant >= quorum || !is_on_a_disk {
+                let what = format!(
+                    "was answered for in incarnation {incarnation}, and {ignorant} seeds that vote know \
+                     nothing of it"
+                );
+                forgotten.push((peer, what));
+            }
+        }
+
+        // Each one is reported only once.
+        for (peer, what) in forgotten {
             self.violate(2, peer, what);
-            self.answered.remove(&peer);
+            self.confirmed.remove(&peer);
         }
     }
 
@@ -317,33 +409,35 @@ impl Checks {
         self.running.remove(addr);
     }
 
-    fn logs(&mut self, now: Time, id: NodeId, node: &Node, event: &Event, tally: &mut Tally) {
+    /// Handles a line of a node's log. It checks the votes and the commits of seeds, and counts
+    /// other events in the tally.
+    fn check_event(&mut self, turn: Turn<'_>, event: &Event, tally: &mut Tally) {
         // The log level does not matter: the checker also reads debug events.
         let event = if let Event::Aside(event) = event { event } else { event };
-        match event {
-            Event::Vote { on, peer, accept: true, incarnation, .. } => {
-                self.votes_yes(now, id, node, (*on, *peer, *incarnation));
+        match *event {
+            Event::Vote { on: kind, peer, accept: true, incarnation, .. } => {
+                self.check_accept(turn, Transition { kind, peer, incarnation });
             }
             Event::Vote { .. } => tally.one("votes against"),
             Event::OverLimit { limit: Limit::Early, .. } => self.has_lacked_room = true,
             Event::RegistrationCommitted { peer, incarnation, votes, of } => {
-                let join = (ChangeKind::Join, *peer, *incarnation);
-                self.commits(now, id, node, join, (*votes, *of), tally);
+                let join = Transition { kind: ChangeKind::Join, peer, incarnation };
+                self.check_commit(turn, join, votes, of, tally);
             }
             Event::DeadNodeCommitted { peer, incarnation, votes, of } => {
-                let death = (ChangeKind::Dead, *peer, *incarnation);
-                self.commits(now, id, node, death, (*votes, *of), tally);
+                let death = Transition { kind: ChangeKind::Dead, peer, incarnation };
+                self.check_commit(turn, death, votes, of, tally);
             }
             Event::LeaveCommitted { peer, incarnation, votes, of } => {
-                let leave = (ChangeKind::Leave, *peer, *incarnation);
-                self.commits(now, id, node, leave, (*votes, *of), tally);
+                let leave = Transition { kind: ChangeKind::Leave, peer, incarnation };
+                self.check_commit(turn, leave, votes, of, tally);
             }
             Event::Note { what: "seed list in force", .. } => tally.one("seed lists"),
             Event::Note { what: "no seed any more", .. } => tally.one("seeds taken out"),
             // The seed has emptied its registry, and logs the records that it fetches as a new
             // process does.
             Event::Note { what: "removed seed applies again", .. } => {
-                self.logged.retain(|(run, _)| *run != (id, node.life));
+                self.logged.retain(|(process, _)| *process != turn.process());
             }
             Event::RegistrationRejected { .. } => tally.one("rejected registrations"),
             Event::DeadNodeRejected { .. } => tally.one("rejected deaths"),
@@ -356,124 +450,143 @@ impl Checks {
         }
     }
 
-    /// A vote for a change must rest on a recent probe by the same seed (invariants 1 and 4).
-    fn votes_yes(&mut self, now: Time, id: NodeId, node: &Node, change: Transition) {
-        let (kind, peer, incarnation) = change;
-        if self.logged.contains(&((id, node.life), change)) {
-            return; // it has been judged by a quorum already
+    /// Checks a seed's vote for a change. It must rest on a recent probe by the same seed
+    /// (invariants 1 and 4). Only such a vote counts for the commit.
+    fn check_accept(&mut self, turn: Turn<'_>, change: Transition) {
+        // A change that this seed has committed has been judged by a quorum already.
+        if self.logged.contains(&(turn.process(), change)) {
+            return;
         }
-        let probe_results: Vec<ProbeResult> =
-            self.probe_results.get(&(id, peer)).map_or_else(Vec::new, |probe_results| {
-                let fresh = probe_results.iter().filter(|(at, _)| now.since(*at) <= FRESH);
-                fresh.map(|(_, probe_result)| *probe_result).collect()
-            });
-        let life = self.lives.get(&(peer, incarnation));
-        let supports = |probe_result: &ProbeResult| match (kind, *probe_result) {
-            (ChangeKind::Join, ProbeResult::Answered { incarnation: said, leaving }) => {
-                said == incarnation && !leaving
+
+        let probes = self.probes.get(&(turn.id, change.peer)).into_iter().flatten();
+        let fresh = probes.filter(|probe| turn.now.since(probe.at) <= FRESH);
+        let results: Vec<ProbeResult> = fresh.map(|probe| probe.result).collect();
+        if results.iter().any(|result| self.justifies(*result, change)) {
+            self.votes.entry(change).or_default().insert(turn.id);
+            return;
+        }
+
+        // If the peer answered and the seed still voted for its death, that is reported first, as
+        // the more serious violation.
+        let invariant = if change.kind == ChangeKind::Dead && !results.is_empty() { 4 } else { 1 };
+        self.violate(
+            invariant,
+            turn.node.addr,
+            format!("votes for {change}, having seen {results:?}"),
+        );
+    }
+
+    /// Whether a probe with this result justifies a vote for the change.
+    fn justifies(&self, result: ProbeResult, change: Transition) -> bool {
+        match (change.kind, result) {
+            (ChangeKind::Join, ProbeResult::Answered { incarnation, leaving }) => {
+                incarnation == change.incarnation && !leaving
             }
-            (ChangeKind::Leave, ProbeResult::Answered { incarnation: said, leaving }) => {
-                said == incarnation && leaving
+            (ChangeKind::Leave, ProbeResult::Answered { incarnation, leaving }) => {
+                incarnation == change.incarnation && leaving
             }
             // If another process answered at the peer's address, the reported one has ended.
-            (ChangeKind::Dead, ProbeResult::Answered { incarnation: said, .. }) => {
-                said != incarnation && self.lives.get(&(peer, said)) != life
+            (ChangeKind::Dead, ProbeResult::Answered { incarnation, .. }) => {
+                let answering_life = self.lives.get(&(change.peer, incarnation));
+                let reported_life = self.lives.get(&(change.peer, change.incarnation));
+                incarnation != change.incarnation && answering_life != reported_life
             }
             (ChangeKind::Dead, ProbeResult::Nothing) => true,
             (_, ProbeResult::Nothing | ProbeResult::Refused) => false,
-        };
-        if probe_results.iter().any(supports) {
-            self.votes.entry(change).or_default().insert(id);
-            return;
         }
-        // If the peer answered and the seed still voted for its death, that is reported first, as
-        // the more serious violation.
-        let invariant = if kind == ChangeKind::Dead && !probe_results.is_empty() { 4 } else { 1 };
-        let what = format!(
-            "votes for the {} of {peer} in incarnation {incarnation}, having seen {probe_results:?}",
-            kind.words()
-        );
-        self.violate(invariant, node.addr, what);
     }
 
-    fn commits(
+    /// Checks a commit that a seed has logged, with `logged_votes` votes of `seeds` seeds.
+    fn check_commit(
         &mut self,
-        now: Time,
-        id: NodeId,
-        node: &Node,
+        turn: Turn<'_>,
         change: Transition,
-        (said, of): (usize, usize),
+        logged_votes: usize,
+        seeds: usize,
         tally: &mut Tally,
     ) {
-        let (kind, peer, incarnation) = change;
-        let whose = format!("the {} of {peer} in incarnation {incarnation}", kind.words());
-        if !self.logged.insert(((id, node.life), change)) {
-            self.violate(1, node.addr, format!("logs {whose} twice"));
+        let seed = turn.node.addr;
+        let is_new_here = self.logged.insert((turn.process(), change));
+        if !is_new_here {
+            self.violate(1, seed, format!("logs {change} twice"));
         }
-        let votes = self.votes.get(&change).map_or(0, SortedSet::len).min(said);
-        // The quorum of the seed list under which the seeds voted.
-        let quorum = of / 2 + 1;
+
+        // The commit needs the quorum of the seed list under which the seeds voted (invariant 1).
+        // Only the votes count that a probe has justified.
+        let votes = self.votes.get(&change).map_or(0, SortedSet::len).min(logged_votes);
+        let quorum = seeds / 2 + 1;
         if votes < quorum {
-            self.violate(1, node.addr, format!("has {whose} with {votes} of {quorum} votes"));
+            self.violate(1, seed, format!("has {change} with {votes} of {quorum} votes"));
         }
-        if !self.committed.insert(change) {
+
+        // The rest applies once for each change, at the first seed that logs it.
+        let is_first = self.committed.insert(change);
+        if !is_first {
             return;
         }
-        tally.one(match kind {
+        tally.one(match change.kind {
             ChangeKind::Join => "registrations",
             ChangeKind::Leave => "leaves",
             ChangeKind::Dead => "deaths",
         });
-        let runs = self.running.get(&peer).map(|(life, _)| life);
-        let is_calm = self.calm_since.is_some_and(|since| now > since + AFTERMATH);
-        if kind == ChangeKind::Dead
-            && is_calm
-            && runs.is_some()
-            && runs == self.lives.get(&(peer, incarnation))
-        {
-            self.violate(4, node.addr, format!("has {whose}, which runs and can be reached"));
+
+        // A calm network declares no process dead that still runs (invariant 4).
+        let life = self.lives.get(&(change.peer, change.incarnation));
+        let still_runs =
+            self.running.get(&change.peer).is_some_and(|peer| Some(&peer.life) == life);
+        if change.kind == ChangeKind::Dead && still_runs && self.is_calm(turn.now) {
+            self.violate(4, seed, format!("has {change}, which runs and can be reached"));
         }
     }
 
-    /// A process delivers each message once, and only messages that were published (invariant 5).
-    fn delivers(
-        &mut self,
-        now: Time,
-        id: NodeId,
-        node: &Node,
-        delivery: &Delivery,
-        tally: &mut Tally,
-    ) {
+    /// Checks and records the delivery of a message. A process delivers each message once, and only
+    /// messages that were published (invariant 5).
+    fn check_delivery(&mut self, turn: Turn<'_>, delivery: &Delivery, tally: &mut Tally) {
+        let addr = turn.node.addr;
         let gossip = &delivery.gossip;
-        let what = || format!("message {} of {}", gossip.number, gossip.origin);
+        let message = || format!("message {} of {}", gossip.number, gossip.origin);
         if self.identity(gossip) != delivery.id {
-            self.violate(5, node.addr, format!("delivers {} under a wrong identity", what()));
+            self.violate(5, addr, format!("delivers {} under a wrong identity", message()));
         }
+
+        // A delivery that has come from no neighbour is the publication itself.
         if delivery.from.is_none() {
             tally.one("published");
-            let publication = Publication { at: now, origin: gossip.origin, number: gossip.number };
-            if gossip.origin != node.addr
-                || self.published.insert(delivery.id, publication).is_some()
-            {
-                self.violate(5, node.addr, format!("publishes {} again", what()));
+            let publication =
+                Publication { at: turn.now, origin: gossip.origin, number: gossip.number };
+            if gossip.origin != addr || self.published.insert(delivery.id, publication).is_some() {
+                self.violate(5, addr, format!("publishes {} again", message()));
             }
         } else if !self.published.contains_key(&delivery.id) {
-            self.violate(5, node.addr, format!("delivers {}, which nobody published", what()));
+            self.violate(5, addr, format!("delivers {}, which nobody published", message()));
         }
+
         tally.one("deliveries");
-        if !self.delivered.entry((id, node.life)).or_default().insert(delivery.id) {
-            self.violate(5, node.addr, format!("delivers {} twice", what()));
+        let is_first = self.delivered.entry(turn.process()).or_default().insert(delivery.id);
+        if !is_first {
+            self.violate(5, addr, format!("delivers {} twice", message()));
         }
     }
 
-    /// Called when a message is sent over a link (invariant 6). A second copy is allowed if the
-    /// first was lost, and on links that duplicate or reorder messages: the sender has to assume a
-    /// loss there.
-    pub fn sent(&mut self, node: &Node, from: Side, message: &Envelope, lost: bool, excused: bool) {
+    /// Checks that a published message crosses a link only once in each direction (invariant 6). It
+    /// is called for each message that a node sends.
+    pub fn sent(
+        &mut self,
+        node: &Node,
+        from: Side,
+        message: &Envelope,
+        is_lost: bool,
+        is_disorderly: bool,
+    ) {
         let Some(gossip) = message.gossip() else { return };
         let id = self.identity(gossip);
-        let before = self.sent.insert((from, id), lost);
-        if before == Some(false) && !excused && !self.has_lacked_room {
+        let was_lost = self.sent.insert((from, id), is_lost);
+
+        // A second copy is allowed if the first was lost. On a link that duplicates or reorders
+        // messages, the sender has to assume a loss. And a receiver without room needs the message
+        // again.
+        let is_excused = is_disorderly || self.has_lacked_room;
+        if was_lost == Some(false) && !is_excused {
             let what = format!(
                 "sends message {} of {} over one link twice, and the first was not lost",
                 gossip.number, gossip.origin
@@ -495,8 +608,11 @@ impl Checks {
         if gossip.payload.len() <= LARGE {
             return message_id(gossip);
         }
+
         let entry = self.identities.entry((gossip.origin, gossip.life, gossip.number));
         let (known, id) = entry.or_insert_with(|| (gossip.clone(), message_id(gossip)));
+
+        // The remembered identity applies only to the very same bytes.
         let is_same = known.offset == gossip.offset
             && std::ptr::eq::<[u8]>(&*known.payload, &*gossip.payload);
         if is_same { *id } else { message_id(gossip) }

@@ -1,7 +1,8 @@
 //! Programs that use locks, the store, messages, requests and tags together (invariant 12).
 //!
-//! Each program uses only its own peer, and passes no metadata along. It writes a report, and then tells others its
-//! key: in a message, a request, a reply or a tag, or by releasing a lock. A receiver reads that key at once.
+//! Each program uses only its own peer, and passes no metadata along. It writes a report, and then
+//! tells others its key: in a message, a request, a reply or a tag, or by releasing a lock. A
+//! receiver reads that key at once.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -114,7 +115,8 @@ struct Name {
     owed: Vec<Owed>,
     /// Number of confirmed steps of its counter.
     count: u64,
-    /// Whether a holder has lost the name, or was told that data is missing. A step may then count twice or never.
+    /// Whether a holder has lost the name, or was told that data is missing. A step may then count
+    /// twice or never.
     is_inexact: bool,
 }
 
@@ -122,7 +124,8 @@ struct Name {
 struct Heard {
     process: ProcessId,
     reply: ToHost,
-    /// Whether the peer held reads back when it gave the reply. A peer that wakes up takes many turns before its program runs.
+    /// Whether the peer held reads back when it gave the reply. A peer that wakes up takes many
+    /// turns before its program runs.
     is_starting: bool,
 }
 
@@ -144,7 +147,8 @@ pub struct Clients {
     inbox: VecDeque<Heard>,
     awaited: SortedMap<u64, Awaited>,
     locks: SortedMap<Arc<str>, Name>,
-    /// The last holder and the mark of the next grant. The peer reports them and `valid_until` just before it.
+    /// The last holder and the mark of the next grant. The peer reports them and `valid_until` just
+    /// before it.
     inherited: (LastHolder, bool),
     valid_until: Time,
     /// The start of each process as far as it was seen.
@@ -155,8 +159,9 @@ pub struct Clients {
     tags: SortedMap<ProcessId, TagMap>,
     /// The last report that each process has seen in the tags of each member.
     shown_tags: SortedMap<(ProcessId, Addr), Arc<str>>,
-    /// The greatest number of an ordered message that each subscriber has got of each publisher's run. A process has
-    /// one subscriber that wants all messages, and one that wants those since its start.
+    /// The greatest number of an ordered message that each subscriber has got of each publisher's
+    /// run. A process has one subscriber that wants all messages, and one that wants those since
+    /// its start.
     greatest: SortedMap<(ProcessId, Time, Addr, Incarnation), u64>,
     /// The messages without an order, by their publisher's run and their number.
     alarms: SortedSet<(Addr, Incarnation, u64)>,
@@ -188,7 +193,8 @@ impl Clients {
         }
     }
 
-    /// Clients for a third of the numbers of a random run. Most have few and short reports, which take a fraction of the time.
+    /// Clients for a third of the numbers of a random run. Most have few and short reports, which
+    /// take a fraction of the time.
     pub fn draw(number: u64) -> Option<Box<Self>> {
         let mut clients = Self::new(number);
         if !number.is_multiple_of(12) {
@@ -275,7 +281,7 @@ impl World {
         }
     }
 
-    fn runs(&self, (id, life): ProcessId) -> bool {
+    fn runs(&self, ProcessId { node: id, life }: ProcessId) -> bool {
         self.nodes[id].life == life && self.nodes[id].state != State::Down
     }
 
@@ -287,7 +293,7 @@ impl World {
         });
         self.clients().awaited = awaited;
         for id in &peers {
-            let process = (*id, self.nodes[*id].life);
+            let process = self.process(*id);
             if !self.clients().processes.contains_key(&process) {
                 self.clients().processes.insert(process, now);
                 self.command(*id, CallCommand::Serve);
@@ -300,7 +306,7 @@ impl World {
         let is_busy = clients
             .awaited
             .values()
-            .any(|it| matches!(it, Awaited::Job(job) if job.process.0 == id));
+            .any(|it| matches!(it, Awaited::Job(job) if job.process.node == id));
         if clients.jobs_left == 0 || is_busy {
             return;
         }
@@ -332,14 +338,14 @@ impl World {
             Use::Tag => vec![Step::WriteReport, Step::Tag, Step::State],
             Use::Request => vec![Step::WriteReport, Step::Call],
         };
-        let process = (id, self.nodes[id].life);
+        let process = self.process(id);
         let job = self.clients().job(process, steps);
         self.take_step(job);
     }
 
     /// Sends the command of a job's first step.
     fn take_step(&mut self, mut job: Job) {
-        let (id, members) = (job.process.0, self.peers_up());
+        let (id, members) = (job.process.node, self.peers_up());
         let other = *members.choose(&mut self.clients().rng).unwrap_or(&id);
         let (to, clients) = (self.nodes[other].addr, self.clients.as_mut().unwrap());
         let Some(step) = job.steps.front().cloned() else { return };
@@ -445,7 +451,7 @@ impl World {
             ToHost::Member(diff) if diff.before.tags != diff.after.tags => {
                 let (member, tags) = (diff.address, &diff.after.tags);
                 // Tags have no mark but the counter.
-                let marks = self.nodes[process.0]
+                let marks = self.nodes[process.node]
                     .peer()
                     .into_iter()
                     .flat_map(|peer| peer.incomplete_deliveries());
@@ -455,7 +461,8 @@ impl World {
                 if *known < marks {
                     (*known, *rose) = (marks, now);
                 }
-                // The first tags of a starting peer do not wait. A read waits instead, but only for a limited time.
+                // The first tags of a starting peer do not wait. A read waits instead, but only for
+                // a limited time.
                 let is_incomplete = is_starting || marks > 0 && *rose == now;
                 let shown = &mut self.clients().shown_tags;
                 if let Some(report) = tags.get(TAG)
@@ -482,7 +489,7 @@ impl World {
     fn claim_changed(&mut self, process: ProcessId, reply: ClaimReply) {
         match reply {
             ClaimReply::Valid { name, token, until } => {
-                let until = self.nodes[process.0].world_time(until);
+                let until = self.nodes[process.node].world_time(until);
                 let clients = self.clients();
                 clients.valid_until = until;
                 if let Some(lock) = clients.locks.get_mut(&name).filter(|it| it.holder.0 == token.0)
@@ -518,7 +525,7 @@ impl World {
             return;
         }
         let Some((mut job, step)) = self.job_of(token) else { return };
-        let (now, incarnation) = (self.now, self.nodes[process.0].incarnation().unwrap_or(0));
+        let (now, incarnation) = (self.now, self.nodes[process.node].incarnation().unwrap_or(0));
         let locks = &mut self.clients().locks;
         let lock = job
             .held
@@ -562,7 +569,7 @@ impl World {
 
 /// The promises.
 impl World {
-    fn break_order(&mut self, (id, _): ProcessId, what: String) {
+    fn break_order(&mut self, ProcessId { node: id, .. }: ProcessId, what: String) {
         // Links of earlier versions carry no pasts.
         if let Some(checks) =
             self.checks.as_mut().filter(|checks| !checks.stores.has_earlier_releases)
@@ -571,7 +578,8 @@ impl World {
         }
     }
 
-    /// Reads the report that a delivery names. It has to be there, unless the delivery has the mark.
+    /// Reads the report that a delivery names. It has to be there, unless the delivery has the
+    /// mark.
     fn expect(&mut self, process: ProcessId, named: &[u8], is_incomplete: bool, why: &str) {
         let key = named
             .split(|byte| *byte == b'.')
@@ -586,7 +594,7 @@ impl World {
         let token =
             self.clients().token(Awaited::Report(process, key.as_ref().into(), why.to_owned()));
         self.command(
-            process.0,
+            process.node,
             PeerCommand::Store { token, request: Request::Get(key.into()), seen: None },
         );
     }
@@ -599,7 +607,8 @@ impl World {
         let (origin, life, number) = (gossip.origin, gossip.life, gossip.number);
         if gossip.payload == ALARM {
             self.clients().alarms.insert((origin, life, number));
-            // After a link of an earlier version, an alarm is ordered like any other message. Its mark reports the gap.
+            // After a link of an earlier version, an alarm is ordered like any other message. Its
+            // mark reports the gap.
             if delivered.mark.is_none() {
                 return;
             }
@@ -609,7 +618,7 @@ impl World {
         let started = self.clients().processes.get(&process).copied().unwrap_or(self.now);
         // A process is not owed the messages from before its start.
         let is_owed = Some(started) < published;
-        for began in [Audience::WITH_HISTORY, self.nodes[process.0].clock(started)] {
+        for began in [Audience::WITH_HISTORY, self.nodes[process.node].clock(started)] {
             if !delivered.audience.has(began) || began != Audience::WITH_HISTORY && !is_owed {
                 continue;
             }
@@ -645,9 +654,9 @@ impl World {
         let mut kept = Vec::new();
         for mut owed in lock.owed {
             let is_living = |(keeper, incarnation): (&ProcessId, &Incarnation)| {
-                let record = self.nodes[process.0]
+                let record = self.nodes[process.node]
                     .peer()
-                    .and_then(|peer| peer.members().alive(&self.nodes[keeper.0].addr));
+                    .and_then(|peer| peer.members().alive(&self.nodes[keeper.node].addr));
                 self.runs(*keeper)
                     && record.is_some_and(|record| record.incarnation == *incarnation)
             };
@@ -679,7 +688,9 @@ impl World {
                 if let Some(peer) =
                     node.peer().filter(|peer| !peer.replica().store().get(&owed.report).is_empty())
                 {
-                    owed.keepers.entry((id, node.life)).or_insert(peer.incarnation());
+                    owed.keepers
+                        .entry(ProcessId { node: id, life: node.life })
+                        .or_insert(peer.incarnation());
                 }
             }
         }

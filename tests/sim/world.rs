@@ -31,7 +31,7 @@ use rumormill::proto::peer::{PeerMachine, SharedMembers};
 use rumormill::proto::seed::SeedMachine;
 
 use super::bandwidth::Bandwidth;
-use super::check::Checks;
+use super::check::{Checks, ProcessId, Turn};
 use super::clients::Clients;
 use super::conditions::{Conditions, Delay, has_node};
 use super::disk::{Disk, SeedState};
@@ -534,7 +534,9 @@ impl World {
             let replica_disk = self.replica_disks.entry(id).or_default();
             replica_disk.crash(&mut self.rng);
             if let (Some(checks), Some(peer)) = (&mut self.checks, node.peer()) {
-                checks.stores.ends(peer.replica().store().name(), &replica_disk.kept.context());
+                checks
+                    .stores
+                    .process_ended(peer.replica().store().name(), &replica_disk.kept.context());
             }
         }
     }
@@ -626,7 +628,7 @@ impl World {
         self.trace.line(self.now, &node.addr, || shortened(format_args!("<- {input:?}")));
 
         if let Some(checks) = &mut self.checks {
-            checks.before(self.now, id, node, input);
+            checks.before(Turn { now: self.now, id, node }, input);
         }
         if let Some(programs) = &mut self.programs {
             programs.before_input(self.now, input);
@@ -649,7 +651,8 @@ impl World {
 
         if let Some(checks) = &mut self.checks {
             let disk = self.replica_disks.get(&id).map(|replica_disk| replica_disk.kept.context());
-            checks.after(self.now, id, &self.nodes[id], effects, disk.as_ref(), &mut self.tally);
+            let turn = Turn { now: self.now, id, node: &self.nodes[id] };
+            checks.after(turn, effects, disk.as_ref(), &mut self.tally);
         }
         self.trace_violations();
 
@@ -717,9 +720,11 @@ impl World {
 
     /// Passes a peer's reply to the simulated programs and to the test.
     fn pass_on_reply(&mut self, id: NodeId, reply: &ToHost) {
+        let process = self.process(id);
+
         // The test does not get the answers to the requests of these clients.
         if let Some(clients) = &mut self.clients {
-            let is_theirs = clients.hear(&self.nodes[id], (id, self.nodes[id].life), reply);
+            let is_theirs = clients.hear(&self.nodes[id], process, reply);
             if is_theirs {
                 return;
             }
@@ -890,6 +895,11 @@ impl World {
         let seeds = self.nodes.iter().filter_map(|node| node.seed());
         let known = seeds.filter(|seed| !seed.is_list_assumed()).map(SeedMachine::seed_list);
         known.max_by_key(|list| list.number)
+    }
+
+    /// The present or last process of a node.
+    pub fn process(&self, id: NodeId) -> ProcessId {
+        ProcessId { node: id, life: self.nodes[id].life }
     }
 
     /// Nodes that run peers.
