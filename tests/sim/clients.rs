@@ -3,6 +3,10 @@
 //! Each program uses only its own peer, and passes no metadata along. It writes a report, and then
 //! tells others its key: in a message, a request, a reply or a tag, or by releasing a lock. A
 //! receiver reads that key at once.
+//!
+//! The work of a program is a *job*: a list of steps, each of which is one command to its peer. A
+//! step that has an answer waits for it under a token. A receiver has to find the report, unless
+//! its delivery is marked as incomplete.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,20 +29,26 @@ use rumormill::proto::machine::claims::{
 use rumormill::proto::machine::commands::{PeerCommand, ToHost, ToPeerMachine};
 use rumormill::proto::machine::delivery::{Audience, Delivered, Delivery, Incomplete};
 use rumormill::proto::membership::tags::TagMap;
+use rumormill::proto::message::Gossip;
 use rumormill::proto::message::call::CallKind;
 
 use super::check::ProcessId;
-use super::node::{Node, State};
+use super::node::{Node, NodeId, State};
 use super::world::World;
 
 /// The first token of these clients. Those of all others are lower.
 const FIRST_TOKEN: u64 = 1 << 50;
 /// The beginning of each report's key.
 const REPORT: &str = "report ";
+/// The payload of each message without the order.
 const ALARM: &str = "alarm";
+/// The tag that names a report.
 const TAG: &str = "ready";
+/// The tag that is set without the order.
 const STATE_TAG: &str = "state";
 const LEASE: Duration = Duration::from_secs(2);
+/// Number of the latest reports of a lock that its next holder reads.
+const CHECKED_REPORTS: usize = 3;
 /// The longest wait for a name or a reply.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// The names under which programs count, the most wanted one first.
@@ -53,17 +63,23 @@ pub enum Use {
     Look,
     /// It takes the lock and runs nothing, or does without the order.
     Pass,
+    /// It names the report in messages.
     Notice,
+    /// It names the report in a tag.
     Tag,
+    /// It names the report in a request to another program.
     Request,
 }
 
 pub const ALL_USES: [Use; 8] =
     [Use::Count, Use::Count, Use::Count, Use::Look, Use::Pass, Use::Notice, Use::Tag, Use::Request];
 
+/// One command of a job.
 #[derive(Clone, Debug)]
 enum Step {
+    /// Without a `DataWait` the claim does without the order.
     Claim(Arc<str>, Option<DataWait>),
+    /// The holder reports that it has not begun its work.
     Decline,
     ReadCounter,
     WriteReport,
@@ -79,49 +95,117 @@ enum Step {
     Reply(ReplyTo),
 }
 
+impl Step {
+    /// Whether the job waits for an answer before its next step.
+    fn is_answered(&self) -> bool {
+        !matches!(self, Step::Decline | Step::Release | Step::Tag | Step::State | Step::Reply(_))
+    }
+}
+
 #[derive(Debug)]
 struct Job {
     process: ProcessId,
+    /// The steps that are not done yet.
     steps: VecDeque<Step>,
+    /// The key of its report.
     report: Arc<str>,
     held: Option<HeldName>,
     /// Whether it uses the store through its claim.
     is_fenced: bool,
+    /// The value of the counter that it has read.
     count: u64,
+}
+
+impl Job {
+    /// The command for a request to the store.
+    fn store_command(&self, token: u64, request: Request) -> ToPeerMachine {
+        match &self.held {
+            Some(held) if self.is_fenced => ToPeerMachine::StoreAsHolder {
+                held: vec![held.clone()],
+                token,
+                request,
+                seen: None,
+            },
+            _ => PeerCommand::Store { token, request, seen: None }.into(),
+        }
+    }
+
+    /// The key of the counter, which is the name of the lock that the job holds.
+    fn counter(&self) -> Arc<str> {
+        self.held.as_ref().map(|held| Arc::clone(&held.name)).unwrap_or_default()
+    }
 }
 
 /// The job or read that waits for the answer to a token.
 #[derive(Debug)]
 enum Awaited {
     Job(Job),
-    /// A read that has to find its key, for this reason.
-    Report(ProcessId, Arc<str>, String),
+    /// A read that has to find its key, because the delivery `why` has named it.
+    Report {
+        process: ProcessId,
+        key: Arc<str>,
+        why: String,
+    },
 }
 
 /// A report that the next holder of a name has to find.
 #[derive(Debug)]
 struct Owed {
     report: Arc<str>,
-    /// Whether its writer has released the name, and no later holder was told that data is missing.
+    /// Whether its writer has released the name, and no later grant was marked as incomplete.
     is_released: bool,
     /// The members that had it before the claim ended.
     keepers: SortedMap<ProcessId, Incarnation>,
 }
 
+/// The checker's record of a lock.
 #[derive(Debug, Default)]
-struct Name {
-    /// The token of the last grant, and the time until which its holder may work.
-    holder: (u64, Time),
+struct Lock {
+    /// The fencing token of the last grant, or 0 before the first one.
+    token: u64,
+    /// The time until which the holder of that grant may work.
+    held_until: Time,
     owed: Vec<Owed>,
     /// Number of confirmed steps of its counter.
     count: u64,
-    /// Whether a holder has lost the name, or was told that data is missing. A step may then count
+    /// Whether a holder has lost the name, or has got an incomplete grant. A step may then count
     /// twice or never.
     is_inexact: bool,
 }
 
+impl Lock {
+    fn is_held_with(&self, token: u64, now: Time) -> bool {
+        self.token == token && now < self.held_until
+    }
+}
+
+/// The facts that a peer reports just before a grant.
+#[derive(Clone, Copy, Default)]
+struct NextGrant {
+    last_holder: LastHolder,
+    is_incomplete: bool,
+    valid_until: Time,
+}
+
+/// The counter of a process for the changes of tags that it has delivered as incomplete.
+#[derive(Default)]
+struct IncompleteTags {
+    count: u64,
+    last_rise: Time,
+}
+
+/// The messages of one run of a publisher, as one subscriber gets them.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Stream {
+    process: ProcessId,
+    /// The time from which the subscriber wants messages.
+    since: Time,
+    origin: Addr,
+    life: Incarnation,
+}
+
 /// A reply that its program has not handled yet.
-struct Heard {
+struct PendingReply {
     process: ProcessId,
     reply: ToHost,
     /// Whether the peer held reads back when it gave the reply. A peer that wakes up takes many
@@ -129,8 +213,10 @@ struct Heard {
     is_starting: bool,
 }
 
+/// The programs at all peers, and the records by which their deliveries are checked.
 pub struct Clients {
     rng: SmallRng,
+    /// Each job draws one of these.
     pub uses: Vec<Use>,
     /// The sizes of reports and notices in bytes.
     pub sizes: Vec<usize>,
@@ -143,31 +229,29 @@ pub struct Clients {
     /// Bytes of all reports and notices.
     pub offered: usize,
     next_job: Time,
+    /// The last token that was used.
     tokens: u64,
-    inbox: VecDeque<Heard>,
+    inbox: VecDeque<PendingReply>,
     awaited: SortedMap<u64, Awaited>,
-    locks: SortedMap<Arc<str>, Name>,
-    /// The last holder and the mark of the next grant. The peer reports them and `valid_until` just
-    /// before it.
-    inherited: (LastHolder, bool),
-    valid_until: Time,
+    locks: SortedMap<Arc<str>, Lock>,
+    next_grant: NextGrant,
     /// The start of each process as far as it was seen.
     processes: SortedMap<ProcessId, Time>,
-    /// The number of incomplete tags at each process, and when it last rose.
-    incomplete_tags: SortedMap<ProcessId, (u64, Time)>,
+    incomplete_tags: SortedMap<ProcessId, IncompleteTags>,
     /// The tags that each process has set.
     tags: SortedMap<ProcessId, TagMap>,
     /// The last report that each process has seen in the tags of each member.
     shown_tags: SortedMap<(ProcessId, Addr), Arc<str>>,
-    /// The greatest number of an ordered message that each subscriber has got of each publisher's
-    /// run. A process has one subscriber that wants all messages, and one that wants those since
-    /// its start.
-    greatest: SortedMap<(ProcessId, Time, Addr, Incarnation), u64>,
+    /// The greatest number of an ordered message in each stream. A process has
+    /// one subscriber that wants all messages, and one that wants those since its start.
+    greatest: SortedMap<Stream, u64>,
     /// The messages without an order, by their publisher's run and their number.
     alarms: SortedSet<(Addr, Incarnation, u64)>,
 }
 
 impl Clients {
+    /// Programs with a hundred jobs of all kinds. Their random choices follow from `number`, and
+    /// take none from the world.
     pub fn new(number: u64) -> Self {
         Self {
             rng: SmallRng::seed_from_u64(number ^ 0x6f72_6465),
@@ -182,8 +266,7 @@ impl Clients {
             inbox: VecDeque::new(),
             awaited: SortedMap::new(),
             locks: SortedMap::new(),
-            inherited: (LastHolder::Unknown, false),
-            valid_until: Time::default(),
+            next_grant: NextGrant::default(),
             processes: SortedMap::new(),
             incomplete_tags: SortedMap::new(),
             tags: SortedMap::new(),
@@ -198,7 +281,8 @@ impl Clients {
     pub fn draw(number: u64) -> Option<Box<Self>> {
         let mut clients = Self::new(number);
         if !number.is_multiple_of(12) {
-            (clients.sizes, clients.jobs_left) = (vec![10, 10, 10, 1_000, 10_000], 60);
+            clients.sizes = vec![10, 10, 10, 1_000, 10_000];
+            clients.jobs_left = 60;
         }
         clients.rng.random_ratio(1, 3).then(|| Box::new(clients))
     }
@@ -213,29 +297,144 @@ impl Clients {
         self.locks.get(name).map_or(0, |name| name.count)
     }
 
-    /// Takes a reply of a peer. Returns whether it is for these clients alone.
-    pub fn hear(&mut self, node: &Node, process: ProcessId, reply: &ToHost) -> bool {
+    /// Queues a reply of a peer for its programs. Returns whether it answers one of their requests,
+    /// and so is for them alone.
+    pub fn receive(&mut self, node: &Node, process: ProcessId, reply: &ToHost) -> bool {
         let is_starting = node.peer().is_some_and(|peer| peer.replica().is_on_hold());
-        self.inbox.push_back(Heard { process, reply: reply.clone(), is_starting });
-        matches!(reply, ToHost::Stored { token, .. } | ToHost::Published { token, .. } if *token >= FIRST_TOKEN)
+        self.inbox.push_back(PendingReply { process, reply: reply.clone(), is_starting });
+
+        match reply {
+            ToHost::Stored { token, .. } | ToHost::Published { token, .. } => *token >= FIRST_TOKEN,
+            _ => false,
+        }
     }
 
-    fn token(&mut self, awaited: Awaited) -> u64 {
+    /// Lets a job or a read wait under the next token, and returns that token.
+    fn wait_for_answer(&mut self, awaited: Awaited) -> u64 {
         self.tokens += 1;
         self.awaited.insert(self.tokens, awaited);
         self.tokens
     }
 
-    fn job(&mut self, process: ProcessId, steps: impl Into<VecDeque<Step>>) -> Job {
+    /// Takes the job that waits for this answer, and its step that is done now.
+    fn take_job(&mut self, token: u64) -> Option<(Job, Step)> {
+        let Awaited::Job(mut job) = self.awaited.remove(&token)? else { return None };
+        let step = job.steps.pop_front()?;
+        Some((job, step))
+    }
+
+    fn has_job_at(&self, id: NodeId) -> bool {
+        self.awaited
+            .values()
+            .any(|awaited| matches!(awaited, Awaited::Job(job) if job.process.node == id))
+    }
+
+    fn new_job(&mut self, process: ProcessId, steps: impl Into<VecDeque<Step>>) -> Job {
         self.tokens += 1;
         let report = format!("{REPORT}{}", self.tokens - FIRST_TOKEN).into();
-        Job {
-            process,
-            steps: steps.into(),
-            report,
-            held: None,
-            is_fenced: self.rng.random_bool(0.2),
-            count: 0,
+        let is_fenced = self.rng.random_bool(0.2);
+        Job { process, steps: steps.into(), report, held: None, is_fenced, count: 0 }
+    }
+
+    /// Draws one of the uses, and returns the steps of a job for it.
+    fn draw_steps(&mut self, has_seeds: bool) -> Vec<Step> {
+        // Most jobs want the first name.
+        let rng = &mut self.rng;
+        let place = if rng.random_bool(0.7) { 0 } else { rng.random_range(0..self.names) };
+
+        // A claim waits for the last holder's writes as usual, or requires them, or waits only
+        // briefly.
+        let usual = DataWait::default();
+        let data = [usual, usual, usual.required(), usual.at_most(LEASE / 4)].choose(rng).copied();
+        let claim = |data| Step::Claim(NAMES[place].into(), data);
+
+        match self.uses.choose(rng).unwrap() {
+            Use::Count if has_seeds => {
+                vec![
+                    claim(data),
+                    Step::ReadCounter,
+                    Step::WriteReport,
+                    Step::WriteCounter,
+                    Step::Release,
+                ]
+            }
+            Use::Look if has_seeds => vec![claim(data), Step::ReadCounter, Step::Release],
+            Use::Pass if has_seeds && rng.random() => vec![claim(None), Step::Release],
+            Use::Pass if has_seeds => vec![claim(data), Step::Decline, Step::Release],
+            // A network without seeds has no locks, so those jobs publish instead.
+            Use::Count | Use::Look | Use::Pass | Use::Notice => {
+                vec![Step::WriteReport, Step::Publish, Step::Alarm, Step::Publish, Step::Publish]
+            }
+            Use::Tag => vec![Step::WriteReport, Step::Tag, Step::State],
+            Use::Request => vec![Step::WriteReport, Step::Call],
+        }
+    }
+
+    /// Makes the command for a step of a job. A step that calls another program calls the one at
+    /// `callee`.
+    fn command_for(&mut self, job: &mut Job, step: Step, callee: Addr, now: Time) -> ToPeerMachine {
+        // If the step has an answer, the job will wait under this token.
+        let token = self.tokens + 1;
+        let report_key = Bytes::from(job.report.to_string());
+
+        match step {
+            Step::Claim(name, data) => {
+                let request = RequestId(token);
+                let claim = ClaimRequest { name, lease: LEASE, wait: PATIENCE };
+                ClaimCommand::Claim { request, claim, term: ClaimTerm::Program, data }.into()
+            }
+            Step::Decline => {
+                let held = job.held.clone().unwrap();
+                ClaimCommand::Finish { held, work: Work::NotBegun }.into()
+            }
+            Step::ReadCounter => job.store_command(token, Request::Get(job.counter())),
+            Step::WriteReport => {
+                let value = Value::new(&"x".repeat(self.draw_size()).into()).unwrap();
+                job.store_command(token, Request::put(Arc::clone(&job.report), value))
+            }
+            Step::WriteCounter => {
+                let value = Value::new(&(job.count + 1).into()).unwrap();
+                job.store_command(token, Request::put(job.counter(), value))
+            }
+            Step::Release => {
+                let held = job.held.take().unwrap();
+                self.note_release(&held, &job.report, now);
+                ClaimCommand::Release { name: held.name, token: held.token }.into()
+            }
+            Step::Publish => {
+                let padding = " ".repeat(self.draw_size() / 4);
+                let payload = format!("{}.{padding}", job.report).into();
+                PeerCommand::Publish { token, payload }.into()
+            }
+            Step::Alarm => ToPeerMachine::PublishUnordered { token, payload: ALARM.into() },
+            Step::Tag => PeerCommand::Tag(self.set_tag(job, TAG)).into(),
+            Step::State => ToPeerMachine::TagUnordered(self.set_tag(job, STATE_TAG)),
+            Step::Call => {
+                let call = CallCommand::Call {
+                    request: RequestId(token),
+                    to: callee,
+                    kind: CallKind::Program,
+                    payload: report_key,
+                    limit: PATIENCE,
+                    is_ordered: true,
+                };
+                call.into()
+            }
+            Step::Reply(to) => CallCommand::Reply { to, payload: report_key }.into(),
+        }
+    }
+
+    /// Records that a holder releases its lock after writing `report`. A release after the end of
+    /// the grant does not count.
+    fn note_release(&mut self, held: &HeldName, report: &str, now: Time) {
+        let lock = self.locks.entry(Arc::clone(&held.name)).or_default();
+        if !lock.is_held_with(held.token.0, now) {
+            return;
+        }
+
+        lock.held_until = now;
+        for owed in lock.owed.iter_mut().filter(|owed| *owed.report == *report) {
+            owed.is_released = true;
         }
     }
 
@@ -246,7 +445,8 @@ impl Clients {
         tags.clone()
     }
 
-    fn size(&mut self) -> usize {
+    /// Draws the size of a report or a notice, and counts it as offered.
+    fn draw_size(&mut self) -> usize {
         let bytes = *self.sizes.choose(&mut self.rng).unwrap();
         self.offered += bytes;
         bytes
@@ -261,169 +461,99 @@ impl World {
 
     /// Lets no further job start.
     pub fn stop_clients(&mut self) {
-        self.clients.iter_mut().for_each(|clients| clients.jobs_left = 0);
+        if let Some(clients) = &mut self.clients {
+            clients.jobs_left = 0;
+        }
     }
 
-    /// Lets the programs act, in the same instant in which their peers have told them something.
+    /// Lets the programs act. It is called after each event, so they handle a reply in the same
+    /// instant in which their peer has given it.
     pub(super) fn run_clients(&mut self) {
         if self.clients.is_none() {
             return;
         }
-        while let Some(heard) = self.clients().inbox.pop_front() {
-            self.tell_client(heard);
+
+        while let Some(pending) = self.clients().inbox.pop_front() {
+            self.handle_reply(pending);
         }
         self.note_keepers();
+
         let now = self.now;
-        if now >= self.clients().next_job {
-            let clients = self.clients();
+        let clients = self.clients();
+        if now >= clients.next_job {
             clients.next_job = now + clients.rng.random_range(Duration::ZERO..=clients.pause);
-            self.start_job();
+            self.drop_ended_programs();
+            let peers = self.peers_up();
+            self.start_new_programs(&peers);
+            self.start_job(&peers);
         }
     }
 
-    fn runs(&self, ProcessId { node: id, life }: ProcessId) -> bool {
-        self.nodes[id].life == life && self.nodes[id].state != State::Down
+    /// Whether a process has not ended yet. It may hang.
+    fn runs(&self, process: ProcessId) -> bool {
+        let node = &self.nodes[process.node];
+        node.life == process.life && node.state != State::Down
     }
 
-    fn start_job(&mut self) {
-        let (now, peers) = (self.now, self.peers_up());
+    /// Drops the jobs and reads whose processes have ended, because no answer will come.
+    fn drop_ended_programs(&mut self) {
         let mut awaited = std::mem::take(&mut self.clients().awaited);
         awaited.retain(|_, awaited| match awaited {
-            Awaited::Job(Job { process, .. }) | Awaited::Report(process, ..) => self.runs(*process),
+            Awaited::Job(Job { process, .. }) | Awaited::Report { process, .. } => {
+                self.runs(*process)
+            }
         });
         self.clients().awaited = awaited;
-        for id in &peers {
-            let process = self.process(*id);
+    }
+
+    /// Lets the program at each new process serve requests, and subscribe to the messages from now
+    /// on.
+    fn start_new_programs(&mut self, peers: &[NodeId]) {
+        let now = self.now;
+        for &id in peers {
+            let process = self.process(id);
             if !self.clients().processes.contains_key(&process) {
                 self.clients().processes.insert(process, now);
-                self.command(*id, CallCommand::Serve);
-                self.command(*id, ToPeerMachine::NewSince(self.nodes[*id].clock(now)));
+                self.command(id, CallCommand::Serve);
+                self.command(id, ToPeerMachine::NewSince(self.nodes[id].clock(now)));
             }
         }
-        let has_seeds = self.nodes.iter().any(|node| node.is_seed());
+    }
+
+    /// Starts a job at a random one of these peers, unless that peer has one or no job is left.
+    fn start_job(&mut self, peers: &[NodeId]) {
+        let has_seeds = self.nodes.iter().any(Node::is_seed);
         let clients = self.clients();
         let Some(&id) = peers.choose(&mut clients.rng) else { return };
-        let is_busy = clients
-            .awaited
-            .values()
-            .any(|it| matches!(it, Awaited::Job(job) if job.process.node == id));
-        if clients.jobs_left == 0 || is_busy {
+        if clients.jobs_left == 0 || clients.has_job_at(id) {
             return;
         }
+
         clients.jobs_left -= 1;
-        let place = if clients.rng.random_bool(0.7) {
-            0
-        } else {
-            clients.rng.random_range(0..clients.names)
-        };
-        let (usual, rng) = (DataWait::default(), &mut clients.rng);
-        let data = [usual, usual, usual.required(), usual.at_most(LEASE / 4)].choose(rng).copied();
-        let claim = |data| Step::Claim(NAMES[place].into(), data);
-        let steps = match clients.uses.choose(rng).unwrap() {
-            Use::Count if has_seeds => {
-                vec![
-                    claim(data),
-                    Step::ReadCounter,
-                    Step::WriteReport,
-                    Step::WriteCounter,
-                    Step::Release,
-                ]
-            }
-            Use::Look if has_seeds => vec![claim(data), Step::ReadCounter, Step::Release],
-            Use::Pass if has_seeds && rng.random() => vec![claim(None), Step::Release],
-            Use::Pass if has_seeds => vec![claim(data), Step::Decline, Step::Release],
-            Use::Count | Use::Look | Use::Pass | Use::Notice => {
-                vec![Step::WriteReport, Step::Publish, Step::Alarm, Step::Publish, Step::Publish]
-            }
-            Use::Tag => vec![Step::WriteReport, Step::Tag, Step::State],
-            Use::Request => vec![Step::WriteReport, Step::Call],
-        };
+        let steps = clients.draw_steps(has_seeds);
         let process = self.process(id);
-        let job = self.clients().job(process, steps);
+        let job = self.clients().new_job(process, steps);
         self.take_step(job);
     }
 
-    /// Sends the command of a job's first step.
+    /// Sends the command of a job's first step. The job then waits for the answer, or goes on at
+    /// once if the step has none. It ends after its last step, or if its process has ended.
     fn take_step(&mut self, mut job: Job) {
-        let (id, members) = (job.process.node, self.peers_up());
-        let other = *members.choose(&mut self.clients().rng).unwrap_or(&id);
-        let (to, clients) = (self.nodes[other].addr, self.clients.as_mut().unwrap());
+        // A peer is drawn for each step, although only a call needs one.
+        let id = job.process.node;
+        let callee = *self.peers_up().choose(&mut self.clients().rng).unwrap_or(&id);
+        let callee = self.nodes[callee].addr;
+
         let Some(step) = job.steps.front().cloned() else { return };
-        let (token, key) = (clients.tokens + 1, Bytes::from(job.report.to_string()));
-        let store = |request| match job.held.clone().filter(|_| job.is_fenced) {
-            Some(held) => {
-                ToPeerMachine::StoreAsHolder { held: vec![held], token, request, seen: None }
-            }
-            None => PeerCommand::Store { token, request, seen: None }.into(),
-        };
-        let name = job.held.as_ref().map(|held| Arc::clone(&held.name)).unwrap_or_default();
-        let (command, is_answered): (ToPeerMachine, _) = match step {
-            Step::Claim(name, data) => {
-                let claim = ClaimRequest { name, lease: LEASE, wait: PATIENCE };
-                (
-                    ClaimCommand::Claim {
-                        request: RequestId(token),
-                        claim,
-                        term: ClaimTerm::Program,
-                        data,
-                    }
-                    .into(),
-                    true,
-                )
-            }
-            Step::Decline => {
-                let held = job.held.clone().unwrap();
-                (ClaimCommand::Finish { held, work: Work::NotBegun }.into(), false)
-            }
-            Step::ReadCounter => (store(Request::Get(name)), true),
-            Step::WriteReport => {
-                let value = Value::new(&"x".repeat(clients.size()).into()).unwrap();
-                (store(Request::put(Arc::clone(&job.report), value)), true)
-            }
-            Step::WriteCounter => {
-                (store(Request::put(name, Value::new(&(job.count + 1).into()).unwrap())), true)
-            }
-            Step::Release => {
-                let HeldName { name, token } = job.held.take().unwrap();
-                let lock = clients.locks.entry(Arc::clone(&name)).or_default();
-                if lock.holder.0 == token.0 && self.now < lock.holder.1 {
-                    lock.holder.1 = self.now;
-                    lock.owed
-                        .iter_mut()
-                        .filter(|owed| owed.report == job.report)
-                        .for_each(|owed| owed.is_released = true);
-                }
-                (ClaimCommand::Release { name, token }.into(), false)
-            }
-            Step::Publish => {
-                let payload = format!("{}.{}", job.report, " ".repeat(clients.size() / 4)).into();
-                (PeerCommand::Publish { token, payload }.into(), true)
-            }
-            Step::Alarm => (ToPeerMachine::PublishUnordered { token, payload: ALARM.into() }, true),
-            Step::Tag => (PeerCommand::Tag(clients.set_tag(&job, TAG)).into(), false),
-            Step::State => (ToPeerMachine::TagUnordered(clients.set_tag(&job, STATE_TAG)), false),
-            Step::Call => {
-                let (request, kind) = (RequestId(token), CallKind::Program);
-                (
-                    CallCommand::Call {
-                        request,
-                        to,
-                        kind,
-                        payload: key,
-                        limit: PATIENCE,
-                        is_ordered: true,
-                    }
-                    .into(),
-                    true,
-                )
-            }
-            Step::Reply(to) => (CallCommand::Reply { to, payload: key }.into(), false),
-        };
+        let is_answered = step.is_answered();
+        let now = self.now;
+        let command = self.clients().command_for(&mut job, step, callee, now);
         if !self.runs(job.process) {
             return;
         }
+
         if is_answered {
-            self.clients().token(Awaited::Job(job));
+            self.clients().wait_for_answer(Awaited::Job(job));
             self.command(id, command);
         } else {
             self.command(id, command);
@@ -432,202 +562,210 @@ impl World {
         }
     }
 
-    /// The job that waits for an answer, and its step that is done now.
-    fn job_of(&mut self, token: u64) -> Option<(Job, Step)> {
-        let Awaited::Job(mut job) = self.clients().awaited.remove(&token)? else { return None };
-        let step = job.steps.pop_front()?;
-        Some((job, step))
-    }
-
-    fn tell_client(&mut self, Heard { process, reply, is_starting }: Heard) {
+    /// Lets a program handle one reply of its peer. An answer continues the job that waits for it.
+    /// A delivery that names a report makes the program read that report.
+    fn handle_reply(&mut self, pending: PendingReply) {
+        let PendingReply { process, reply, is_starting } = pending;
         match reply {
-            ToHost::Stored { token, reply } => self.stored(process, token, &reply),
+            ToHost::Stored { token, reply } => self.handle_store_answer(process, token, &reply),
             ToHost::Published { token, .. } => {
-                if let Some((job, _)) = self.job_of(token) {
+                if let Some((job, _)) = self.clients().take_job(token) {
                     self.take_step(job);
                 }
             }
-            ToHost::Delivered(delivered) => self.delivered(process, &delivered),
+            ToHost::Delivered(delivered) => self.check_message(process, &delivered),
             ToHost::Member(diff) if diff.before.tags != diff.after.tags => {
-                let (member, tags) = (diff.address, &diff.after.tags);
-                // Tags have no mark but the counter.
-                let marks = self.nodes[process.node]
-                    .peer()
-                    .into_iter()
-                    .flat_map(|peer| peer.incomplete_deliveries());
-                let marks = marks.filter(|(kind, _)| *kind == "tags").map(|(_, count)| count).sum();
-                let now = self.now;
-                let (known, rose) = self.clients().incomplete_tags.entry(process).or_default();
-                if *known < marks {
-                    (*known, *rose) = (marks, now);
-                }
-                // The first tags of a starting peer do not wait. A read waits instead, but only for
-                // a limited time.
-                let is_incomplete = is_starting || marks > 0 && *rose == now;
-                let shown = &mut self.clients().shown_tags;
-                if let Some(report) = tags.get(TAG)
-                    && shown.insert((process, member), Arc::clone(report)).as_ref() != Some(report)
-                {
-                    self.expect(process, report.as_bytes(), is_incomplete, "a tag");
-                }
+                self.check_tags(process, diff.address, &diff.after.tags, is_starting);
             }
+            // The called program replies with a report of its own.
             ToHost::Call(CallReply::Called { reply_to, payload, is_incomplete, .. }) => {
-                self.expect(process, &payload, is_incomplete, "a request");
-                let job = self.clients().job(process, [Step::WriteReport, Step::Reply(reply_to)]);
+                self.expect_report(process, &payload, is_incomplete, "a request");
+                let job =
+                    self.clients().new_job(process, [Step::WriteReport, Step::Reply(reply_to)]);
                 self.take_step(job);
             }
+            // A call is the last step of its job.
             ToHost::Call(CallReply::Ended { request, result, is_incomplete }) => {
-                if let (Some(_), Ok(payload)) = (self.job_of(request.0), result) {
-                    self.expect(process, &payload, is_incomplete, "a reply");
+                let was_awaited = self.clients().take_job(request.0).is_some();
+                if was_awaited && let Ok(payload) = result {
+                    self.expect_report(process, &payload, is_incomplete, "a reply");
                 }
             }
-            ToHost::Claim(reply) => self.claim_changed(process, reply),
+            ToHost::Claim(reply) => self.handle_claim_reply(process, reply),
             _ => {}
         }
     }
 
-    fn claim_changed(&mut self, process: ProcessId, reply: ClaimReply) {
+    /// Handles a peer's reply about a lock. A grant comes as three replies: its time and its last
+    /// holder are noted, and then the result of the claim continues the job.
+    fn handle_claim_reply(&mut self, process: ProcessId, reply: ClaimReply) {
         match reply {
+            // This precedes a grant, or reports a renewal of the present one.
             ClaimReply::Valid { name, token, until } => {
                 let until = self.nodes[process.node].world_time(until);
                 let clients = self.clients();
-                clients.valid_until = until;
-                if let Some(lock) = clients.locks.get_mut(&name).filter(|it| it.holder.0 == token.0)
+                clients.next_grant.valid_until = until;
+                if let Some(lock) = clients.locks.get_mut(&name)
+                    && lock.token == token.0
                 {
-                    lock.holder.1 = until;
+                    lock.held_until = until;
                 }
             }
             ClaimReply::Inherited { last_holder, is_incomplete, .. } => {
-                self.clients().inherited = (last_holder, is_incomplete);
+                let next_grant = &mut self.clients().next_grant;
+                next_grant.last_holder = last_holder;
+                next_grant.is_incomplete = is_incomplete;
             }
             ClaimReply::Claimed { request, result } => {
-                if let (Some((mut job, Step::Claim(name, _))), Ok(token)) =
-                    (self.job_of(request.0), result)
-                {
-                    let is_reader = matches!(job.steps.front(), Some(Step::ReadCounter));
-                    self.granted(process, &name, token.0, is_reader);
-                    job.held = Some(HeldName { name, token });
-                    self.take_step(job);
-                }
+                // A job whose claim has failed ends here.
+                let Some((mut job, Step::Claim(name, _))) = self.clients().take_job(request.0)
+                else {
+                    return;
+                };
+                let Ok(token) = result else { return };
+
+                let is_reader = matches!(job.steps.front(), Some(Step::ReadCounter));
+                self.check_grant(process, &name, token.0, is_reader);
+                job.held = Some(HeldName { name, token });
+                self.take_step(job);
             }
             _ => {}
         }
     }
 
-    fn stored(&mut self, process: ProcessId, token: u64, reply: &Reply) {
-        if let Some(Awaited::Report(_, key, why)) = self.clients().awaited.get(&token) {
-            let words = format!("does not find {key} after {why}");
+    /// Handles an answer of the store: to the read of a report, which has to be found, or to a step
+    /// of a job.
+    fn handle_store_answer(&mut self, process: ProcessId, token: u64, reply: &Reply) {
+        if let Some(Awaited::Report { key, why, .. }) = self.clients().awaited.get(&token) {
+            let violation = format!("does not find {key} after {why}");
             self.clients().awaited.remove(&token);
             self.tally.one("reports read");
             if matches!(reply, Err(StoreError::NotFound(_))) {
-                self.break_order(process, words);
+                self.break_order(process, violation);
             }
             return;
         }
-        let Some((mut job, step)) = self.job_of(token) else { return };
-        let (now, incarnation) = (self.now, self.nodes[process.node].incarnation().unwrap_or(0));
-        let locks = &mut self.clients().locks;
-        let lock = job
-            .held
-            .as_ref()
-            .map(|held| (held.token.0, locks.entry(Arc::clone(&held.name)).or_default()));
-        let mut wrong = None;
-        match (step, reply, lock) {
-            (_, _, Some((token, lock))) if lock.holder.0 != token || lock.holder.1 <= now => {
-                lock.is_inexact = true
-            }
-            (Step::ReadCounter, Ok(_) | Err(StoreError::NotFound(_)), Some((_, lock))) => {
-                let versions = reply.iter().flat_map(|done| &done.versions);
-                job.count = versions.filter_map(|it| it.value.json().as_u64()).max().unwrap_or(0);
-                if !lock.is_inexact && job.count != lock.count {
-                    wrong = Some(format!(
-                        "reads {} under the lock after {} steps",
-                        job.count, lock.count
-                    ));
-                }
-            }
-            (Step::WriteReport, Ok(_), Some((_, lock))) => {
-                let keepers = [(process, incarnation)].into();
-                lock.owed.push(Owed {
-                    report: Arc::clone(&job.report),
-                    is_released: false,
-                    keepers,
-                });
-            }
-            (Step::WriteCounter, Ok(_), Some((_, lock))) => lock.count += 1,
-            (_, Err(_), Some((_, lock))) => {
-                lock.is_inexact = true;
-                job.steps = [Step::Release].into();
-            }
-            (_, Err(_), None) => return,
-            (_, Ok(_), _) => {}
+
+        // A job without a lock ends at an error.
+        let Some((mut job, step)) = self.clients().take_job(token) else { return };
+        if job.held.is_some() {
+            self.check_answer_under_lock(process, &mut job, &step, reply);
+        } else if reply.is_err() {
+            return;
         }
-        wrong.into_iter().for_each(|words| self.break_order(process, words));
         self.take_step(job);
     }
 }
 
 /// The promises.
 impl World {
-    fn break_order(&mut self, ProcessId { node: id, .. }: ProcessId, what: String) {
+    /// Reports a violation of invariant 12 at a process.
+    fn break_order(&mut self, process: ProcessId, what: String) {
         // Links of earlier versions carry no pasts.
-        if let Some(checks) =
-            self.checks.as_mut().filter(|checks| !checks.stores.has_earlier_releases)
+        if let Some(checks) = &mut self.checks
+            && !checks.stores.has_earlier_releases
         {
-            checks.violate(12, self.nodes[id].addr, what);
+            checks.violate(12, self.nodes[process.node].addr, what);
         }
     }
 
-    /// Reads the report that a delivery names. It has to be there, unless the delivery has the
-    /// mark.
-    fn expect(&mut self, process: ProcessId, named: &[u8], is_incomplete: bool, why: &str) {
-        let key = named
-            .split(|byte| *byte == b'.')
-            .next()
-            .filter(|key| key.starts_with(REPORT.as_bytes()));
-        let Some(key) = key.map(String::from_utf8_lossy).filter(|_| self.runs(process)) else {
+    /// Reads the report that a delivery names. It has to be there, unless the delivery is marked as
+    /// incomplete. `why` describes the delivery for a violation.
+    fn expect_report(
+        &mut self,
+        process: ProcessId,
+        payload: &[u8],
+        is_incomplete: bool,
+        why: &str,
+    ) {
+        // A notice has padding after a full stop. Payloads of other programs name no report.
+        let key = payload.split(|byte| *byte == b'.').next().unwrap_or_default();
+        if !key.starts_with(REPORT.as_bytes()) || !self.runs(process) {
             return;
-        };
+        }
         if is_incomplete {
             return self.tally.one("incomplete deliveries");
         }
-        let token =
-            self.clients().token(Awaited::Report(process, key.as_ref().into(), why.to_owned()));
+
+        let key: Arc<str> = String::from_utf8_lossy(key).into();
+        let read = Awaited::Report { process, key: Arc::clone(&key), why: why.to_owned() };
+        let token = self.clients().wait_for_answer(read);
         self.command(
             process.node,
-            PeerCommand::Store { token, request: Request::Get(key.into()), seen: None },
+            PeerCommand::Store { token, request: Request::Get(key), seen: None },
         );
     }
 
-    fn delivered(&mut self, process: ProcessId, delivered: &Delivered) {
+    /// Checks a change of a member's tags that a process was given. If they name a new report, the
+    /// process has to find it.
+    fn check_tags(&mut self, process: ProcessId, member: Addr, tags: &TagMap, is_starting: bool) {
+        // Tags have no mark. They count as incomplete if the peer's counter of such tags has risen
+        // in this instant.
+        let peer = self.nodes[process.node].peer();
+        let counters = peer.into_iter().flat_map(|peer| peer.incomplete_deliveries());
+        let count = counters.filter(|(kind, _)| *kind == "tags").map(|(_, count)| count).sum();
+        let now = self.now;
+        let noted = self.clients().incomplete_tags.entry(process).or_default();
+        if noted.count < count {
+            *noted = IncompleteTags { count, last_rise: now };
+        }
+        let is_marked = count > 0 && noted.last_rise == now;
+
+        // The first tags of a starting peer do not wait. A read waits instead, but only for a
+        // limited time.
+        let is_incomplete = is_starting || is_marked;
+
+        let Some(report) = tags.get(TAG) else { return };
+        let last_shown = self.clients().shown_tags.insert((process, member), Arc::clone(report));
+        if last_shown.as_ref() != Some(report) {
+            self.expect_report(process, report.as_bytes(), is_incomplete, "a tag");
+        }
+    }
+
+    /// Checks a message that a process was given. Unless the message is marked, the process has to
+    /// find the report that it names, and it has to follow the last message of its publisher.
+    fn check_message(&mut self, process: ProcessId, delivered: &Delivered) {
         let Delivery { id, gossip, .. } = &delivered.message;
+        let is_marked = delivered.mark.is_some();
+
         // A message that is only out of turn has its writes.
         let lacks_writes = delivered.mark == Some(Incomplete::Writes);
-        self.expect(process, &gossip.payload, lacks_writes, "a message");
-        let (origin, life, number) = (gossip.origin, gossip.life, gossip.number);
+        self.expect_report(process, &gossip.payload, lacks_writes, "a message");
+
+        // An alarm has no order. But after a link of an earlier version it is ordered like any
+        // other message, and its mark reports the gap.
         if gossip.payload == ALARM {
-            self.clients().alarms.insert((origin, life, number));
-            // After a link of an earlier version, an alarm is ordered like any other message. Its
-            // mark reports the gap.
-            if delivered.mark.is_none() {
+            self.clients().alarms.insert((gossip.origin, gossip.life, gossip.number));
+            if !is_marked {
                 return;
             }
         }
-        let published =
-            self.checks.as_ref().and_then(|checks| checks.published.get(id)).map(|it| it.at);
-        let started = self.clients().processes.get(&process).copied().unwrap_or(self.now);
+
         // A process is not owed the messages from before its start.
-        let is_owed = Some(started) < published;
-        for began in [Audience::WITH_HISTORY, self.nodes[process.node].clock(started)] {
-            if !delivered.audience.has(began) || began != Audience::WITH_HISTORY && !is_owed {
+        let started = self.clients().processes.get(&process).copied().unwrap_or(self.now);
+        let publication = self.checks.as_ref().and_then(|checks| checks.published.get(id));
+        let is_owed = publication.is_some_and(|publication| started < publication.at);
+
+        // One subscriber wants all messages, and the other one those since the start.
+        for since in [Audience::WITH_HISTORY, self.nodes[process.node].clock(started)] {
+            let is_wanted = since == Audience::WITH_HISTORY || is_owed;
+            if !delivered.audience.has(since) || !is_wanted {
                 continue;
             }
+
+            let Gossip { origin, life, number, .. } = *gossip;
             let clients = self.clients();
-            let greatest = clients.greatest.entry((process, began, origin, life)).or_default();
-            let before = std::mem::replace(greatest, number.max(*greatest));
-            let is_alarm = |number| clients.alarms.contains(&(origin, life, number));
-            let is_next = before < number && (before + 1..number).all(is_alarm);
-            if delivered.mark.is_none() && before > 0 && is_owed && !is_next {
+            let greatest =
+                clients.greatest.entry(Stream { process, since, origin, life }).or_default();
+            let before = *greatest;
+            *greatest = number.max(before);
+
+            // Only alarms may lie between two messages. The first message of a stream may have any
+            // number.
+            let is_next = before < number
+                && (before + 1..number)
+                    .all(|skipped| clients.alarms.contains(&(origin, life, skipped)));
+            if is_owed && !is_marked && before > 0 && !is_next {
                 self.break_order(
                     process,
                     format!("gets message {number} of {origin} after {before}"),
@@ -636,61 +774,124 @@ impl World {
         }
     }
 
-    fn granted(&mut self, process: ProcessId, name: &Arc<str>, token: u64, is_reader: bool) {
-        let ((last_holder, is_incomplete), until) =
-            (self.clients().inherited, self.clients().valid_until);
-        let mut lock = self.clients().locks.remove(name).unwrap_or_default();
+    /// Checks and records the store's answer to a step of a job that has got a lock. The counter
+    /// that a holder reads has to equal the number of confirmed steps.
+    fn check_answer_under_lock(
+        &mut self,
+        process: ProcessId,
+        job: &mut Job,
+        step: &Step,
+        reply: &Reply,
+    ) {
+        let Some(held) = &job.held else { return };
+        let now = self.now;
+        let incarnation = self.nodes[process.node].incarnation().unwrap_or(0);
+        let lock = self.clients().locks.entry(Arc::clone(&held.name)).or_default();
+
+        // A job that has lost its lock goes on, so the counter is no longer exact.
+        if !lock.is_held_with(held.token.0, now) {
+            lock.is_inexact = true;
+            return;
+        }
+
+        match (step, reply) {
+            (Step::ReadCounter, Ok(_) | Err(StoreError::NotFound(_))) => {
+                let versions = reply.iter().flat_map(|done| &done.versions);
+                job.count =
+                    versions.filter_map(|version| version.value.json().as_u64()).max().unwrap_or(0);
+                if !lock.is_inexact && job.count != lock.count {
+                    let what =
+                        format!("reads {} under the lock after {} steps", job.count, lock.count);
+                    self.break_order(process, what);
+                }
+            }
+            (Step::WriteReport, Ok(_)) => {
+                let keepers = [(process, incarnation)].into();
+                lock.owed.push(Owed {
+                    report: Arc::clone(&job.report),
+                    is_released: false,
+                    keepers,
+                });
+            }
+            (Step::WriteCounter, Ok(_)) => lock.count += 1,
+            // After an error the job only releases its lock.
+            (_, Err(_)) => {
+                lock.is_inexact = true;
+                job.steps = [Step::Release].into();
+            }
+            (_, Ok(_)) => {}
+        }
+    }
+
+    /// Records the grant of a lock to a process, and lets the new holder read the reports that
+    /// earlier holders owe it. `is_reader` is true if the holder goes on to its work in the store.
+    /// Any other holder reads nothing.
+    fn check_grant(&mut self, process: ProcessId, name: &Arc<str>, token: u64, is_reader: bool) {
+        let NextGrant { last_holder, is_incomplete, valid_until } = self.clients().next_grant;
         // Only a holder that goes on to its work can give writes up.
         let is_incomplete = is_incomplete && is_reader;
-        let is_released = last_holder == LastHolder::Released && self.tally.get("disks lost") == 0;
-        self.tally.one(if last_holder == LastHolder::Lost {
-            "grants after a loss"
-        } else {
-            "grants"
-        });
+        // Once a seed has lost its disk, the checker does not rely on a reported release.
+        let follows_release =
+            last_holder == LastHolder::Released && self.tally.get("disks lost") == 0;
+
+        let kind = if last_holder == LastHolder::Lost { "grants after a loss" } else { "grants" };
+        self.tally.one(kind);
         self.tally.add("incomplete grants", is_incomplete.into());
-        lock.is_inexact |= is_incomplete || lock.holder.0 > 0 && !is_released;
-        lock.holder = (token, until);
-        let mut kept = Vec::new();
+
+        let mut lock = self.clients().locks.remove(name).unwrap_or_default();
+        let had_holder = lock.token > 0;
+        lock.is_inexact |= is_incomplete || had_holder && !follows_release;
+        lock.token = token;
+        lock.held_until = valid_until;
+
+        let mut still_owed = Vec::new();
         for mut owed in lock.owed {
-            let is_living = |(keeper, incarnation): (&ProcessId, &Incarnation)| {
-                let record = self.nodes[process.node]
-                    .peer()
-                    .and_then(|peer| peer.members().alive(&self.nodes[keeper.node].addr));
-                self.runs(*keeper)
-                    && record.is_some_and(|record| record.incarnation == *incarnation)
-            };
-            if !(owed.is_released && is_released || owed.keepers.iter().any(is_living)) {
+            // A report is owed if releases have passed it on, or while a member has it.
+            let is_passed_on = owed.is_released && follows_release;
+            if !is_passed_on && !self.has_living_keeper(&owed, process) {
                 continue;
             }
-            let why = format!("a grant of {name} with the last holder {last_holder:?}");
+
             if is_reader {
-                self.expect(process, owed.report.as_bytes(), is_incomplete, &why);
+                let why = format!("a grant of {name} with the last holder {last_holder:?}");
+                self.expect_report(process, owed.report.as_bytes(), is_incomplete, &why);
             }
+
             // A holder that accepts the mark gives up the writes of lost holders.
-            if is_incomplete && !(owed.is_released && is_released) {
+            if is_incomplete && !is_passed_on {
                 continue;
             }
+
             // It passes on what it has got, and otherwise what a running writer still has.
-            owed.is_released &= !is_incomplete && is_released;
-            kept.push(owed);
+            owed.is_released = is_passed_on && !is_incomplete;
+            still_owed.push(owed);
         }
-        lock.owed = kept.split_off(kept.len().saturating_sub(3));
+
+        lock.owed = still_owed.split_off(still_owed.len().saturating_sub(CHECKED_REPORTS));
         self.clients().locks.insert(Arc::clone(name), lock);
+    }
+
+    /// Whether a process that had this report still runs, and is a member in the same incarnation
+    /// for the new `holder`.
+    fn has_living_keeper(&self, owed: &Owed, holder: ProcessId) -> bool {
+        let Some(peer) = self.nodes[holder.node].peer() else { return false };
+        owed.keepers.iter().any(|(keeper, incarnation)| {
+            let record = peer.members().alive(&self.nodes[keeper.node].addr);
+            self.runs(*keeper) && record.is_some_and(|record| record.incarnation == *incarnation)
+        })
     }
 
     /// Notes which members get the report of a holder while it may still work.
     fn note_keepers(&mut self) {
         let Some(clients) = &mut self.clients else { return };
-        let held = clients.locks.values_mut().filter(|lock| self.now < lock.holder.1);
+        let held = clients.locks.values_mut().filter(|lock| self.now < lock.held_until);
         for owed in held.filter_map(|lock| lock.owed.last_mut()).filter(|owed| !owed.is_released) {
             for (id, node) in self.nodes.iter().enumerate() {
-                if let Some(peer) =
-                    node.peer().filter(|peer| !peer.replica().store().get(&owed.report).is_empty())
+                if let Some(peer) = node.peer()
+                    && !peer.replica().store().get(&owed.report).is_empty()
                 {
-                    owed.keepers
-                        .entry(ProcessId { node: id, life: node.life })
-                        .or_insert(peer.incarnation());
+                    let process = ProcessId { node: id, life: node.life };
+                    owed.keepers.entry(process).or_insert(peer.incarnation());
                 }
             }
         }

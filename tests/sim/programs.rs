@@ -1,7 +1,7 @@
 //! The programs and HTTP clients that claim names, and the promises that they rely on.
 //!
-//! A program knows only the replies of its peer, and the time that it was told is left. A client in
-//! another process keeps working for that time, also if its peer has crashed.
+//! A program knows only the replies of its peer, with the time that is left of its grant. A client
+//! in another process keeps working for that time, also if its peer has crashed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub type ProgramId = usize;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     Waits,
-    /// It works until this time of the world, unless it is told more.
+    /// It works until this time of the world, unless its peer reports a renewal.
     Holds {
         token: u64,
         until: Time,
@@ -41,9 +41,11 @@ pub enum Stage {
     Done,
 }
 
+/// One claim of a program, from its request to its end.
 #[derive(Clone, Debug)]
 pub struct Program {
     pub node: NodeId,
+    /// The life of that node in which it has made the claim.
     life: u32,
     pub name: Arc<str>,
     lease: Duration,
@@ -53,6 +55,7 @@ pub struct Program {
     pub granted: Option<Time>,
 }
 
+/// The checker's record of a name.
 #[derive(Debug, Default)]
 struct Name {
     last_token: u64,
@@ -64,8 +67,13 @@ struct Name {
     candidates: SortedMap<NodeId, Time>,
 }
 
-/// Since when the network lets a peer reach a working seed, and since when it does.
-type Reach = (Time, Option<Time>);
+/// The contact between a peer and a working seed, while the network allows it.
+#[derive(Debug)]
+struct Reach {
+    possible_since: Time,
+    /// Since when the peer reaches the seed, or has had enough time to do so.
+    reached_since: Option<Time>,
+}
 
 /// All programs, and the checker of their promises.
 #[derive(Debug, Default)]
@@ -76,12 +84,14 @@ pub struct Programs {
     names: SortedMap<Arc<str>, Name>,
     /// By peer and seed. Only [`World::check_waits`] fills it.
     reaches: SortedMap<(NodeId, NodeId), Reach>,
+    /// The number of seeds at the last [`World::check_waits`].
     seeds: usize,
     pub grants: u64,
     pub violations: Vec<String>,
 }
 
 impl Programs {
+    /// The programs that are not done.
     pub fn open(&self) -> Vec<ProgramId> {
         self.open.clone()
     }
@@ -96,12 +106,19 @@ impl Programs {
         })
     }
 
+    fn record_of(&mut self, name: &Arc<str>) -> &mut Name {
+        self.names.entry(Arc::clone(name)).or_default()
+    }
+
+    /// Ends a program. If it was a holder, its name is free from now on, or since its time ran out.
     fn finish(&mut self, id: ProgramId, now: Time) {
         let program = &mut self.all[id];
-        if let Stage::Holds { until, .. } = std::mem::replace(&mut program.stage, Stage::Done) {
+        if let Stage::Holds { until, .. } = program.stage {
             let name = self.names.entry(Arc::clone(&program.name)).or_default();
             name.taken_until = name.taken_until.max(until.min(now));
         }
+
+        program.stage = Stage::Done;
         self.open.retain(|open| *open != id);
     }
 
@@ -109,47 +126,54 @@ impl Programs {
     pub fn peer_ended(&mut self, node: NodeId, now: Time) {
         for id in self.open() {
             let program = &self.all[id];
-            if program.node == node
-                && (program.term == ClaimTerm::Program || program.stage == Stage::Waits)
-            {
+            let ends_with_peer =
+                program.term == ClaimTerm::Program || program.stage == Stage::Waits;
+            if program.node == node && ends_with_peer {
                 self.finish(id, now);
             }
         }
     }
 
-    /// Passes the effects of one input of a peer to its programs.
+    /// Passes the effects of one turn of a peer to its programs, which checks each grant and
+    /// renewal. It also notes the peer's requests for votes.
     pub fn observe(&mut self, now: Time, id: NodeId, node: &Node, effects: &[Effect]) {
-        let mut renewals = Vec::new();
         for effect in effects {
             match effect {
                 Effect::Send {
                     message: Envelope::ToVoter { message: ToVoter::Request(request), .. },
                     ..
-                } => self.sent(now, id, request),
+                } => self.note_vote_request(now, id, request),
                 Effect::Reply(ToHost::Claim(ClaimReply::Claimed { request, result })) => {
+                    // The request may be that of another client, or of a program that has stopped
+                    // waiting.
                     let program = usize::try_from(request.0).unwrap_or(usize::MAX);
+                    if self.all.get(program).is_none_or(|program| program.stage != Stage::Waits) {
+                        continue;
+                    }
                     match result {
-                        _ if self.all.get(program).is_none_or(|it| it.stage != Stage::Waits) => {}
                         Ok(token) => self.grant(now, program, token.0),
                         Err(_) => self.finish(program, now),
                     }
                 }
+                // Only a program in the peer's process learns of a loss. A client works until its
+                // time is over.
                 Effect::Reply(ToHost::Claim(ClaimReply::Lost { name, token })) => {
-                    let lost = self.holder(id, node.life, name, token.0);
-                    if let Some(lost) = lost.filter(|it| self.all[*it].term == ClaimTerm::Program) {
-                        self.finish(lost, now);
+                    if let Some(holder) = self.holder(id, node.life, name, token.0)
+                        && self.all[holder].term == ClaimTerm::Program
+                    {
+                        self.finish(holder, now);
                     }
-                }
-                // It may precede the grant.
-                Effect::Reply(ToHost::Claim(ClaimReply::Valid { name, token, until })) => {
-                    renewals.push((name, token.0, *until));
                 }
                 _ => {}
             }
         }
-        for (name, token, until) in renewals {
-            if let Some(program) = self.holder(id, node.life, name, token) {
-                self.renew(now, program, token, node.world_time(until));
+
+        // The time of a grant may precede the grant itself, so the times are handled last.
+        for effect in effects {
+            if let Effect::Reply(ToHost::Claim(ClaimReply::Valid { name, token, until })) = effect
+                && let Some(holder) = self.holder(id, node.life, name, token.0)
+            {
+                self.renew(now, holder, token.0, node.world_time(*until));
             }
         }
     }
@@ -160,82 +184,146 @@ impl Programs {
         if let Input::Received { message: Envelope::ToVoter { message, .. }, .. } = input
             && let ToVoter::Request(VoteRequest { name, holds: true, .. }) = message
         {
-            let name = self.names.entry(Arc::clone(name)).or_default();
+            let name = self.record_of(name);
             name.taken_until = name.taken_until.max(now);
         }
     }
 
-    fn sent(&mut self, now: Time, node: NodeId, request: &VoteRequest) {
-        let name = self.names.entry(Arc::clone(&request.name)).or_default();
+    fn note_vote_request(&mut self, now: Time, node: NodeId, request: &VoteRequest) {
+        let name = self.record_of(&request.name);
         name.lease = name.lease.max(request.lease);
-        name.candidates.extend((!request.holds).then_some((node, now)));
+        if !request.holds {
+            name.candidates.insert(node, now);
+        }
     }
 
+    /// The program that holds a name with this token, in this life of a node.
     fn holder(&self, node: NodeId, life: u32, name: &str, token: u64) -> Option<ProgramId> {
         self.open.iter().copied().find(|id| {
             let program = &self.all[*id];
-            (program.node, program.life, &*program.name) == (node, life, name)
-                && matches!(program.stage, Stage::Holds { token: own, .. } if own == token)
+            let is_in_process = program.node == node && program.life == life;
+            let has_token =
+                matches!(program.stage, Stage::Holds { token: own, .. } if own == token);
+            is_in_process && *program.name == *name && has_token
         })
     }
 
+    /// Makes a waiting program the holder of its name, and checks the token and the order of the
+    /// grant (invariant 10). The program gets its time to work from [`Self::renew`].
     fn grant(&mut self, now: Time, id: ProgramId, token: u64) {
         let Program { name, began, .. } = self.all[id].clone();
-        let last = std::mem::replace(
-            &mut self.names.entry(Arc::clone(&name)).or_default().last_token,
-            token,
-        );
+
+        let last = std::mem::replace(&mut self.record_of(&name).last_token, token);
         if token <= last {
             self.violations.push(format!("{now} {name}: token {token} does not rise above {last}"));
         }
+
+        // The grant may not pass an earlier waiter that has reached all seeds during its whole
+        // wait.
         for other in self.open.iter().map(|other| &self.all[*other]) {
             let is_earlier = other.name == name
                 && other.stage == Stage::Waits
                 && other.began + HEAD_START < began;
             if is_earlier
-                && self.reaching_since(other.node, self.seeds).is_some_and(|it| it <= other.began)
+                && self
+                    .reaching_since(other.node, self.seeds)
+                    .is_some_and(|since| since <= other.began)
             {
-                self.violations.push(format!(
-                    "{now} {name}: out of order, {:?} before {other:?}",
-                    self.all[id]
-                ));
+                let what =
+                    format!("{now} {name}: out of order, {:?} before {other:?}", self.all[id]);
+                self.violations.push(what);
             }
         }
+
         self.all[id].stage = Stage::Holds { token, until: now };
         self.grants += 1;
     }
 
+    /// Lets a holder work until this time of the world, after its grant or a renewal. It checks
+    /// that a grant is fresh, and that no other program works under the name.
     fn renew(&mut self, now: Time, id: ProgramId, token: u64, until: Time) {
+        // A grant comes with its whole time to live, or with half of its lease. The peer's clock
+        // may be 1 % faster than the world's.
         let program = &mut self.all[id];
-        // The peer's clock may be 1 % faster than the world's.
+        let is_grant = *program.granted.get_or_insert(now) == now;
         let promised = if let ClaimTerm::Ttl(ttl) = program.term { ttl } else { program.lease / 2 };
-        if *program.granted.get_or_insert(now) == now && until.since(now) < promised.mul_f64(0.98) {
-            self.violations
-                .push(format!("{now}: granted with only {:?} left: {program:?}", until.since(now)));
+        let left = until.since(now);
+        if is_grant && left < promised.mul_f64(0.98) {
+            self.violations.push(format!("{now}: granted with only {left:?} left: {program:?}"));
         }
+
+        // The program counts as done for a moment, so that the search finds only other holders.
         let name = Arc::clone(&program.name);
         program.stage = Stage::Done;
         if let Some(other) = self.token_of(&name, now) {
             self.violations
                 .push(format!("{now} {name}: two holders, with tokens {other} and {token}"));
         }
+
         self.all[id].stage = Stage::Holds { token, until };
     }
 
     /// Time since which a peer reaches the same `count` seeds.
     fn reaching_since(&self, node: NodeId, count: usize) -> Option<Time> {
         let reaches = self.reaches.range((node, 0)..(node + 1, 0));
-        let mut times: Vec<Time> = reaches.filter_map(|(_, (_, since))| *since).collect();
+        let mut times: Vec<Time> = reaches.filter_map(|(_, reach)| reach.reached_since).collect();
         times.sort_unstable();
         times.get(count.checked_sub(1)?).copied()
     }
 
-    /// A candidate that fails between its turn and its grant counts as a holder that has crashed.
+    /// Records whether the network lets a peer reach a seed now, and whether the peer does so.
+    fn update_reach(
+        &mut self,
+        now: Time,
+        node: NodeId,
+        seed: NodeId,
+        is_possible: bool,
+        is_reached: bool,
+    ) {
+        let fresh = Reach { possible_since: now, reached_since: None };
+        let mut reach = self.reaches.remove(&(node, seed)).unwrap_or(fresh);
+
+        // A peer that has had enough time to connect counts as connected, so a slow one excuses no
+        // wait.
+        let counts_as_reached =
+            is_possible && (is_reached || reach.possible_since + RECONNECTED < now);
+        if counts_as_reached {
+            reach.reached_since.get_or_insert(now);
+        } else if reach.reached_since.is_some() {
+            reach.reached_since = None;
+            self.contact_lost(node, now);
+        }
+
+        if is_possible {
+            self.reaches.insert((node, seed), reach);
+        }
+    }
+
+    /// Called when a peer no longer reaches a seed. A candidate that fails between its turn and its
+    /// grant counts as a holder that has crashed.
     fn contact_lost(&mut self, node: NodeId, now: Time) {
         for name in self.names.values_mut() {
             if name.candidates.get(&node).is_some_and(|at| now < *at + GRACE) {
                 name.taken_until = name.taken_until.max(now);
             }
+        }
+    }
+
+    /// Checks that a program has not waited for longer than a lease and [`GRACE`], while its name
+    /// is free and its peer reaches a quorum of the seeds.
+    fn check_wait(&mut self, now: Time, id: ProgramId) {
+        let program = self.all[id].clone();
+        if program.stage != Stage::Waits || self.token_of(&program.name, now).is_some() {
+            return;
+        }
+        let Some(reaching) = self.reaching_since(program.node, self.seeds / 2 + 1) else { return };
+
+        let name = self.record_of(&program.name);
+        let waited = now.since(reaching.max(program.began).max(name.taken_until));
+        if waited > name.lease + GRACE {
+            // The wait counts anew from here, so that each call does not report it again.
+            name.taken_until = now;
+            self.violations.push(format!("{now}: no grant after {waited:?} for {program:?}"));
         }
     }
 }
@@ -247,40 +335,46 @@ impl World {
 
     /// Starts a program that claims a name at a running peer.
     pub fn claim(&mut self, node: NodeId, request: ClaimRequest, term: ClaimTerm) -> ProgramId {
-        let (life, began, stage) = (self.nodes[node].life, self.now, Stage::Waits);
-        let (name, lease) = (Arc::clone(&request.name), request.lease);
+        let program = Program {
+            node,
+            life: self.nodes[node].life,
+            name: Arc::clone(&request.name),
+            lease: request.lease,
+            term,
+            began: self.now,
+            stage: Stage::Waits,
+            granted: None,
+        };
         let programs = self.programs();
         let id = programs.all.len();
-        programs.all.push(Program { node, life, name, lease, term, began, stage, granted: None });
+        programs.all.push(program);
         programs.open.push(id);
+
+        let data = Some(DataWait::default());
         self.command(
             node,
-            ClaimCommand::Claim {
-                request: RequestId(id as u64),
-                claim: request,
-                term,
-                data: Some(DataWait::default()),
-            },
+            ClaimCommand::Claim { request: RequestId(id as u64), claim: request, term, data },
         );
         id
     }
 
-    /// Lets a program stop its work or its wait, and tell its peer.
+    /// Lets a program stop its work or its wait. It releases its name or cancels its claim, unless
+    /// its peer has restarted.
     pub fn finish_program(&mut self, id: ProgramId) {
-        let (now, Program { node, life, name, stage, .. }) =
-            (self.now, self.programs().all[id].clone());
+        let now = self.now;
+        let Program { node, life, name, stage, .. } = self.programs().all[id].clone();
         self.programs().finish(id, now);
-        if self.nodes[node].life == life {
-            let command = match stage {
-                Stage::Holds { token, .. } => {
-                    ClaimCommand::Release { name, token: FencingToken(token) }
-                }
-                Stage::Waits | Stage::Done => {
-                    ClaimCommand::Cancel { request: RequestId(id as u64) }
-                }
-            };
-            self.command(node, command);
+        if self.nodes[node].life != life {
+            return;
         }
+
+        let command = match stage {
+            Stage::Holds { token, .. } => {
+                ClaimCommand::Release { name, token: FencingToken(token) }
+            }
+            Stage::Waits | Stage::Done => ClaimCommand::Cancel { request: RequestId(id as u64) },
+        };
+        self.command(node, command);
     }
 
     /// Lets a client renew its time to live, if its peer still runs.
@@ -290,73 +384,76 @@ impl World {
             && self.nodes[node].life == life
             && self.nodes[node].is_up()
         {
-            let (request, token) = (RequestId(u64::from(u32::MAX)), FencingToken(token));
-            self.command(node, ClaimCommand::Renew { request, name, token, ttl });
+            // No program has this number.
+            let request = RequestId(u64::from(u32::MAX));
+            self.command(
+                node,
+                ClaimCommand::Renew { request, name, token: FencingToken(token), ttl },
+            );
         }
     }
 
-    /// Whether a seed works and the network lets a peer reach it, and whether the peer does so.
-    fn reach(&self, node: NodeId, seed: NodeId) -> (bool, bool) {
-        let (Some(peer), Some(machine)) = (self.nodes[node].peer(), self.nodes[seed].seed()) else {
-            return (false, false);
-        };
+    /// Whether a seed works, and the network lets a running peer reach it. A working seed votes,
+    /// reaches a quorum of seeds that have its list in force, and its disk answers.
+    fn can_reach(&self, node: NodeId, seed: NodeId) -> bool {
+        let Some(machine) = self.nodes[seed].seed() else { return false };
+        let are_up = self.nodes[node].is_up() && self.nodes[seed].is_up();
+
         let list = machine.seed_list();
-        let in_force = list.seeds.iter().filter(|it| machine.list_at(it) == Some(list.number));
+        let with_same_list =
+            list.seeds.iter().filter(|other| machine.list_at(other) == Some(list.number));
+        let has_quorum = with_same_list.count() >= list.quorum();
         let is_stalled = self
             .disks
             .get(&seed)
             .is_some_and(|disk| disk.busy_until.since(self.now) > self.conditions.disk.max * 20);
-        let is_possible = self.nodes[node].is_up()
-            && self.nodes[seed].is_up()
-            && !self.conditions.is_cut(node, seed)
-            && machine.is_voting()
-            && in_force.count() >= list.quorum()
-            && !is_stalled;
+        let is_working = machine.is_voting() && has_quorum && !is_stalled;
+
+        are_up && is_working && !self.conditions.is_cut(node, seed)
+    }
+
+    /// Whether a peer is a member at a seed, and has a connection to it that carries bytes.
+    fn reaches(&self, node: NodeId, seed: NodeId) -> bool {
+        let (Some(peer), Some(machine)) = (self.nodes[node].peer(), self.nodes[seed].seed()) else {
+            return false;
+        };
+
         let record = machine.registry().alive(&self.nodes[node].addr);
         let is_member = record.is_some_and(|record| record.can_be(self.identity(node)));
         let is_connected = peer.list_at(&self.nodes[seed].addr).is_some();
-        (is_possible, is_member && is_connected && !self.has_lost_bytes(node, seed))
+
+        // After a cut, a connection stays silent until TCP's next attempt.
+        is_member && is_connected && !self.has_lost_bytes(node, seed)
     }
 
     /// Checks that no waiter that reaches a quorum of these seeds has waited too long for a name
     /// without a holder. It has to be called after each fault, and often in between.
     pub fn check_waits(&mut self, seeds: &[NodeId]) {
-        let (now, mut programs) = (self.now, self.programs.take().unwrap_or_default());
+        let now = self.now;
+        let mut programs = self.programs.take().unwrap_or_default();
         programs.seeds = seeds.len();
+
         for node in (0..self.nodes.len()).filter(|node| self.nodes[*node].is_peer()) {
             for &seed in seeds {
-                let (is_possible, is_reached) = self.reach(node, seed);
-                let (possible, since) =
-                    programs.reaches.remove(&(node, seed)).unwrap_or((now, None));
-                let counts = is_possible && (is_reached || possible + RECONNECTED < now);
-                if since.is_some() && !counts {
-                    programs.contact_lost(node, now);
-                }
-                let reach = (possible, since.or(Some(now)).filter(|_| counts));
-                programs.reaches.extend(is_possible.then_some(((node, seed), reach)));
+                programs.update_reach(
+                    now,
+                    node,
+                    seed,
+                    self.can_reach(node, seed),
+                    self.reaches(node, seed),
+                );
             }
         }
+
+        // A holder whose time has run out has stopped its work.
         for id in programs.open() {
             if matches!(programs.all[id].stage, Stage::Holds { until, .. } if until <= now) {
                 programs.finish(id, now);
             }
         }
+
         for id in programs.open() {
-            let program = programs.all[id].clone();
-            let reaching = programs.reaching_since(program.node, seeds.len() / 2 + 1);
-            let is_free = programs.token_of(&program.name, now).is_none();
-            let name = programs.names.entry(Arc::clone(&program.name)).or_default();
-            let Some(reaching) = reaching.filter(|_| program.stage == Stage::Waits && is_free)
-            else {
-                continue;
-            };
-            let waited = now.since(reaching.max(program.began).max(name.taken_until));
-            if waited > name.lease + GRACE {
-                name.taken_until = now;
-                programs
-                    .violations
-                    .push(format!("{now}: no grant after {waited:?} for {program:?}"));
-            }
+            programs.check_wait(now, id);
         }
         self.programs = Some(programs);
     }

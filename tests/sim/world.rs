@@ -724,7 +724,7 @@ impl World {
 
         // The test does not get the answers to the requests of these clients.
         if let Some(clients) = &mut self.clients {
-            let is_theirs = clients.hear(&self.nodes[id], process, reply);
+            let is_theirs = clients.receive(&self.nodes[id], process, reply);
             if is_theirs {
                 return;
             }
