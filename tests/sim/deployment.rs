@@ -42,6 +42,7 @@ pub enum Trouble {
     HeavyLoss,
 }
 
+/// A network with its programs. They act at each [`STEP`] while the deployment runs.
 pub struct Deployment {
     pub world: World,
     pub seeds: Vec<NodeId>,
@@ -55,11 +56,15 @@ impl Deployment {
     /// A settled network. An odd number has a key, if there are seeds.
     pub fn new(number: u64, seeds: u8, listing: Listing, peers: usize) -> Self {
         let mut world = World::new(number);
-        (world.keyed, world.keeps_identities) = (seeds > 0 && number % 2 == 1, true);
-        (world.disks_survive, world.keeps_neighbours) = (true, true);
-        (world.conditions.is_orderly, world.replies) = (true, Some(Vec::new()));
+        world.keyed = seeds > 0 && number % 2 == 1;
+        world.keeps_identities = true;
+        world.disks_survive = true;
+        world.keeps_neighbours = true;
+        world.conditions.is_orderly = true;
+        world.replies = Some(Vec::new());
         world.watch = Some(Box::default());
         world.trace.in_words_if_replayed();
+
         let listed = |place| match listing {
             Listing::Addresses => seed_addr(place),
             Listing::Names => Addr::named(&format!("seed-{place}.test"), 5000).unwrap(),
@@ -67,9 +72,14 @@ impl Deployment {
         let network = Network::new("simulated", (0..seeds).map(listed));
         let services = Services::default();
         let mut this = Self { world, seeds: Vec::new(), peers: Vec::new(), services, network };
+
         this.seeds = (0..seeds).map(|place| this.add_seed(listed(place))).collect();
-        this.seeds.iter().for_each(|id| this.world.start(*id));
+        for id in &this.seeds {
+            this.world.start(*id);
+        }
         this.run_for(10 * STEP);
+
+        // The peers start one after another. Without seeds the first two are the contacts of all.
         for _ in 0..peers {
             this.add_peer(&[0, 1]);
             this.run_for(STEP);
@@ -97,6 +107,7 @@ impl Deployment {
         if self.seeds.is_empty() {
             config = config.membership(Membership::Open(contacts.iter().map(addr).collect()));
         }
+
         let id = self.world.add(me, Kind::Peer(config));
         self.world.start(id);
         self.peers.push(id);
@@ -107,6 +118,8 @@ impl Deployment {
     /// address.
     pub fn replace_seed(&mut self, old: NodeId) -> NodeId {
         let new = self.add_seed(self.world.nodes[old].addr);
+
+        // The successor gets copies of the disk and the small files of the old seed.
         let world = &mut self.world;
         let data = world.disks[&old].kept.clone();
         world.disks.entry(new).or_default().kept = data;
@@ -115,12 +128,14 @@ impl Deployment {
             files.keep(network);
             world.seed_files.insert(new, files);
         }
+
         world.start(new);
         self.seeds.retain(|id| *id != old);
         self.seeds.push(new);
         new
     }
 
+    /// Gives a node a trouble that does not end by itself.
     pub fn break_node(&mut self, id: NodeId, trouble: Trouble) {
         self.world.note(id, || format!("== is broken: {trouble:?}"));
         let outgoing = Traffic::from_to(1 << id, u64::MAX);
@@ -155,8 +170,11 @@ impl Deployment {
 
     /// Ends these nodes at once, and starts them in this order.
     pub fn restart(&mut self, nodes: &[NodeId]) {
-        nodes.iter().for_each(|id| self.world.crash(*id));
+        for id in nodes {
+            self.world.crash(*id);
+        }
         self.run_for(STEP);
+
         for id in nodes {
             self.world.run_for(Duration::from_millis(2));
             self.world.start(*id);

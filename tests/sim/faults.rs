@@ -27,9 +27,49 @@ use super::world::World;
 /// The fewest peers that run at any time.
 const FEWEST: usize = 3;
 
+/// The most partitions at the same time.
+const MAX_CUTS: usize = 2;
+
 const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
+
+/// A kind of fault, or of work for the network, that a run can draw.
+#[derive(Clone, Copy)]
+enum Fault {
+    NewConditions,
+    Partition,
+    PeerCrash,
+    SeedCrash,
+    Hang,
+    Leave,
+    Message,
+    Congestion,
+    BrokenLink,
+    Newcomer,
+    StoreRequests,
+    PowerCut,
+    Burst,
+    QuickRestart,
+}
+
+/// Their order decides which faults a number draws.
+const FAULTS: [Fault; 14] = [
+    Fault::NewConditions,
+    Fault::Partition,
+    Fault::PeerCrash,
+    Fault::SeedCrash,
+    Fault::Hang,
+    Fault::Leave,
+    Fault::Message,
+    Fault::Congestion,
+    Fault::BrokenLink,
+    Fault::Newcomer,
+    Fault::StoreRequests,
+    Fault::PowerCut,
+    Fault::Burst,
+    Fault::QuickRestart,
+];
 
 /// How a fault ends.
 #[derive(Clone, Copy, Debug)]
@@ -42,21 +82,22 @@ enum Undo {
 /// The generator of faults.
 pub struct FaultInjector {
     rng: SmallRng,
-    /// The weight of each kind of fault, in the order of [`FaultInjector::strike`].
+    /// The weight of each kind of fault, in the order of [`FAULTS`].
     weights: Vec<u32>,
+    /// The ends of the present faults, each with its time.
     undo: Vec<(Time, Undo)>,
     pub seeds: Vec<NodeId>,
+    /// The peers that have got the command to leave since their last start.
     leaving: SortedSet<NodeId>,
     /// An earlier copy of some peers' disks.
     backups: SortedMap<NodeId, ReplicaDisk>,
+    /// The token of the last request.
     tokens: u64,
     /// The token of the last request of each client of the store.
     clients: [u64; CLIENTS],
     /// A node that is always started at the end, because others need it.
     pub anchor: Option<NodeId>,
 }
-
-const KINDS: usize = 14;
 
 /// Keys of the store. There are few, so that writes conflict.
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
@@ -68,7 +109,8 @@ impl FaultInjector {
     pub fn new(number: u64, seeds: Vec<NodeId>) -> Self {
         let mut rng = SmallRng::seed_from_u64(number ^ 0x7472_6f75_626c_6521);
         // Each run has its own mixture, in which some kinds of faults are missing.
-        let weights = (0..KINDS).map(|_| *[0, 1, 1, 2, 5].choose(&mut rng).unwrap_or(&1)).collect();
+        let weights =
+            FAULTS.iter().map(|_| *[0, 1, 1, 2, 5].choose(&mut rng).unwrap_or(&1)).collect();
         Self {
             rng,
             weights,
@@ -82,17 +124,18 @@ impl FaultInjector {
         }
     }
 
-    /// Injects faults until `until`.
+    /// Runs the world until `until`, and meanwhile injects faults and ends those that are due.
     pub fn inject_until(&mut self, world: &mut World, until: Time) {
-        let pause = ms(self.rng.random_range(150..1_500));
-        let mut next = world.now;
+        let mean_pause = ms(self.rng.random_range(150..1_500));
+        let mut next_fault = world.now;
         while world.now < until {
-            let at = self.undo.iter().map(|(at, _)| *at).fold(next, Time::min).min(until);
-            world.run_until(at);
-            self.relent(world);
-            if world.now >= next {
-                self.strike(world);
-                next = world.now + self.rng.random_range(Duration::ZERO..pause * 2);
+            let next_step = self.undo.iter().map(|(at, _)| *at).fold(next_fault, Time::min);
+            world.run_until(next_step.min(until));
+
+            self.end_due_faults(world);
+            if world.now >= next_fault {
+                self.inject(world);
+                next_fault = world.now + self.rng.random_range(Duration::ZERO..mean_pause * 2);
             }
         }
     }
@@ -100,30 +143,33 @@ impl FaultInjector {
     /// Ends the faults that are due, and injects another one with this probability. It takes the
     /// place of [`inject_until`](Self::inject_until) if the caller has steps of its own.
     pub fn step(&mut self, world: &mut World, probability: f64) {
-        self.relent(world);
+        self.end_due_faults(world);
         if self.rng.random_bool(probability) {
-            self.strike(world);
+            self.inject(world);
         }
     }
 
     /// Ends all faults. The network must heal afterwards.
     pub fn end(&mut self, world: &mut World) {
-        self.undo.retain(|(_, undo)| matches!(undo, Undo::Start(_)));
         while !world.conditions.cuts.is_empty() {
             world.heal();
         }
         world.conditions = Conditions::default();
+
         for id in 0..world.nodes.len() {
             world.resume(id);
         }
         for id in self.seeds.clone() {
             self.start(world, id);
         }
+
+        // A peer starts if it was going to return, or if the network needs it. The others stay
+        // down.
         for id in 0..world.nodes.len() {
-            let due =
-                self.undo.iter().any(|(_, undo)| matches!(undo, Undo::Start(up) if *up == id));
-            let due = due || self.anchor == Some(id);
-            if world.nodes[id].is_peer() && (due || self.running(world).len() < FEWEST) {
+            let was_to_return =
+                self.undo.iter().any(|(_, undo)| matches!(undo, Undo::Start(node) if *node == id));
+            let is_needed = self.anchor == Some(id) || self.running(world).len() < FEWEST;
+            if world.nodes[id].is_peer() && (was_to_return || is_needed) {
                 self.start(world, id);
             }
         }
@@ -139,11 +185,12 @@ impl FaultInjector {
         }
     }
 
-    fn relent(&mut self, world: &mut World) {
+    fn end_due_faults(&mut self, world: &mut World) {
         let now = world.now;
         let due: Vec<Undo> =
             self.undo.iter().filter(|(at, _)| *at <= now).map(|(_, undo)| *undo).collect();
         self.undo.retain(|(at, _)| *at > now);
+
         for undo in due {
             match undo {
                 Undo::Start(id) => self.start(world, id),
@@ -153,11 +200,13 @@ impl FaultInjector {
         }
     }
 
+    /// Lets a fault end after a random time in this range of milliseconds.
     fn later(&mut self, world: &World, millis: std::ops::Range<u64>, undo: Undo) {
         let at = world.now + ms(self.rng.random_range(millis));
         self.undo.push((at, undo));
     }
 
+    /// Starts a node, if it is down and may run.
     fn start(&mut self, world: &mut World, id: NodeId) {
         if world.nodes[id].state == State::Down && world.nodes[id].is_listed() {
             if world.nodes[id].life > 0 {
@@ -170,11 +219,11 @@ impl FaultInjector {
 
     /// Peers that run and are not about to leave.
     fn running(&self, world: &World) -> Vec<NodeId> {
-        let mut peers: Vec<NodeId> = (0..world.nodes.len())
-            .filter(|id| world.nodes[*id].is_peer() && world.nodes[*id].state != State::Down)
-            .collect();
-        peers.retain(|id| !self.leaving.contains(id));
-        peers
+        let is_running = |id: &NodeId| {
+            let node = &world.nodes[*id];
+            node.is_peer() && node.state != State::Down && !self.leaving.contains(id)
+        };
+        (0..world.nodes.len()).filter(is_running).collect()
     }
 
     fn a_peer(&mut self, world: &World) -> Option<NodeId> {
@@ -187,88 +236,110 @@ impl FaultInjector {
         if running.len() <= FEWEST { None } else { running.choose(&mut self.rng).copied() }
     }
 
-    fn strike(&mut self, world: &mut World) {
+    /// Draws a kind of fault by the weights of this run.
+    fn draw_fault(&mut self) -> Fault {
         let total: u32 = self.weights.iter().sum();
         let mut drawn = self.rng.random_range(0..total.max(1));
-        let kind = self.weights.iter().position(|weight| {
-            let hit = drawn < *weight;
-            drawn = drawn.saturating_sub(*weight);
-            hit
-        });
-        match kind {
-            Some(0) => self.change_conditions(world),
-            Some(1) => self.cut(world),
-            Some(2) => {
-                let Some(id) = self.a_spare_peer(world) else { return };
-                world.tally.one("crashes");
-                world.crash(id);
-                if self.rng.random_bool(0.2) {
-                    world.lose_replica_disk(id);
-                }
-                if self.rng.random_bool(0.7) {
-                    self.later(world, 1..8_000, Undo::Start(id));
-                }
+        for (fault, &weight) in FAULTS.into_iter().zip(&self.weights) {
+            if drawn < weight {
+                return fault;
             }
-            Some(3) => self.crash_a_seed(world),
-            Some(4) => {
-                let id = self.rng.random_range(0..world.nodes.len());
-                if world.nodes[id].is_up() {
-                    world.tally.one("hangs");
-                    world.hang(id);
-                    self.later(world, 200..8_000, Undo::Resume(id));
-                }
-            }
-            Some(5) => {
-                let Some(id) = self.a_spare_peer(world) else { return };
-                self.leaving.insert(id);
-                world.tally.one("leaves asked for");
-                world.command(id, PeerCommand::Leave);
-                if self.rng.random_bool(0.4) {
-                    self.later(world, 3_000..9_000, Undo::Start(id));
-                }
-            }
-            Some(6) => {
+            drawn -= weight;
+        }
+
+        // All weights are zero.
+        Fault::QuickRestart
+    }
+
+    /// Injects one random fault. Nothing happens if the drawn kind is impossible at the moment.
+    fn inject(&mut self, world: &mut World) {
+        match self.draw_fault() {
+            Fault::NewConditions => self.change_conditions(world),
+            Fault::Partition => self.cut(world),
+            Fault::PeerCrash => self.crash_a_peer(world),
+            Fault::SeedCrash => self.crash_a_seed(world),
+            Fault::Hang => self.hang_a_node(world),
+            Fault::Leave => self.stop_a_peer(world),
+            Fault::Message => {
                 let Some(id) = self.a_peer(world) else { return };
                 self.publish(world, id);
             }
-            Some(7) => self.congest(world),
-            Some(8) => {
-                let Some(id) = self.a_peer(world) else { return };
-                let links = world.links_of(id);
-                if let Some(link) = links.choose(&mut self.rng) {
-                    world.tally.one("links broken");
-                    world.break_link(*link);
+            Fault::Congestion => self.congest(world),
+            Fault::BrokenLink => self.break_a_link(world),
+            Fault::Newcomer => {
+                let never_started =
+                    world.nodes.iter().position(|node| node.is_peer() && node.life == 0);
+                if let Some(id) = never_started {
+                    world.start(id);
                 }
             }
-            Some(9) => {
-                let fresh: Vec<NodeId> = (0..world.nodes.len())
-                    .filter(|id| world.nodes[*id].is_peer() && world.nodes[*id].life == 0)
-                    .collect();
-                if let Some(id) = fresh.first() {
-                    world.start(*id);
-                }
-            }
-            Some(10) => {
+            Fault::StoreRequests => {
                 for _ in 0..self.rng.random_range(1..=5) {
                     let Some(id) = self.a_peer(world) else { return };
                     self.ask_store(world, id);
                 }
             }
-            Some(11) => self.cut_power(world),
-            Some(12) => {
+            Fault::PowerCut => self.cut_power(world),
+            Fault::Burst => {
                 let Some(id) = self.a_peer(world) else { return };
                 for _ in 0..self.rng.random_range(2..=12) {
                     self.publish(world, id);
                 }
             }
-            _ => {
-                // The restart is so fast that perhaps no node notices. But it takes at least a
-                // millisecond, the unit of incarnations.
-                let Some(id) = self.a_peer(world) else { return };
-                world.tally.one("crashes");
-                world.crash(id);
-                self.later(world, 3..50, Undo::Start(id));
-            }
+            Fault::QuickRestart => self.restart_a_peer(world),
+        }
+    }
+
+    /// Crashes a peer. It sometimes loses its disk, and mostly returns.
+    fn crash_a_peer(&mut self, world: &mut World) {
+        let Some(id) = self.a_spare_peer(world) else { return };
+        world.tally.one("crashes");
+        world.crash(id);
+
+        if self.rng.random_bool(0.2) {
+            world.lose_replica_disk(id);
+        }
+        if self.rng.random_bool(0.7) {
+            self.later(world, 1..8_000, Undo::Start(id));
+        }
+    }
+
+    /// Restarts a peer so fast that perhaps no node notices.
+    fn restart_a_peer(&mut self, world: &mut World) {
+        let Some(id) = self.a_peer(world) else { return };
+        world.tally.one("crashes");
+        world.crash(id);
+
+        // The restart takes at least a millisecond, the unit of incarnations.
+        self.later(world, 3..50, Undo::Start(id));
+    }
+
+    fn hang_a_node(&mut self, world: &mut World) {
+        let id = self.rng.random_range(0..world.nodes.len());
+        if world.nodes[id].is_up() {
+            world.tally.one("hangs");
+            world.hang(id);
+            self.later(world, 200..8_000, Undo::Resume(id));
+        }
+    }
+
+    /// Lets a peer leave the network. It sometimes returns.
+    fn stop_a_peer(&mut self, world: &mut World) {
+        let Some(id) = self.a_spare_peer(world) else { return };
+        self.leaving.insert(id);
+        world.tally.one("leaves asked for");
+        world.command(id, PeerCommand::Leave);
+
+        if self.rng.random_bool(0.4) {
+            self.later(world, 3_000..9_000, Undo::Start(id));
+        }
+    }
+
+    fn break_a_link(&mut self, world: &mut World) {
+        let Some(id) = self.a_peer(world) else { return };
+        if let Some(link) = world.links_of(id).choose(&mut self.rng) {
+            world.tally.one("links broken");
+            world.break_link(*link);
         }
     }
 
@@ -276,11 +347,14 @@ impl FaultInjector {
     /// seconds: with its disk, an old copy of it, or none.
     fn cut_power(&mut self, world: &mut World) {
         let Some(id) = self.a_spare_peer(world) else { return };
-        if world.conditions.cuts.len() >= 2 {
+        if world.conditions.cuts.len() >= MAX_CUTS {
             return;
         }
-        let backup = world.copy_replica_disk(id);
-        let backup = self.backups.insert(id, backup.clone()).unwrap_or(backup);
+
+        // The old copy is from the peer's last power cut, or from now if this is its first one.
+        let present = world.copy_replica_disk(id);
+        let old_copy = self.backups.insert(id, present.clone()).unwrap_or(present);
+
         for _ in 0..self.rng.random_range(0..=3) {
             self.ask_store(world, id);
         }
@@ -288,12 +362,15 @@ impl FaultInjector {
         if world.nodes[id].state == State::Down {
             return;
         }
+
+        // The partition keeps the closes of its connections from the other nodes.
         world.tally.one("power cuts");
         world.cut(1 << id);
         world.crash(id);
+
         match self.rng.random_range(0..3) {
             0 => world.lose_replica_disk(id),
-            1 => world.restore_replica_disk(id, backup),
+            1 => world.restore_replica_disk(id, old_copy),
             _ => {}
         }
         let back = world.now + ms(self.rng.random_range(500..5_000));
@@ -306,40 +383,50 @@ impl FaultInjector {
         world.command(id, PeerCommand::Publish { token: self.tokens, payload });
     }
 
-    /// A client reads or writes at some replica, mostly with the metadata of another one.
+    /// Lets a random client read or write at this peer. It mostly sends the metadata of its last
+    /// answer, which another replica may have given.
     fn ask_store(&mut self, world: &mut World, id: NodeId) {
         self.tokens += 1;
         let token = self.tokens;
+        let (request, keys) = self.draw_request(token);
+
+        let client = self.rng.random_range(0..CLIENTS);
+        let last_token = self.clients[client];
+        self.clients[client] = token;
+        let sends_metadata = self.rng.random_bool(0.8);
+        let seen = if sends_metadata { world.sessions.get(&last_token).cloned() } else { None };
+
+        if let Some(checks) = &mut world.checks {
+            checks.stores.asks(token, keys, seen.is_some().then_some(last_token));
+        }
+        world.command(id, PeerCommand::Store { token, request, seen });
+    }
+
+    /// Draws a request to the store, and returns it with its keys. A write has the token as its
+    /// value.
+    fn draw_request(&mut self, token: u64) -> (Request, Vec<Arc<str>>) {
         let key: Arc<str> = (*KEYS.choose(&mut self.rng).unwrap_or(&"a")).into();
         let value = Value::new(&token.into()).expect("a number is a value");
-        let mut keys = vec![key.clone()];
-        let request = match self.rng.random_range(0..12) {
-            0..=2 => Request::Get(key),
-            3..=4 => Request::delete(key),
+
+        match self.rng.random_range(0..12) {
+            0..=2 => (Request::Get(key.clone()), vec![key]),
+            3..=4 => (Request::delete(key.clone()), vec![key]),
+            // Several keys are written or deleted at once.
             5..=6 => {
-                keys = KEYS.iter().map(|key| Arc::from(*key)).collect();
+                let mut keys: Vec<Arc<str>> = KEYS.iter().map(|key| Arc::from(*key)).collect();
                 keys.retain(|_| self.rng.random_bool(0.7));
                 let edits = keys.iter().map(|key| {
                     let value = self.rng.random_bool(0.7).then(|| value.clone());
                     Edit { key: key.clone(), value }
                 });
-                Request::All(edits.collect())
+                (Request::All(edits.collect()), keys)
             }
-            _ => Request::put(key, value),
-        };
-        let client = self.rng.random_range(0..CLIENTS);
-        let before = self.clients[client];
-        let seen = match self.rng.random_bool(0.8) {
-            true => world.sessions.get(&before).cloned(),
-            false => None,
-        };
-        self.clients[client] = token;
-        if let Some(checks) = &mut world.checks {
-            checks.stores.asks(token, keys, seen.is_some().then_some(before));
+            _ => (Request::put(key.clone(), value), vec![key]),
         }
-        world.command(id, PeerCommand::Store { token, request, seen });
     }
 
+    /// Draws the latency, the speed of the disks, and how often messages are lost, doubled and
+    /// overtaken.
     fn change_conditions(&mut self, world: &mut World) {
         let rng = &mut self.rng;
         let latencies = [(1, 2), (1, 20), (20, 80), (1, 200)];
@@ -351,38 +438,46 @@ impl FaultInjector {
         world.conditions.overtaken = *[0.0, 0.0, 0.05, 0.2].choose(rng).unwrap_or(&0.0);
     }
 
+    /// Partitions the network for some seconds. One side is a single node, or a random set of
+    /// nodes.
     fn cut(&mut self, world: &mut World) {
-        if world.conditions.cuts.len() >= 2 {
+        if world.conditions.cuts.len() >= MAX_CUTS {
             return;
         }
-        let all = world.nodes.len();
-        let side = if self.rng.random() {
-            1 << self.rng.random_range(0..all) // one node alone
+
+        let nodes = world.nodes.len();
+        let is_single_node = self.rng.random();
+        let side = if is_single_node {
+            1 << self.rng.random_range(0..nodes)
         } else {
-            self.rng.random_range(1..(1_u64 << all) - 1)
+            self.rng.random_range(1..(1_u64 << nodes) - 1)
         };
         world.cut(side);
         self.later(world, 300..10_000, Undo::Heal);
     }
 
+    /// Crashes one seed, or all of them, for some seconds. A single one may lose its disk.
     fn crash_a_seed(&mut self, world: &mut World) {
-        let all = self.seeds.clone();
+        // All seeds may crash at once only if they keep their data.
         if world.disks_survive && self.rng.random_bool(0.2) {
             world.tally.one("all seeds crashed");
-            for id in all {
+            for id in self.seeds.clone() {
                 world.crash(id);
                 self.later(world, 200..8_000, Undo::Start(id));
             }
             return;
         }
+
         let Some(id) = self.seeds.choose(&mut self.rng).copied() else { return };
-        let loses = !world.disks_survive || self.rng.random_bool(0.4);
-        if world.nodes[id].state == State::Down || loses && !self.may_lose_disk(world, id) {
+        let loses_disk = !world.disks_survive || self.rng.random_bool(0.4);
+        if world.nodes[id].state == State::Down || loses_disk && !self.may_lose_disk(world, id) {
             return;
         }
+
+        // Where disks do not survive, the crash itself loses this one.
         world.tally.one("seed crashes");
         world.crash(id);
-        if loses && world.disks_survive {
+        if loses_disk && world.disks_survive {
             world.lose_disk(id);
         }
         self.later(world, 200..8_000, Undo::Start(id));
@@ -397,22 +492,27 @@ impl FaultInjector {
     /// True if this seed may lose its disk too: of every seed list that a node may follow, only a
     /// minority may be without disks.
     fn may_lose_disk(&self, world: &World, id: NodeId) -> bool {
-        let whose = world.nodes[id].addr;
-        let configs = world.nodes.iter().filter_map(|node| match &node.kind {
+        let configured = world.nodes.iter().filter_map(|node| match &node.kind {
             Kind::Seed(config) => Some(config.network.seeds()),
             Kind::Peer(_) | Kind::Script => None,
         });
         let running = world.nodes.iter().filter_map(|node| node.seed());
         let in_force = running.map(|seed| &seed.seed_list().seeds[..]);
+
         // An accepted list may come into force at any moment, whatever the CONFIGs contain.
         let vows = world.disks.values().filter_map(|disk| disk.kept.lists.vow.accepted.as_ref());
-        let mut lists = configs.chain(in_force).chain(vows.map(|(_, list)| &list.seeds[..]));
-        let is_lost = |seed: &&Addr| **seed == whose || !self.has_disk(world, seed);
-        lists.all(|list| {
-            !list.contains(&whose) || list.iter().filter(is_lost).count() <= (list.len() - 1) / 2
+        let accepted = vows.map(|(_, list)| &list.seeds[..]);
+
+        let addr = world.nodes[id].addr;
+        let lists = configured.chain(in_force).chain(accepted);
+        lists.filter(|list| list.contains(&addr)).all(|list| {
+            let without_disk =
+                list.iter().filter(|seed| **seed == addr || !self.has_disk(world, seed));
+            without_disk.count() <= (list.len() - 1) / 2
         })
     }
 
+    /// Fills the send queue of one connection of a peer for a while.
     fn congest(&mut self, world: &mut World) {
         let Some(id) = self.a_peer(world) else { return };
         let conns = world.open_conns(id);

@@ -1,5 +1,5 @@
-//! The promises over distance (docs/design/distance.md): a payload enters a region about once, long links
-//! are kept full, a far peer joins, and a free name takes two round trips.
+//! The promises over distance (docs/design/distance.md): a payload enters a region about once, long
+//! links are kept full, a far peer joins, and a free name takes two round trips.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::bandwidth::{CROSSINGS, Rates};
 use super::distance::Regions;
 use super::node::NodeId;
 use super::slow_links::{Figure, Goal, ZERO, deliver, ratio, replicate, suspicions};
-use super::workload::{Job, Workload, value};
+use super::workload::{Accepted, Job, Workload, value};
 
 const MS: Duration = Duration::from_millis(1);
 /// The longest way between the three regions.
@@ -43,7 +43,7 @@ fn a_message_reaches_its_own_region_first_and_enters_each_other_one_once() {
         load.offer(publisher, &Job::Publish(128), 1, Duration::ZERO);
         let own: Vec<NodeId> = peers.iter().copied().filter(|id| id % 3 == publisher % 3).collect();
         let near = deliver(&mut load, &own).and_then(|_| {
-            let (message, (_, due)) = load.accepted.first_key_value()?;
+            let (message, Accepted { due, .. }) = load.accepted.first_key_value()?;
             own.iter().map(|id| load.delivered[id][message].since(*due)).max()
         });
         let mut figures = vec![("own region, ms", ratio(near, MS), Goal::Always(10.0))];
@@ -122,7 +122,8 @@ fn small_writes_cross_without_a_wait() {
     });
 }
 
-/// The seconds that 200 messages of 16 kB take between two peers whose round trip has changed 30 s before.
+/// The seconds that 200 messages of 16 kB take between two peers whose round trip has changed 30 s
+/// before.
 fn after_a_change(number: u64, round_trips: [Duration; 2], is_loaded: bool) -> (Workload, f64) {
     let route = |round_trip: Duration| {
         let mut one_way = [[Duration::ZERO; 3]; 3];

@@ -34,6 +34,7 @@ const EXCUSED: Duration = Duration::from_secs(20);
 /// First number of these programs' requests. Those of the fault injector are lower.
 const FIRST_TOKEN: u64 = 1 << 40;
 
+/// The request for whose answer a worker or a leader waits, with its token.
 #[derive(Clone, Debug, Default)]
 enum Doing {
     #[default]
@@ -52,6 +53,7 @@ pub struct Locker {
     name: &'static str,
     is_leader: bool,
     doing: Doing,
+    /// The time of its next step, if it does nothing.
     due: Time,
     pub held: Option<HeldName>,
     /// Number of locks that it has lost.
@@ -66,6 +68,7 @@ pub struct Locker {
 struct Post {
     origin: NodeId,
     at: Time,
+    /// The peers that still lack it.
     awaited: SortedSet<NodeId>,
 }
 
@@ -84,6 +87,7 @@ impl Default for Posting {
     }
 }
 
+/// All programs of a deployment.
 #[derive(Default)]
 pub struct Services {
     pub posting: Posting,
@@ -92,6 +96,7 @@ pub struct Services {
     next_posts: Time,
     /// The peers among which the posts have to arrive.
     pub audience: Vec<NodeId>,
+    /// By token: an even one for a write, and an odd one for a message.
     posts: SortedMap<u64, Post>,
     pub lockers: Vec<Locker>,
     /// The writes that have been on any disk, and so may have been confirmed.
@@ -138,9 +143,12 @@ impl Services {
             let lacking: Vec<Addr> = post.awaited.iter().map(addr).collect();
             return Some(format!("{kind} {token} of {} is not at {lacking:?}", addr(&post.origin)));
         }
+
         let mut lockers = self.lockers.iter().filter(|locker| self.audience.contains(&locker.peer));
         let Locker { peer, name, failure, .. } = lockers.find(|locker| {
-            locker.served + lag < world.now || locker.is_leader && locker.held.is_none()
+            let is_late = locker.served + lag < world.now;
+            let is_deposed = locker.is_leader && locker.held.is_none();
+            is_late || is_deposed
         })?;
         Some(format!("the {name} at {} does not go on: {failure}", addr(peer)))
     }
@@ -153,84 +161,116 @@ impl Services {
         now.since(lockers.chain(post).min().unwrap_or(now))
     }
 
+    /// Lets all programs handle the replies of their peers, and do the work that is due.
     pub fn step(&mut self, world: &mut World) {
-        world.replica_disks.values().for_each(|disk| self.durable.merge(&disk.kept.context()));
-        for Replied { peer, reply, .. } in world.take_replies() {
-            self.hear(world, peer, reply);
+        for disk in world.replica_disks.values() {
+            self.durable.merge(&disk.kept.context());
         }
-        for (peer, life) in &mut self.posters {
+        for Replied { peer, reply, .. } in world.take_replies() {
+            self.handle_reply(world, peer, reply);
+        }
+
+        // A poster watches the keys anew after each start of its peer.
+        for (peer, watched_life) in &mut self.posters {
             let node = &world.nodes[*peer];
-            if node.is_up() && std::mem::replace(life, node.life) != node.life {
+            if node.is_up() && *watched_life != node.life {
+                *watched_life = node.life;
                 world.command(*peer, PeerCommand::Follow);
             }
         }
+
         if self.next_posts <= world.now {
             self.next_posts = world.now + self.posting.interval;
             let posters: Vec<NodeId> = self.posters.keys().copied().collect();
-            posters.into_iter().for_each(|peer| self.post(world, peer));
+            for peer in posters {
+                self.post(world, peer);
+            }
         }
+
         for index in 0..self.lockers.len() {
-            self.act(world, index);
+            let token = self.token();
+            self.lockers[index].act(world, token);
         }
     }
 
-    /// A number for one request, and the next one for another.
+    /// A new even number for a request. The odd one after it is free for a second request.
     fn token(&mut self) -> u64 {
         self.tokens += 2;
         FIRST_TOKEN + self.tokens
     }
 
+    /// Lets the poster at a running peer write a key and publish a message. Each has its own token
+    /// as its text.
     fn post(&mut self, world: &mut World, origin: NodeId) {
-        let is_ready = |id: &NodeId| world.nodes[*id].peer().is_some_and(|peer| peer.is_ready());
         if !world.nodes[origin].is_up() {
             return;
         }
-        let token = self.token();
+        let write_token = self.token();
+        let message_token = write_token + 1;
+
+        // A post is awaited only among the peers of the audience that are ready. The origin has its
+        // own message already.
+        let is_ready = |id: &NodeId| world.nodes[*id].peer().is_some_and(|peer| peer.is_ready());
         if self.audience.contains(&origin) && is_ready(&origin) {
-            for token in [token, token + 1] {
+            for token in [write_token, message_token] {
                 let awaited = self.audience.iter().copied().filter(is_ready).collect();
                 self.posts.insert(token, Post { origin, at: world.now, awaited });
             }
-            self.arrived(origin, (token + 1).to_string().as_bytes());
+            self.arrived(origin, message_token.to_string().as_bytes());
         }
-        let request = Request::put(token.to_string(), value(self.posting.value_bytes));
-        world.command(origin, PeerCommand::Store { token, request, seen: None });
-        let (token, payload) =
-            (token + 1, Bytes::from((token + 1).to_string() + &" ".repeat(self.posting.padding)));
-        world.command(origin, PeerCommand::Publish { token, payload });
+
+        let request = Request::put(write_token.to_string(), value(self.posting.value_bytes));
+        world.command(origin, PeerCommand::Store { token: write_token, request, seen: None });
+
+        let payload = Bytes::from(message_token.to_string() + &" ".repeat(self.posting.padding));
+        world.command(origin, PeerCommand::Publish { token: message_token, payload });
     }
 
     /// Notes that a peer has shown a key or a payload.
     fn arrived(&mut self, peer: NodeId, text: &[u8]) {
         let number = text.split(|byte| *byte == b' ').next().unwrap();
         let Ok(token) = String::from_utf8_lossy(number).parse() else { return };
-        if let Some(post) = self.posts.get_mut(&token) {
-            post.awaited.remove(&peer);
-            if post.awaited.is_empty() {
-                self.posts.remove(&token);
-            }
+        let Some(post) = self.posts.get_mut(&token) else { return };
+
+        post.awaited.remove(&peer);
+        if post.awaited.is_empty() {
+            self.posts.remove(&token);
         }
     }
 
-    fn hear(&mut self, world: &mut World, peer: NodeId, reply: ToHost) {
+    /// Handles one reply of a peer. A message or a changed key is a post that has arrived there. An
+    /// answer about the store or a lock goes to the worker or leader that waits for it.
+    fn handle_reply(&mut self, world: &mut World, peer: NodeId, reply: ToHost) {
         match reply {
             ToHost::Delivered(delivered) => self.arrived(peer, &delivered.message.gossip.payload),
             ToHost::Changed { changes, .. } => {
-                changes.iter().for_each(|change| self.arrived(peer, change.key.as_bytes()));
+                for change in changes.iter() {
+                    self.arrived(peer, change.key.as_bytes());
+                }
             }
             ToHost::Stored { token, reply } => {
+                // The metadata of an answer names only writes that are on a disk.
                 if let Some(seen) = seen_of(&reply) {
                     self.durable.merge(&seen.bound());
                 }
-                self.stored(world, token, &reply);
+                if let Some(locker) =
+                    self.lockers.iter_mut().find(|locker| locker.awaits_store(token))
+                {
+                    locker.handle_store_answer(world, &reply, &self.durable);
+                }
             }
             ToHost::Claim(ClaimReply::Claimed { request, result }) => {
-                let waits = |locker: &&mut Locker| matches!(locker.doing, Doing::Claim(of) if of == request.0);
-                let Some(locker) = self.lockers.iter_mut().find(waits) else { return };
+                let Some(locker) =
+                    self.lockers.iter_mut().find(|locker| locker.awaits_grant(request))
+                else {
+                    return;
+                };
                 match result {
+                    // The holder begins its work at its next step.
                     Ok(token) => {
                         locker.held = Some(HeldName { name: locker.name.into(), token });
-                        (locker.doing, locker.due) = (Doing::Nothing, world.now);
+                        locker.doing = Doing::Nothing;
+                        locker.due = world.now;
                     }
                     Err(error) => locker.rest(world, error.to_string()),
                 }
@@ -238,70 +278,96 @@ impl Services {
             ToHost::Claim(ClaimReply::Lost { name, token }) => {
                 let lost = Some(HeldName { name, token });
                 if let Some(locker) = self.lockers.iter_mut().find(|locker| locker.held == lost) {
-                    (locker.held, locker.losses) = (None, locker.losses + 1);
+                    locker.held = None;
+                    locker.losses += 1;
                     locker.rest(world, "it has lost its lock".to_owned());
                 }
             }
             _ => {}
         }
     }
-
-    fn act(&mut self, world: &mut World, index: usize) {
-        let token = self.token();
-        let locker = &mut self.lockers[index];
-        let node = &world.nodes[locker.peer];
-        if std::mem::replace(&mut locker.life, node.life) != node.life || node.peer().is_none() {
-            // The program has ended with its peer.
-            (locker.held, locker.doing) = (None, Doing::Nothing);
-        }
-        if locker.due > world.now || !node.is_up() || !matches!(locker.doing, Doing::Nothing) {
-            return;
-        }
-        if locker.held.is_some() {
-            locker.ask(world, Doing::Read(token));
-        } else {
-            let claim = ClaimRequest { name: locker.name.into(), lease: DEFAULT_LEASE, wait: WAIT };
-            let (request, term, data) =
-                (RequestId(token), ClaimTerm::Program, Some(DataWait::default()));
-            locker.doing = Doing::Claim(token);
-            world.command(locker.peer, ClaimCommand::Claim { request, claim, term, data });
-        }
-    }
-
-    fn stored(&mut self, world: &mut World, token: u64, reply: &Reply) {
-        let waits = |locker: &&mut Locker| matches!(locker.doing, Doing::Read(of) | Doing::Write(of) if of == token);
-        let Some(locker) = self.lockers.iter_mut().find(waits) else { return };
-        match (reply, &locker.doing) {
-            (Ok(_) | Err(StoreError::NotFound(_)), Doing::Read(_)) => {
-                locker.ask(world, Doing::Write(token + 1));
-            }
-            (Ok(_), _) => {
-                locker.served = world.now;
-                locker.rest(world, "it waits for the lock".to_owned());
-            }
-            (Err(error), _) => {
-                let peer = world.nodes[locker.peer].peer();
-                let missing = peer
-                    .zip(locker.held.as_ref())
-                    .and_then(|(peer, held)| peer.missing_for_holder(held));
-                let (Some(peer), Some(missing)) = (peer, missing) else {
-                    return locker.rest(world, error.to_string());
-                };
-                let is_confirmed = self.durable.iter().any(|(replica, count)| {
-                    run_of(replica).is_some_and(|(at, _)| missing.writers.contains(&at.into()))
-                        && peer.replica().store().count(replica) < count
-                });
-                if is_confirmed {
-                    world.tally.one("refusals for a write that may be confirmed");
-                    locker.served = world.now + EXCUSED;
-                }
-                locker.rest(world, missing.to_string());
-            }
-        }
-    }
 }
 
 impl Locker {
+    fn awaits_grant(&self, request: RequestId) -> bool {
+        matches!(self.doing, Doing::Claim(token) if token == request.0)
+    }
+
+    fn awaits_store(&self, token: u64) -> bool {
+        matches!(self.doing, Doing::Read(own) | Doing::Write(own) if own == token)
+    }
+
+    /// Takes the next step of its work under this token, if one is due: it claims its lock, or
+    /// reads as the holder.
+    fn act(&mut self, world: &mut World, token: u64) {
+        // The program has ended with its peer, and starts afresh.
+        let node = &world.nodes[self.peer];
+        if self.life != node.life || node.peer().is_none() {
+            self.life = node.life;
+            self.held = None;
+            self.doing = Doing::Nothing;
+        }
+
+        let is_idle = matches!(self.doing, Doing::Nothing);
+        if !is_idle || self.due > world.now || !node.is_up() {
+            return;
+        }
+
+        if self.held.is_some() {
+            self.ask(world, Doing::Read(token));
+        } else {
+            self.doing = Doing::Claim(token);
+            let claim = ClaimCommand::Claim {
+                request: RequestId(token),
+                claim: ClaimRequest { name: self.name.into(), lease: DEFAULT_LEASE, wait: WAIT },
+                term: ClaimTerm::Program,
+                data: Some(DataWait::default()),
+            };
+            world.command(self.peer, claim);
+        }
+    }
+
+    /// Handles the answer to its read or write. A read is followed by a write. A write or an error
+    /// ends this round of work. `durable` has the writes that have been on any disk.
+    fn handle_store_answer(&mut self, world: &mut World, reply: &Reply, durable: &VersionVector) {
+        match (reply, &self.doing) {
+            (Ok(_) | Err(StoreError::NotFound(_)), Doing::Read(token)) => {
+                self.ask(world, Doing::Write(token + 1));
+            }
+            (Ok(_), _) => {
+                self.served = world.now;
+                self.rest(world, "it waits for the lock".to_owned());
+            }
+            (Err(error), _) => self.handle_refusal(world, error, durable),
+        }
+    }
+
+    /// Ends a round of work after an error of the store.
+    ///
+    /// The fenced store refuses a holder whose replica lacks writes of the last holders. That is
+    /// rightful if such a write may have been confirmed, and then the program's next wait is
+    /// excused.
+    fn handle_refusal(&mut self, world: &mut World, error: &StoreError, durable: &VersionVector) {
+        if let Some(peer) = world.nodes[self.peer].peer()
+            && let Some(held) = &self.held
+            && let Some(missing) = peer.missing_for_holder(held)
+        {
+            let may_be_confirmed = durable.iter().any(|(replica, count)| {
+                let is_named =
+                    run_of(replica).is_some_and(|(addr, _)| missing.writers.contains(&addr.into()));
+                is_named && peer.replica().store().count(replica) < count
+            });
+            if may_be_confirmed {
+                world.tally.one("refusals for a write that may be confirmed");
+                self.served = world.now + EXCUSED;
+            }
+            self.rest(world, missing.to_string());
+        } else {
+            self.rest(world, error.to_string());
+        }
+    }
+
+    /// Sends a read or a write of its key to the fenced store, if it holds its lock.
     fn ask(&mut self, world: &mut World, doing: Doing) {
         let (token, request) = match doing {
             Doing::Read(token) => (token, Request::Get(self.name.into())),
@@ -309,6 +375,7 @@ impl Locker {
             Doing::Nothing | Doing::Claim(_) => unreachable!(),
         };
         let Some(held) = self.held.clone() else { return };
+
         self.doing = doing;
         world.command(
             self.peer,
@@ -316,10 +383,16 @@ impl Locker {
         );
     }
 
-    /// Ends one round of work. A worker releases its lock.
+    /// Ends one round of work. A worker releases its lock. `failure` is reported if no further
+    /// round succeeds in time.
     fn rest(&mut self, world: &mut World, failure: String) {
-        (self.doing, self.due, self.failure) = (Doing::Nothing, world.now + PAUSE, failure);
-        if let Some(HeldName { name, token }) = self.held.take_if(|_| !self.is_leader) {
+        self.doing = Doing::Nothing;
+        self.due = world.now + PAUSE;
+        self.failure = failure;
+
+        if !self.is_leader
+            && let Some(HeldName { name, token }) = self.held.take()
+        {
             world.command(self.peer, ClaimCommand::Release { name, token });
         }
     }

@@ -12,7 +12,7 @@ use rumormill::proto::base::time::Time;
 use super::bandwidth::{FULL_QUEUES, PAYLOAD_COPIES, Rates};
 use super::chaos::{for_all, numbers};
 use super::node::NodeId;
-use super::workload::{Job, Workload, missed, value};
+use super::workload::{Accepted, Job, Workload, missed, value};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MB: usize = 1_000_000;
@@ -44,8 +44,8 @@ pub type Figure = (&'static str, f64, Goal);
 
 pub const ZERO: Goal = Goal::Always(0.0);
 
-/// Runs a scenario with each number, prints its figures, and asserts their goals and the invariants. A
-/// quick run makes a third of the runs.
+/// Runs a scenario with each number, prints its figures, and asserts their goals and the
+/// invariants. A quick run makes a third of the runs.
 pub fn judge(name: &str, runs: u64, scenario: impl Fn(u64) -> (Workload, Vec<Figure>) + Sync) {
     let runs = for_all(numbers(runs.div_ceil(3), runs), |number| {
         let (load, mut figures) = scenario(number);
@@ -140,10 +140,11 @@ fn losses(load: &Workload, peers: &[NodeId]) -> Vec<Figure> {
     ]
 }
 
-/// The 99th percentile of the milliseconds from a message's due time to its delivery at these peers.
+/// The 99th percentile of the milliseconds from a message's due time to its delivery at these
+/// peers.
 fn p99(load: &Workload, peers: &[NodeId]) -> f64 {
     let mut latencies = Vec::new();
-    for (message, (publisher, due)) in &load.accepted {
+    for (message, Accepted { publisher, due }) in &load.accepted {
         for id in peers.iter().filter(|id| *id != publisher) {
             let took = load.delivered[id].get(message).map(|at| at.since(*due));
             latencies.push(ratio(took, Duration::from_millis(1)));
@@ -167,8 +168,8 @@ pub fn deliver_to_all(mut load: Workload) -> (Workload, Vec<Figure>) {
     (load, figures)
 }
 
-/// The runs of a stream. With a slow oldest member, one in four has a p99 of about 1.5 s. Any new message changes each
-/// run, so the median needs many.
+/// The runs of a stream. With a slow oldest member, one in four has a p99 of about 1.5 s. Any new
+/// message changes each run, so the median needs many.
 const STREAM_RUNS: u64 = 21;
 const STREAM_PAYLOAD: usize = 16_000;
 

@@ -49,20 +49,36 @@ pub enum Job {
     Write(Value),
 }
 
+/// A request that is not accepted yet.
+struct Offered {
+    /// The earliest time of its first attempt.
+    due: Time,
+    job: Job,
+}
+
+/// A message that its peer has accepted.
+pub struct Accepted {
+    pub publisher: NodeId,
+    /// The earliest time at which its client could have published it.
+    pub due: Time,
+}
+
 /// The client of one peer. It sends its next request when the last one was accepted.
 #[derive(Default)]
 struct Client {
-    /// The requests that are not accepted yet, each with the earliest time of its first attempt.
-    jobs: VecDeque<(Time, Job)>,
+    jobs: VecDeque<Offered>,
     /// The token of the request that waits for its answer.
     waiting: Option<u64>,
     retry_at: Time,
 }
 
 impl Client {
+    /// When it sends its next request. `None` if it has none, or waits for an answer.
     fn next_attempt(&self) -> Option<Time> {
-        let (due, _) = self.jobs.front().filter(|_| self.waiting.is_none())?;
-        Some(self.retry_at.max(*due))
+        if self.waiting.is_some() {
+            return None;
+        }
+        Some(self.retry_at.max(self.jobs.front()?.due))
     }
 }
 
@@ -70,8 +86,7 @@ impl Client {
 pub struct Workload {
     pub world: World,
     pub peers: Vec<NodeId>,
-    /// The accepted messages, each with its publisher and the time at which it was due.
-    pub accepted: SortedMap<MessageId, (NodeId, Time)>,
+    pub accepted: SortedMap<MessageId, Accepted>,
     /// When each peer delivered each message.
     pub delivered: SortedMap<NodeId, SortedMap<MessageId, Time>>,
     /// The keys of the confirmed writes.
@@ -82,6 +97,7 @@ pub struct Workload {
     pub configure: Box<dyn Fn(usize, PeerConfig) -> PeerConfig>,
     network: Network,
     clients: SortedMap<NodeId, Client>,
+    /// The token of the last request. A greater one belongs to another client.
     tokens: u64,
 }
 
@@ -91,32 +107,36 @@ impl Workload {
         Self::apart(number, seeds, peers, None)
     }
 
-    /// As [`Workload::new`], perhaps in several regions. The seeds are the first nodes.
+    /// A settled network as from [`Workload::new`], perhaps in several regions. The seeds are the
+    /// first nodes. An odd number has a key, if there are seeds.
     pub fn apart(number: u64, seeds: u8, peers: usize, regions: Option<Regions>) -> Self {
-        let mut world = World::new(number);
         let settling = Duration::from_secs(if regions.is_some() { 15 } else { 5 });
+        let mut world = World::new(number);
         world.conditions.regions = regions;
-        (world.keyed, world.conditions.is_orderly) = (seeds > 0 && number % 2 == 1, true);
+        world.conditions.is_orderly = true;
+        world.keyed = seeds > 0 && number % 2 == 1;
+
         let network = Network::new("simulated", (0..seeds).map(seed_addr));
         let mut checks = Checks::new(network.quorum());
         checks.open = seeds == 0;
         world.checks = Some(Box::new(checks));
+
         for me in (0..seeds).map(seed_addr) {
             let id = world.add(me, Kind::Seed(SeedConfig::new(me, network.clone())));
             world.start(id);
         }
         world.run_for(Duration::from_secs(1));
-        let (accepted, delivered, written, other_replies, clients) = Default::default();
+
         let mut load = Self {
             world,
             peers: Vec::new(),
-            accepted,
-            delivered,
-            written,
-            other_replies,
+            accepted: SortedMap::new(),
+            delivered: SortedMap::new(),
+            written: Vec::new(),
+            other_replies: None,
             configure: Box::new(|_, config| config),
             network,
-            clients,
+            clients: SortedMap::new(),
             tokens: 0,
         };
         for _ in 0..peers {
@@ -124,6 +144,8 @@ impl Workload {
             load.world.run_for(Duration::from_millis(20));
         }
         load.world.run_for(settling);
+
+        // The records begin only now, so that they leave out the start of the network.
         load.world.replies = Some(Vec::new());
         load.world.watch = Some(Box::default());
         load.world.trace.in_words_if_replayed();
@@ -147,6 +169,7 @@ impl Workload {
         if self.network.seeds().is_empty() {
             config = config.membership(Membership::Open(contacts));
         }
+
         let id = self.world.add(me, Kind::Peer((self.configure)(self.peers.len(), config)));
         self.world.start(id);
         self.peers.push(id);
@@ -156,12 +179,16 @@ impl Workload {
 
     /// Gives all nodes the same rates.
     pub fn set_all_rates(&mut self, rates: Rates) {
-        (0..self.world.nodes.len()).for_each(|id| self.world.set_rates(id, rates));
+        for id in 0..self.world.nodes.len() {
+            self.world.set_rates(id, rates);
+        }
     }
 
     /// Adds requests to a peer's client. The first is due now, the others at this interval.
     pub fn offer(&mut self, id: NodeId, job: &Job, count: u32, interval: Duration) {
-        let jobs = (0..count).map(|place| (self.world.now + interval * place, job.clone()));
+        let now = self.world.now;
+        let jobs =
+            (0..count).map(|place| Offered { due: now + interval * place, job: job.clone() });
         self.clients.entry(id).or_default().jobs.extend(jobs);
     }
 
@@ -176,11 +203,12 @@ impl Workload {
         self.clients.remove(&id);
     }
 
-    /// Tells a peer to stop. Its client makes no further request.
+    /// Lets a peer leave. Its client makes no further request, but still waits for an answer that
+    /// is open.
     pub fn stop(&mut self, id: NodeId) {
-        self.clients
-            .entry(id)
-            .and_modify(|client| client.jobs.truncate(client.waiting.iter().count()));
+        if let Some(client) = self.clients.get_mut(&id) {
+            client.jobs.truncate(usize::from(client.waiting.is_some()));
+        }
         self.world.command(id, PeerCommand::Leave);
     }
 
@@ -204,30 +232,36 @@ impl Workload {
         limit: Duration,
         is_done: impl Fn(&Self) -> bool,
     ) -> Option<Duration> {
-        let (start, end) = (self.world.now, self.world.now + limit);
+        let start = self.world.now;
+        let end = start + limit;
         while !is_done(self) {
             if self.world.now >= end {
                 return None;
             }
             self.send_requests();
-            let up = self.clients.iter().filter(|(id, _)| self.world.nodes[**id].is_up());
-            let attempts = up.filter_map(|(_, client)| client.next_attempt());
+
+            // The world runs until the next attempt of a client, but for no longer than `RETRY`.
+            let running = self.clients.iter().filter(|(id, _)| self.world.nodes[**id].is_up());
+            let attempts = running.filter_map(|(_, client)| client.next_attempt());
             self.world.run_until(attempts.fold(end.min(self.world.now + RETRY), Time::min));
             self.read_replies();
         }
         Some(self.world.now.since(start))
     }
 
+    /// Lets each client at a running peer send its next request, if that is due.
     fn send_requests(&mut self) {
         for (id, client) in &mut self.clients {
             let is_due = client.next_attempt().is_some_and(|at| at <= self.world.now);
             if !is_due || !self.world.nodes[*id].is_up() {
                 continue;
             }
+
             self.tokens += 1;
             let token = self.tokens;
             client.waiting = Some(token);
-            let command = match &client.jobs[0].1 {
+
+            let command = match &client.jobs[0].job {
                 Job::Publish(bytes) => {
                     PeerCommand::Publish { token, payload: ZEROS.slice(..*bytes) }
                 }
@@ -238,39 +272,62 @@ impl Workload {
             };
             self.world.command(*id, command);
         }
+
+        // A peer may have answered in the same turn.
         self.read_replies();
     }
 
+    /// Records the deliveries since the last call, and passes each answer to its client.
     fn read_replies(&mut self) {
-        for Replied { at, peer: id, reply } in self.world.take_replies() {
+        for Replied { at, peer, reply } in self.world.take_replies() {
             if let ToHost::Delivered(delivered) = &reply {
-                self.delivered.entry(id).or_default().entry(delivered.message.id).or_insert(at);
+                self.delivered.entry(peer).or_default().entry(delivered.message.id).or_insert(at);
             }
-            let (token, is_accepted, message) = match reply {
+
+            match reply {
                 ToHost::Published { token, result } if token <= self.tokens => {
                     assert!(matches!(result, Ok(_) | Err(PublishError::Busy)), "{result:?}");
-                    (token, result.is_ok(), result.ok())
+                    let finished = self.end_attempt(peer, token, at, result.is_ok());
+                    if let (Some(Offered { due, .. }), Ok(message)) = (finished, result) {
+                        self.accepted.insert(message, Accepted { publisher: peer, due });
+                    }
                 }
                 ToHost::Stored { token, reply } if token <= self.tokens => {
-                    self.written.extend(reply.is_ok().then(|| format!("key {token}")));
-                    if reply == Err(StoreError::Stopped) {
-                        self.clients.remove(&id);
+                    if reply.is_ok() {
+                        self.written.push(format!("key {token}"));
                     }
-                    (token, reply.is_ok(), None)
+                    // A client ends with its peer.
+                    if reply == Err(StoreError::Stopped) {
+                        self.clients.remove(&peer);
+                    }
+                    self.end_attempt(peer, token, at, reply.is_ok());
                 }
                 reply => {
-                    self.other_replies.iter_mut().for_each(|all| all.push((id, reply.clone())));
-                    continue;
+                    if let Some(other_replies) = &mut self.other_replies {
+                        other_replies.push((peer, reply));
+                    }
                 }
-            };
-            let Some(client) = self.clients.get_mut(&id) else { continue };
-            assert_eq!(client.waiting.take(), Some(token), "an answer to no request");
-            if !is_accepted {
-                self.world.tally.one("refused requests");
-                client.retry_at = at + RETRY;
-            } else if let (Some((due, _)), Some(message)) = (client.jobs.pop_front(), message) {
-                self.accepted.insert(message, (id, due));
             }
         }
+    }
+
+    /// Ends the wait of a peer's client for the answer that came `at` that time. Returns the
+    /// request if it was accepted. A refused one is repeated after [`RETRY`].
+    fn end_attempt(
+        &mut self,
+        peer: NodeId,
+        token: u64,
+        at: Time,
+        is_accepted: bool,
+    ) -> Option<Offered> {
+        let client = self.clients.get_mut(&peer)?;
+        assert_eq!(client.waiting.take(), Some(token), "an answer to no request");
+        if is_accepted {
+            return client.jobs.pop_front();
+        }
+
+        self.world.tally.one("refused requests");
+        client.retry_at = at + RETRY;
+        None
     }
 }
