@@ -8,7 +8,6 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::clients::Clients;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -23,6 +22,7 @@ use rumormill::proto::machine::operator::OperatorCommand;
 
 use super::bounds;
 use super::check::{Checks, Violation};
+use super::clients::Clients;
 use super::faults::FaultInjector;
 use super::node::{Kind, NodeId, seed_addr};
 use super::operator::Operator;
@@ -40,9 +40,11 @@ const STAYS_HEALED: Duration = Duration::from_secs(3);
 /// How membership is decided in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
+    /// The seeds vote.
     Seeds,
+    /// There are no seeds.
     Peers,
-    /// Three seeds, which an operator replaces during the run.
+    /// One to five seeds, which an operator replaces during the run.
     Changing,
 }
 
@@ -52,7 +54,9 @@ pub struct Outcome {
     pub hash: u64,
     pub tally: Tally,
     pub violations: Vec<Violation>,
+    /// The time from the last fault until the network had healed, if it did.
     pub healed_after: Option<Duration>,
+    /// The text of the trace, if it was recorded.
     pub words: String,
 }
 
@@ -82,31 +86,35 @@ pub fn with_seeds(number: u64, seeds: u8, flaw: Flaw) -> (World, Network, Vec<No
     world.keyed = seeds > 0 && number % 2 == 1;
     let network = Network::new("simulated", (0..seeds).map(seed_addr));
     world.checks = Some(Box::new(Checks::new(network.quorum())));
-    let ids: Vec<NodeId> = (0..seeds)
-        .map(|place| {
-            let mut config = SeedConfig::new(seed_addr(place), network.clone());
-            config.probe_timeout = Duration::from_millis(300);
-            world.add(seed_addr(place), Kind::Seed(config.with_flaw(flaw)))
-        })
-        .collect();
+
+    let mut ids = Vec::new();
+    for addr in (0..seeds).map(seed_addr) {
+        let mut config = SeedConfig::new(addr, network.clone());
+        config.probe_timeout = Duration::from_millis(300);
+        ids.push(world.add(addr, Kind::Seed(config.with_flaw(flaw))));
+    }
     for id in &ids {
         world.start(*id);
     }
     (world, network, ids)
 }
 
-/// One run: 20 to 30 s of faults, then calm until the network has healed or the time is up.
+/// One run: 20 to 30 s of faults, then calm until the network has healed or the time is up. The
+/// network and its faults follow from `number`. `in_words` records the trace, as text and as a
+/// hash.
 fn run(number: u64, rule: Rule, flaw: Flaw, in_words: bool) -> Outcome {
     let _bounds = bounds::draw(number);
     let mut rng = SmallRng::seed_from_u64(number);
-    let seeds = match rule {
+
+    let seed_count = match rule {
         Rule::Seeds if rng.random_bool(0.8) => 3,
         Rule::Seeds => 5,
         Rule::Peers => 0,
         Rule::Changing => rng.random_range(1..=5),
     };
-    let (mut world, network, seeds) = with_seeds(rng.random(), seeds, flaw);
+    let (mut world, network, seeds) = with_seeds(rng.random(), seed_count, flaw);
     let mut operator = (rule == Rule::Changing).then(|| Operator::new(&mut world, number, flaw));
+
     if let (Rule::Peers, Some(checks)) = (rule, &mut world.checks) {
         checks.open = true;
         world.keyed = rng.random();
@@ -117,35 +125,15 @@ fn run(number: u64, rule: Rule, flaw: Flaw, in_words: bool) -> Outcome {
     }
     world.disks_survive = rng.random_bool(0.6);
     world.clients = Clients::draw(number);
-    let all_at_once = rng.random_bool(0.3);
-    let mut starts: Vec<(Time, NodeId)> = Vec::new();
-    let peers = rng.random_range(4..=10);
-    for place in 0..peers {
-        let addr = peer_addr(place);
-        // All peers name the first peer as a contact, and some other peers. The first peer names
-        // the others, which may not run yet.
-        let contacts = match rule {
-            Rule::Seeds | Rule::Changing => Membership::Voted,
-            Rule::Peers => {
-                let named = (0..peers).filter(|other| *other == 0 || rng.random_bool(0.3));
-                Membership::Open(named.map(peer_addr).collect())
-            }
-        };
-        let config = fast_config(addr, &network)
-            .membership(contacts)
-            .gossip_count(rng.random_range(0..=6))
-            .fanout(rng.random_range(1..=2))
-            .links(rng.random_range(2..=3))
-            .max_links(*[7, 8, 64].choose(&mut rng).unwrap())
-            .with_flaw(flaw);
-        let id = world.add(addr, Kind::Peer(config));
-        let delay = if all_at_once { 0 } else { rng.random_range(0..8_000) };
-        if rng.random_bool(0.9) || place == 0 && rule == Rule::Peers {
-            starts.push((START + Duration::from_millis(delay), id));
-        }
-    }
+
+    // Without seeds the first peer is a contact of all others, so it has to run at the end.
+    let mut starts = add_peers(&mut world, &mut rng, &network, rule, flaw);
     let mut injector = FaultInjector::new(number, seeds);
-    injector.anchor = starts.first().map(|(_, id)| *id).filter(|_| rule == Rule::Peers);
+    if rule == Rule::Peers {
+        injector.anchor = starts.first().map(|(_, id)| *id);
+    }
+
+    // The peers start while the faults go on.
     starts.sort();
     let faults_end = START + Duration::from_millis(rng.random_range(20_000..30_000));
     for (at, id) in starts {
@@ -153,13 +141,59 @@ fn run(number: u64, rule: Rule, flaw: Flaw, in_words: bool) -> Outcome {
         world.start(id);
     }
     inject_until(&mut world, &mut injector, &mut operator, faults_end);
+
     if let Some(operator) = &mut operator {
         operator.finish_changes(&mut world, &mut injector);
     }
     injector.end(&mut world);
-    let healed_after = calm(&mut world, &mut injector);
+    let healed_after = wait_for_healing(&mut world, &mut injector);
+
     bounds::add_reached(&mut world.tally);
     finish(world, number, healed_after)
+}
+
+/// Adds four to ten peers with random settings, which do not run yet. Returns when each is to
+/// start, in the order of the peers. A few have no such time, and are left for the injector of
+/// faults to start.
+fn add_peers(
+    world: &mut World,
+    rng: &mut SmallRng,
+    network: &Network,
+    rule: Rule,
+    flaw: Flaw,
+) -> Vec<(Time, NodeId)> {
+    let all_at_once = rng.random_bool(0.3);
+    let peers: u8 = rng.random_range(4..=10);
+
+    let mut starts = Vec::new();
+    for place in 0..peers {
+        // All peers name the first peer as a contact, and some other peers. The first peer names
+        // the others, which may not run yet.
+        let membership = match rule {
+            Rule::Seeds | Rule::Changing => Membership::Voted,
+            Rule::Peers => {
+                let contacts = (0..peers).filter(|other| *other == 0 || rng.random_bool(0.3));
+                Membership::Open(contacts.map(peer_addr).collect())
+            }
+        };
+
+        let addr = peer_addr(place);
+        let config = fast_config(addr, network)
+            .membership(membership)
+            .gossip_count(rng.random_range(0..=6))
+            .fanout(rng.random_range(1..=2))
+            .links(rng.random_range(2..=3))
+            .max_links(*[7, 8, 64].choose(rng).unwrap())
+            .with_flaw(flaw);
+        let id = world.add(addr, Kind::Peer(config));
+
+        let delay = if all_at_once { 0 } else { rng.random_range(0..8_000) };
+        let is_contact_of_all = place == 0 && rule == Rule::Peers;
+        if rng.random_bool(0.9) || is_contact_of_all {
+            starts.push((START + Duration::from_millis(delay), id));
+        }
+    }
+    starts
 }
 
 /// Injects faults until `until`. An operator, if there is one, changes the seeds meanwhile.
@@ -179,33 +213,43 @@ pub fn inject_until(
     }
 }
 
-/// Waits for the network to heal and returns how long it took, or `None` if it did not heal.
-fn calm(world: &mut World, injector: &mut FaultInjector) -> Option<Duration> {
-    let since = world.now;
+/// Runs the world after its last fault, until all invariants have held for [`STAYS_HEALED`] or the
+/// time is up. Returns how long the network took to heal, or `None` if it is not healed at the end.
+fn wait_for_healing(world: &mut World, injector: &mut FaultInjector) -> Option<Duration> {
+    let calm_since = world.now;
     if let Some(checks) = &mut world.checks {
-        checks.calm_since = Some(since);
+        checks.calm_since = Some(calm_since);
     }
+
+    // A network that only seems to have healed does not deliver these last messages and writes.
     world.run_for(Duration::from_secs(3));
     injector.publish_at_all(world);
     world.stop_clients();
-    let (mut healed, mut is_advised): (Option<Time>, _) = (None, false);
-    while world.now < since + HEALS_WITHIN {
+
+    let mut healed_at = None;
+    let mut has_operator_acted = false;
+    while world.now < calm_since + HEALS_WITHIN {
         world.run_for(Duration::from_millis(500));
-        if world.now > since + HEALS_WITHIN / 3 && !std::mem::replace(&mut is_advised, true) {
+
+        // After a third of the time, an operator joins the networks that have stayed apart.
+        if world.now > calm_since + HEALS_WITHIN / 3 && !has_operator_acted {
+            has_operator_acted = true;
             join_reported_networks(world);
         }
-        match healed {
-            _ if !unsettled(world).is_empty() => healed = None,
-            None => healed = Some(world.now),
-            Some(at) if world.now >= at + STAYS_HEALED => return Some(at.since(since)),
-            Some(_) => {}
+
+        // After a relapse the time of the healing counts anew.
+        if !unsettled(world).is_empty() {
+            healed_at = None;
+        } else if world.now >= *healed_at.get_or_insert(world.now) + STAYS_HEALED {
+            break;
         }
     }
-    healed.map(|at| at.since(since))
+    healed_at.map(|at| at.since(calm_since))
 }
 
-/// Sends `PUT /view` to each peer that reports another network at a contact's address. A member that has
-/// lost its disk looks like one once it has met a peer that its old network has never known.
+/// Sends `PUT /view` to each peer that reports another network at a contact's address. A member
+/// that has lost its disk looks like one once it has met a peer that its old network has never
+/// known.
 fn join_reported_networks(world: &mut World) {
     for id in world.peers_up() {
         let is_apart = world.nodes[id].peer().is_some_and(|peer| peer.contacts_apart() > 0);
@@ -217,17 +261,19 @@ fn join_reported_networks(world: &mut World) {
     }
 }
 
-/// Collects the result of a run.
+/// Collects the result of a run. Its violations are those of all steps, and the invariants that do
+/// not hold at its end.
 pub fn finish(mut world: World, number: u64, healed_after: Option<Duration>) -> Outcome {
     for id in 0..world.nodes.len() {
         world.tally_counters(id);
     }
-    let mut violations = world
-        .checks
-        .as_mut()
-        .map(|checks| std::mem::take(&mut checks.violations))
-        .unwrap_or_default();
+
+    let mut violations = Vec::new();
+    if let Some(checks) = &mut world.checks {
+        violations.append(&mut checks.violations);
+    }
     violations.extend(unsettled(&world));
+
     Outcome {
         number,
         hash: world.trace.hash(),
@@ -267,6 +313,8 @@ pub fn panic_message(panic: &(dyn Any + Send)) -> String {
 pub fn for_all<T: Send>(numbers: Range<u64>, work: impl Fn(u64) -> T + Sync) -> Vec<T> {
     let next = AtomicU64::new(numbers.start);
     let results = Mutex::new(Vec::new());
+
+    // Each thread takes the next number that no other one has taken.
     let workers = std::thread::available_parallelism().map_or(2, usize::from);
     std::thread::scope(|scope| {
         for _ in 0..workers {
@@ -282,30 +330,36 @@ pub fn for_all<T: Send>(numbers: Range<u64>, work: impl Fn(u64) -> T + Sync) -> 
             });
         }
     });
+
     let mut results = results.into_inner().unwrap();
     results.sort_by_key(|(number, _)| *number);
     results.into_iter().map(|(_, result)| result).collect()
 }
 
-/// Repeats a run with a full log and returns the end of the log and the command that prints all of
-/// it.
+/// Repeats a run with its trace as text, and writes that into a file. Returns a report: how to
+/// replay the run, the last lines up to its first violation, and all violations.
 fn trace_tail(number: u64, rule: Rule) -> String {
     let outcome = run_checked(number, rule, Flaw::None, true);
     let path = format!("{}/sim-{rule:?}-{number}.log", env!("CARGO_TARGET_TMPDIR"));
-    let written = std::fs::write(&path, &outcome.words).map_or_else(|e| e.to_string(), |()| path);
-    // Each line has the time, the node, and a mark for the kind of line.
-    let told = |line: &&str| {
-        let words = line.trim_start().splitn(3, ' ').nth(2).unwrap_or_default();
-        ["   ", "==", "!!"].iter().any(|mark| words.starts_with(mark))
-    };
-    let lines: Vec<&str> = outcome.words.lines().filter(told).collect();
+    let written =
+        std::fs::write(&path, &outcome.words).map_or_else(|error| error.to_string(), |()| path);
+
+    let lines: Vec<&str> = outcome.words.lines().filter(|line| is_notable(line)).collect();
     let end = lines.iter().position(|line| line.contains(" !! ")).map_or(lines.len(), |at| at + 1);
     let tail = lines[end.saturating_sub(40)..end].join("\n");
+
     let violations: Vec<String> = outcome.violations.iter().map(ToString::to_string).collect();
     format!(
         "number {number} (RUMORMILL_SIM_SEED={number}; whole trace: {written})\n{tail}\n{}\n",
         violations.join("\n")
     )
+}
+
+/// Whether a line of a trace is a log line, a fault or a violation, and no input or effect.
+fn is_notable(line: &str) -> bool {
+    // Each line has the time, the node, and a mark for the kind of line.
+    let words = line.trim_start().splitn(3, ' ').nth(2).unwrap_or_default();
+    ["   ", "==", "!!"].iter().any(|mark| words.starts_with(mark))
 }
 
 /// The numbers to run: `quick` or `deep` of them, unless RUMORMILL_SIM_RUNS sets the count. They
@@ -391,7 +445,8 @@ fn networks_with_seeds_keep_invariants_and_heal_after_faults() {
     check_runs(Rule::Seeds, 30, 250);
 }
 
-/// In this run a starting peer wakes up, shows its first tags, and loses all members that have their writes, in one instant.
+/// In this run a starting peer wakes up, shows its first tags, and loses all members that have
+/// their writes, in one instant.
 #[test]
 fn the_first_tags_of_a_starting_peer_may_come_before_their_writes() {
     assert!(run_checked(1_007, Rule::Seeds, Flaw::None, false).violations.is_empty());
@@ -422,11 +477,15 @@ fn a_subscriber_of_new_messages_has_no_gap_after_its_first_one() {
     assert!(run_checked(427, Rule::Peers, Flaw::None, false).violations.is_empty());
 }
 
+/// Runs `quick` or `deep` random networks, by the size of the suite. None may break an invariant,
+/// and together they have to cover each kind of event.
 fn check_runs(rule: Rule, quick: u64, deep: u64) {
     let numbers = numbers(quick, deep);
     let must_cover = must_cover(&numbers, quick, deep);
-    let (first, runs) = (numbers.start, numbers.end - numbers.start);
+    let first = numbers.start;
+    let runs = numbers.end - first;
     let outcomes = for_all(numbers, |number| run_checked(number, rule, Flaw::None, false));
+
     let mut tally = Tally::default();
     let mut healing: Vec<Duration> = Vec::new();
     for outcome in &outcomes {
@@ -434,35 +493,57 @@ fn check_runs(rule: Rule, quick: u64, deep: u64) {
         healing.extend(outcome.healed_after);
     }
     healing.sort();
+
     println!("{runs} runs from number {first}:\n{tally}");
     if let (Some(median), Some(last)) = (healing.get(healing.len() / 2), healing.last()) {
         println!("healed after {median:?} (median), {last:?} (the slowest)");
     }
-    let bad: Vec<u64> =
-        outcomes.iter().filter(|o| !o.violations.is_empty()).map(|o| o.number).collect();
     if runs == 1 {
         println!("{}", trace_tail(first, rule));
     }
-    let mut broken: SortedMap<u8, u64> = SortedMap::new();
-    for violation in outcomes.iter().flat_map(|outcome| &outcome.violations) {
-        *broken.entry(violation.invariant).or_default() += 1;
-    }
-    assert!(
-        bad.is_empty(),
-        "{} of {runs} runs broke an invariant: {bad:?}\nviolations by invariant: {broken:?}\n\n{}",
-        bad.len(),
-        bad.iter().take(3).map(|number| trace_tail(*number, rule)).collect::<String>()
-    );
+    assert_no_violations(&outcomes, rule);
+
+    // Only as many runs with seeds as the deep suite has must reach each bound.
     let unreached = bounds::unreached(&tally);
     println!("bounds that no run has reached: {unreached:?}");
     if rule == Rule::Seeds && runs >= deep {
         assert_eq!(unreached, [], "no run has reached these bounds");
     }
-    let possible = |what: &&&str| rule != Rule::Peers || !OF_SEEDS.contains(what);
-    let of_changes = OF_CHANGES.iter().filter(|_| rule == Rule::Changing);
-    let covered = COVERED.iter().filter(possible).chain(of_changes);
-    let missing: Vec<_> = covered.filter(|what| tally.get(what) == 0).collect();
+
+    // A run in which nothing happened proves nothing.
+    let mut missing = expected_events(rule);
+    missing.retain(|what| tally.get(what) == 0);
     assert!(!must_cover || missing.is_empty(), "never happened in {runs} runs: {missing:?}");
+}
+
+/// Fails if a run has broken an invariant, with the traces of the first three such runs.
+fn assert_no_violations(outcomes: &[Outcome], rule: Rule) {
+    let failed = outcomes.iter().filter(|outcome| !outcome.violations.is_empty());
+    let bad: Vec<u64> = failed.map(|outcome| outcome.number).collect();
+
+    let mut broken: SortedMap<u8, u64> = SortedMap::new();
+    for violation in outcomes.iter().flat_map(|outcome| &outcome.violations) {
+        *broken.entry(violation.invariant).or_default() += 1;
+    }
+
+    assert!(
+        bad.is_empty(),
+        "{} of {} runs broke an invariant: {bad:?}\nviolations by invariant: {broken:?}\n\n{}",
+        bad.len(),
+        outcomes.len(),
+        bad.iter().take(3).map(|number| trace_tail(*number, rule)).collect::<String>()
+    );
+}
+
+/// The kinds of events that must occur in the runs under this rule.
+fn expected_events(rule: Rule) -> Vec<&'static str> {
+    let mut expected = COVERED.to_vec();
+    match rule {
+        Rule::Seeds => {}
+        Rule::Peers => expected.retain(|what| !OF_SEEDS.contains(what)),
+        Rule::Changing => expected.extend(OF_CHANGES),
+    }
+    expected
 }
 
 /// In this run a seed hangs between its failed probe and the end of its wait for a ping.

@@ -22,15 +22,17 @@ use super::services::Posting;
 const SECOND: Duration = Duration::from_secs(1);
 /// Time by which a write, a message or a turn at a lock may take longer than without the trouble.
 const TOLERATED: Duration = Duration::from_secs(2);
-/// The same for a newcomer. It waits for a while for the writes that only a limping member has.
+/// Time by which a newcomer may take longer to get ready. It waits for a while for the writes that
+/// only a limping member has.
 const TOLERATED_AT_START: Duration = Duration::from_secs(15);
 /// Time in which healthy members link up, if each way between them has led through limping ones.
 const NEW_LINKS: Duration = Duration::from_secs(40);
-/// The same as `TOLERATED` for such members. They link up only once a member is so late that it is
-/// named.
+/// It takes the place of `TOLERATED` for such members. They link up only once a member is so late
+/// that it is named.
 const TOLERATED_WITHOUT_LINK: Duration = Duration::from_secs(5);
 const HEALTHY: Rates = Rates::mbit(100.0);
 
+/// The trouble of a limping member.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Limp {
     /// The link carries this share of what it needs.
@@ -46,6 +48,7 @@ enum Limp {
     TakesNoConnections,
 }
 
+/// A network, its load and its trouble.
 #[derive(Clone, Debug)]
 struct Case {
     seeds: u8,
@@ -57,9 +60,12 @@ struct Case {
 }
 
 impl Case {
+    /// The case that follows from a number.
     fn draw(number: u64) -> Self {
         let rng = &mut SmallRng::seed_from_u64(number ^ 0x6c69_6d70);
-        let (peers, incoming) = (rng.random_range(4..=8), rng.random());
+        let peers = rng.random_range(4..=8);
+
+        let incoming = rng.random();
         let limps = [
             Limp::Downlink(rng.random_range(0.3..0.95)),
             Limp::Uplink(rng.random_range(0.3..0.95)),
@@ -70,18 +76,23 @@ impl Case {
         ];
         // Odd numbers have a key, so two in a row share a trouble.
         let limp = limps[number as usize / 2 % limps.len()];
+
+        // The oldest peers limp, or random ones. They are fewer than half, and a world has only one
+        // node that takes no connections.
         let mut limping: Vec<usize> = (0..peers).collect();
         if rng.random() {
             limping.shuffle(rng);
         }
         let most = if limp == Limp::TakesNoConnections { 1 } else { peers / 2 - 1 };
         limping.truncate(rng.random_range(1..=most));
+
         let posting = Posting {
             interval: Duration::from_millis(rng.random_range(400..2_000)),
             value_bytes: *[2_000, 4_000, 10_000, 40_000].choose(rng).unwrap(),
             padding: *[0, 0, 2_000, 10_000].choose(rng).unwrap(),
         };
-        Self { seeds: *[0, 3, 3].choose(rng).unwrap(), peers, posting, limp, limping }
+        let seeds = *[0, 3, 3].choose(rng).unwrap();
+        Self { seeds, peers, posting, limp, limping }
     }
 
     /// Five peers, each of which writes 4 kB and publishes a note every 0.7 s.
@@ -94,13 +105,18 @@ impl Case {
 struct Run<'a> {
     case: &'a Case,
     net: Deployment,
+    /// The longest wait of a healthy member that `watch` has seen.
     longest_wait: Duration,
 }
 
 impl<'a> Run<'a> {
+    /// A network whose programs have worked for 2 s, without the trouble.
     fn new(number: u64, case: &'a Case) -> Self {
         let mut net = Deployment::new(number, case.seeds, Listing::Addresses, case.peers);
         net.services.posting = case.posting;
+
+        // All peers post. Only the healthy ones have to get the posts, and two of them take turns
+        // at a lock if there are seeds.
         for (place, id) in net.peers.clone().into_iter().enumerate() {
             net.world.set_rates(id, HEALTHY);
             net.services.add_poster(id);
@@ -111,9 +127,12 @@ impl<'a> Run<'a> {
                 }
             }
         }
+
+        // There is a core for each node, and one for the newcomer.
         if matches!(case.limp, Limp::Processor(_)) {
             net.world.processors = Some(Box::new(Processors::new(net.world.nodes.len() + 1, 1.0)));
         }
+
         net.run_for(2 * SECOND);
         Self { case, net, longest_wait: Duration::ZERO }
     }
@@ -122,8 +141,10 @@ impl<'a> Run<'a> {
         self.case.limping.iter().map(|place| self.net.peers[*place]).collect()
     }
 
+    /// Whether the healthy members are connected by links among themselves.
     fn are_healthy_linked(&self) -> bool {
-        let (world, mut unreached) = (&self.net.world, self.net.services.audience.clone());
+        let world = &self.net.world;
+        let mut unreached = self.net.services.audience.clone();
         let mut reached = vec![unreached.remove(0)];
         while let Some(id) = reached.pop() {
             let neighbours = world.nodes[id].peer().unwrap().neighbours();
@@ -134,10 +155,13 @@ impl<'a> Run<'a> {
         unreached.is_empty()
     }
 
-    /// `sent` has the bytes a second that each node sends without the trouble.
+    /// Lets the limping peers limp from now on. `sent` has the bytes a second that each node sends
+    /// without the trouble, from which the rate of a thin link follows.
     fn begin_trouble(&mut self, sent: &[f64]) {
+        // The mean of what the peers send stands for what each one receives.
         let received =
             self.net.peers.iter().map(|id| sent[*id]).sum::<f64>() / self.case.peers as f64;
+
         for id in self.limping() {
             let world = &mut self.net.world;
             match self.case.limp {
@@ -163,12 +187,15 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Fails if a healthy member is unready, or waits for longer than `limit`.
+    /// Runs for `time`, and records the longest wait. Fails if a healthy member is unready, or
+    /// waits for longer than `limit`.
     fn watch(&mut self, time: Duration, limit: Duration) -> Result<(), String> {
-        let (began, net) = (self.net.world.now, &mut self.net);
+        let net = &mut self.net;
+        let began = net.world.now;
         while net.world.now < began + time {
             net.run_for(STEP);
             self.longest_wait = self.longest_wait.max(net.services.longest_wait(net.world.now));
+
             let mut fault = net.services.audience.iter().find_map(|id| net.obstacle(*id));
             if self.longest_wait > limit {
                 fault = net.services.overdue(&net.world, limit);
@@ -180,7 +207,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Returns the time after which a new peer is ready.
+    /// Starts a new peer, and returns the time after which it is ready. Fails after `limit`.
     fn add_newcomer(&mut self, limit: Duration) -> Result<Duration, String> {
         let healthy = (0..).find(|place| !self.case.limping.contains(place)).unwrap();
         let id = self.net.add_peer(&[0, healthy]);
@@ -194,11 +221,15 @@ impl<'a> Run<'a> {
         let store = |id: NodeId| self.net.world.nodes[id].peer().unwrap().replica().store();
         let healthy = store(self.net.services.audience[0]).context();
         let parts = &self.net.world.bandwidth.as_ref().unwrap().snapshot_parts;
-        let of_peer = |id| {
-            let (own, parts) = (store(id), parts.get(&id).unwrap_or(&0));
-            [healthy.get(own.name()), own.context().without(own.name()).total() + parts]
-        };
-        self.limping().into_iter().flat_map(of_peer).collect()
+
+        let mut counts = Vec::new();
+        for id in self.limping() {
+            let own = store(id);
+            let given = healthy.get(own.name());
+            let taken = own.context().without(own.name()).total() + parts.get(&id).unwrap_or(&0);
+            counts.extend([given, taken]);
+        }
+        counts
     }
 
     /// Whether the trouble leaves a way for writes. A processor may be so slow that its peer is
@@ -215,12 +246,19 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Runs with the trouble, and returns by how much the longest wait exceeds the `usual` one.
+    /// Runs this network with the trouble, and compares it with `usual`, the same network without
+    /// it. Returns by how much the longest wait of a healthy member exceeds the usual one. Fails if
+    /// that is more than is tolerated.
     fn compare(&mut self, mut usual: Self) -> Result<Duration, String> {
+        // The usual run shows the waits and the traffic. With the 2 s of its start, it has sent for
+        // 10 s.
         usual.watch(8 * SECOND, 8 * SECOND)?;
         let world = &usual.net.world;
         let sent: Vec<f64> = (0..world.nodes.len()).map(|id| world.bytes_sent(id) / 10.0).collect();
         self.begin_trouble(&sent);
+
+        // If only limping members connect the healthy ones, those get time to link up. The waits
+        // until then do not count.
         if !self.are_healthy_linked() {
             self.watch(NEW_LINKS, NEW_LINKS)?;
             self.longest_wait = Duration::ZERO;
@@ -228,6 +266,8 @@ impl<'a> Run<'a> {
         let tolerated = if self.are_healthy_linked() { TOLERATED } else { TOLERATED_WITHOUT_LINK };
         let limit = usual.longest_wait + tolerated;
         self.watch(10 * SECOND, limit)?;
+
+        // A limping member may be slow, but it has to go on exchanging writes in both directions.
         let before = self.exchanged();
         self.watch(40 * SECOND, limit)?;
         let after = self.exchanged();
@@ -235,11 +275,17 @@ impl<'a> Run<'a> {
         if has_stopped && self.can_exchange() {
             return Err(format!("the exchanged writes went from {before:?} to {after:?}"));
         }
-        self.add_newcomer(usual.add_newcomer(10 * SECOND)? + TOLERATED_AT_START)?;
+
+        // A new peer has to get ready in spite of the trouble.
+        let usual_start = usual.add_newcomer(10 * SECOND)?;
+        self.add_newcomer(usual_start + TOLERATED_AT_START)?;
+
         Ok(self.longest_wait.saturating_sub(usual.longest_wait))
     }
 }
 
+/// Runs a case with and without its trouble. Returns how much longer the healthy members have
+/// waited, or how they were harmed.
 fn run(number: u64, case: &Case) -> Result<Duration, String> {
     let mut run = Run::new(number, case);
     let result = run.compare(Run::new(number, case));
@@ -306,6 +352,8 @@ fn most_writers_lose_large_packets_and_the_others_stay_ready() {
     }));
 }
 
+/// Starts a leader at `next`, right after the last holder's crash. It has to write through its
+/// fenced store within 7 s.
 fn assert_next_holder_is_served(net: &mut Deployment, next: NodeId, case: u64) {
     let crashed = net.world.now;
     net.services.add_leader(next);
@@ -369,14 +417,22 @@ fn a_lost_holder_that_is_back_with_another_disk_does_not_answer_for_a_silent_mem
     for_all(0..4, |case| return_with_another_disk(case % 2 == 0, case >= 2));
 }
 
+/// A holder crashes, and returns with a backup of an earlier run or with an empty disk. That disk
+/// cannot show which writes the holder has made. So the next holder must not be served while a
+/// member that may have them is silent.
 fn return_with_another_disk(is_backup: bool, starts_twice: bool) {
     let mut net = Deployment::new(0, 3, Listing::Addresses, 4);
-    let (holder, next, member) = (net.peers[1], net.peers[2], net.peers[3]);
+    let holder = net.peers[1];
+    let next = net.peers[2];
+    let member = net.peers[3];
+
+    // The holder leads in a later run than that of the backup.
     let backup = net.world.copy_replica_disk(holder);
     net.restart(&[holder]);
     net.run_for(2 * SECOND);
     net.services.add_leader(holder);
     net.run_for(3 * SECOND);
+
     net.world.hang(member);
     net.world.crash(holder);
     if is_backup {
@@ -391,6 +447,8 @@ fn return_with_another_disk(is_backup: bool, starts_twice: bool) {
         net.world.crash(holder);
         net.world.start(holder);
     }
+
+    // The next holder is served only once the member answers again.
     let crashed = net.world.now;
     net.services.add_leader(next);
     let is_served = |net: &Deployment| net.services.lockers[0].served > crashed;

@@ -63,61 +63,101 @@ struct Programs {
     accepted: Vec<Time>,
     /// When it sends its next list. `None` while it waits for an answer.
     next_list: Option<Time>,
-    /// Each subscriber with the time from which it wants messages. The first one wants all.
-    subscribers: Vec<(Time, Subscriber)>,
+    /// The first one wants all messages.
+    subscriptions: Vec<Subscription>,
 }
 
+#[derive(Clone)]
+struct Subscription {
+    /// The time from which it wants messages.
+    since: Time,
+    subscriber: Subscriber,
+}
+
+impl Subscription {
+    fn new(since: Time) -> Self {
+        Self { since, subscriber: Subscriber::default() }
+    }
+}
+
+impl Programs {
+    /// The number of messages that the subscriber of all messages has got.
+    fn received(&self) -> u64 {
+        self.subscriptions[0].subscriber.received
+    }
+}
+
+/// A network under a load. A peer's *place* is its index in `peers` and `programs`.
 struct Run<'a> {
     load: &'a Load,
     world: World,
     peers: Vec<NodeId>,
-    /// The peer that is not waited for.
+    /// The place of the peer that is not waited for.
     slow: Option<usize>,
     programs: Vec<Programs>,
+    /// The memory of all payloads.
     zeros: Bytes,
     began: Time,
     last_delivery: Time,
     writes: u64,
+    /// When the writer sends its next write. `None` while it waits for an answer.
     next_write: Option<Time>,
     outcome: Outcome,
 }
 
+/// A settled network with three seeds, and with the peers, distances and links of a load.
+fn network_for(number: u64, load: &Load) -> Workload {
+    // A world with an even number has no key, and no nodes of earlier versions.
+    let mut network = Workload::new(2 * number, 3, 0);
+    let latency = load.round_trip / 2 + Duration::from_micros(50);
+    network.world.conditions.latency = Delay::exactly(latency);
+
+    let histories = load.clone();
+    network.configure = Box::new(move |place, config| match histories.history_of(place) {
+        Some(history) => config.history(history),
+        None => config,
+    });
+    for _ in 0..load.peers() {
+        network.add_peer();
+        network.run_for(SECOND);
+    }
+    network.run_for(10 * SECOND);
+
+    if let Some(mbit) = load.mbit {
+        network.set_all_rates(Rates::mbit(mbit));
+    }
+    network
+}
+
 impl<'a> Run<'a> {
+    /// Prepares a network for the load, which begins with the first step.
     fn new(number: u64, load: &'a Load) -> Self {
-        let mut network = Workload::new(2 * number, 3, 0);
-        let latency = load.round_trip / 2 + Duration::from_micros(50);
-        network.world.conditions.latency = Delay::exactly(latency);
-        let histories = load.clone();
-        network.configure = Box::new(move |place, config| match histories.history_of(place) {
-            Some(history) => config.history(history),
-            None => config,
-        });
-        for _ in 0..load.peers() {
-            network.add_peer();
-            network.run_for(SECOND);
-        }
-        network.run_for(10 * SECOND);
-        if let Some(mbit) = load.mbit {
-            network.set_all_rates(Rates::mbit(mbit));
-        }
-        let Workload { mut world, peers, .. } = network;
+        let Workload { mut world, peers, .. } = network_for(number, load);
         // These two remember each message, which would take most of the time.
-        (world.checks, world.watch) = (None, None);
+        world.checks = None;
+        world.watch = None;
+
+        // The first peer holds a lock, which it has to keep during the load.
         let request = ClaimRequest { name: "lock".into(), lease: DEFAULT_LEASE, wait: SECOND };
         world.claim(peers[0], request, ClaimTerm::Program);
         world.run_for(2 * SECOND);
+
+        // From here on work takes time. Each node has a core of its own.
         let mut processors = Processors::new(world.nodes.len(), 1.0);
         for (id, slowness) in peers.iter().zip(&load.slowness) {
             processors.slow_down(*id, *slowness);
         }
         world.processors = Some(Box::new(processors));
         world.trace.in_words_if_replayed();
-        let (now, subscribers) = (world.now, vec![(Audience::WITH_HISTORY, Subscriber::default())]);
+
+        let now = world.now;
+        let programs = Programs {
+            accepted: Vec::new(),
+            next_list: Some(now),
+            subscriptions: vec![Subscription::new(Audience::WITH_HISTORY)],
+        };
         Self {
-            programs: vec![
-                Programs { accepted: Vec::new(), next_list: Some(now), subscribers };
-                peers.len()
-            ],
+            programs: vec![programs; peers.len()],
             outcome: Outcome { latest: vec![Duration::ZERO; peers.len()], ..Outcome::default() },
             zeros: vec![0; 1 << 20].into(),
             slow: None,
@@ -131,59 +171,77 @@ impl<'a> Run<'a> {
         }
     }
 
+    /// Gives a publisher's next due messages to its peer as one list, unless it has to wait.
     fn publish(&mut self, publisher: &Publisher) {
-        let (now, programs) = (self.world.now, &mut self.programs[publisher.peer]);
+        let now = self.world.now;
+        let programs = &mut self.programs[publisher.peer];
         let first = programs.accepted.len() as u64;
         let due = first..publisher.due_by(now.since(self.began)).min(first + LIST);
-        if !due.is_empty() && programs.next_list.take_if(|at| *at <= now).is_some() {
-            let payloads = due.map(|index| self.zeros.slice(..publisher.size_of(index))).collect();
-            let list =
-                ToPeerMachine::PublishAll { request: RequestId(0), payloads, is_ordered: true };
-            self.world.command(self.peers[publisher.peer], list);
+        if due.is_empty() || programs.next_list.is_none_or(|at| at > now) {
+            return;
         }
+
+        programs.next_list = None;
+        let payloads = due.map(|index| self.zeros.slice(..publisher.size_of(index))).collect();
+        let list = ToPeerMachine::PublishAll { request: RequestId(0), payloads, is_ordered: true };
+        self.world.command(self.peers[publisher.peer], list);
     }
 
+    /// Sends the next write of the load's writer, if that is due. The writer stops once all
+    /// messages are accepted.
     fn write(&mut self) {
+        let Some(writer) = self.load.writer else { return };
         let accepted: usize = self.programs.iter().map(|programs| programs.accepted.len()).sum();
-        if let Some(writer) = self.load.writer
-            && (accepted as u64) < self.load.messages()
-            && self.next_write.take_if(|at| *at <= self.world.now).is_some()
-        {
-            self.writes += 1;
-            let request =
-                Request::put((self.writes % writer.keys).to_string(), value(writer.bytes));
-            let write = PeerCommand::Store { token: self.writes, request, seen: None };
-            self.world.command(self.peers[writer.peer], write);
+        let is_due = self.next_write.is_some_and(|at| at <= self.world.now);
+        if !is_due || accepted as u64 >= self.load.messages() {
+            return;
         }
+
+        self.next_write = None;
+        self.writes += 1;
+        let request = Request::put((self.writes % writer.keys).to_string(), value(writer.bytes));
+        let write = PeerCommand::Store { token: self.writes, request, seen: None };
+        self.world.command(self.peers[writer.peer], write);
     }
 
-    /// Adds a subscriber of new messages. Every third time an earlier one resumes instead.
+    /// Adds a subscriber of new messages. Each peer has three turns in a row, and in the third one
+    /// its first such subscriber resumes instead.
     fn subscribe(&mut self, turn: usize) {
         let place = turn / 3 % self.peers.len();
-        let subscribers = &mut self.programs[place].subscribers;
-        let began = if turn % 3 == 2 {
-            subscribers[1].0
+        let subscriptions = &mut self.programs[place].subscriptions;
+        let since = if turn % 3 == 2 {
+            subscriptions[1].since
         } else {
-            subscribers.push((self.world.now, Subscriber::default()));
+            subscriptions.push(Subscription::new(self.world.now));
             self.world.now
         };
-        self.world.command(self.peers[place], ToPeerMachine::NewSince(began));
+        self.world.command(self.peers[place], ToPeerMachine::NewSince(since));
     }
 
+    /// Lets the clients act, runs the world for one [`STEP`], and passes the replies to the
+    /// clients.
     fn step(&mut self) {
-        let (load, passed) = (self.load, self.world.now.since(self.began));
-        load.publishers.iter().for_each(|publisher| self.publish(publisher));
+        let load = self.load;
+        for publisher in &load.publishers {
+            self.publish(publisher);
+        }
         self.write();
+
+        // A subscriber comes in each of the first twelve seconds.
+        let passed = self.world.now.since(self.began);
         if passed.subsec_millis() == 500 && passed < 12 * SECOND {
             self.subscribe(passed.as_secs() as usize);
         }
         if let Some(pause) = load.pause.filter(|pause| pause.at == passed) {
             self.world.processors.as_mut().unwrap().pause(self.peers[pause.peer], pause.length);
         }
+
         self.world.run_for(STEP);
-        for Replied { at, peer: id, reply } in self.world.take_replies() {
-            let place = id - self.peers[0];
+
+        for Replied { at, peer, reply } in self.world.take_replies() {
+            let place = peer - self.peers[0];
             match reply {
+                // The peer may refuse the rest of a list, which the publisher then repeats later.
                 ToHost::Accepted { ids, rest, .. } => {
                     let programs = &mut self.programs[place];
                     programs.accepted.extend(ids.iter().map(|_| at));
@@ -199,72 +257,100 @@ impl<'a> Run<'a> {
         }
     }
 
+    /// Gives a delivery at the peer in this place to its subscribers, and records how late it is.
     fn deliver(&mut self, at: Time, place: usize, delivered: &Delivered) {
+        // A message whose acceptance is not recorded yet counts as published just now.
         let gossip = &delivered.message.gossip;
         let from = self.world.places[&gossip.origin] - self.peers[0];
         let published =
             *self.programs[from].accepted.get(gossip.number as usize - 1).unwrap_or(&at);
-        for (began, subscriber) in &mut self.programs[place].subscribers {
-            if delivered.audience.has(*began) && *began < published {
+
+        for Subscription { since, subscriber } in &mut self.programs[place].subscriptions {
+            if delivered.audience.has(*since) && *since < published {
                 subscriber.receive(from, gossip.number, delivered.mark.is_some());
             }
         }
+
         if self.slow != Some(place) {
+            let took = at.since(published);
             self.last_delivery = at;
-            self.outcome.latest[from] = self.outcome.latest[from].max(at.since(published));
-            self.outcome.was_behind |= at.since(published) > SECOND;
+            self.outcome.latest[from] = self.outcome.latest[from].max(took);
+            self.outcome.was_behind |= took > SECOND;
         }
     }
 
+    /// The places and the programs of all peers but the slow one.
     fn healthy(&self) -> impl Iterator<Item = (usize, &Programs)> {
         self.programs.iter().enumerate().filter(|(place, _)| self.slow != Some(*place))
     }
 
     fn run_for(&mut self, time: Duration) {
-        (0..time.as_millis() / STEP.as_millis()).for_each(|_| self.step());
+        for _ in 0..time.as_millis() / STEP.as_millis() {
+            self.step();
+        }
     }
 
-    /// Runs the load to its end, and judges the subscribers of the healthy peers.
+    /// Runs the load until the healthy peers have all messages or are stuck, and judges their
+    /// subscribers.
     fn deliver_all(&mut self) {
         let all = self.load.messages();
-        while self.healthy().any(|(_, programs)| programs.subscribers[0].1.received < all)
+        while self.healthy().any(|(_, programs)| programs.received() < all)
             && self.world.now.since(self.last_delivery) < STUCK
         {
             self.step();
         }
         self.outcome.rate = all as f64 / self.last_delivery.since(self.began).as_secs_f64();
-        let mut broken = Vec::new();
-        for (place, programs) in self.healthy() {
-            for (began, Subscriber { received, out_of_order, flagged, .. }) in &programs.subscribers
-            {
-                let accepted = self.programs.iter().flat_map(|programs| &programs.accepted);
-                let expected = all - accepted.filter(|at| *at <= began).count() as u64;
-                if *received != expected || out_of_order + flagged > 0 {
-                    let since = began.since(self.began);
-                    broken.push(format!(
-                        "peer {place} since {since:?}: {received} of {expected}, {out_of_order} out of order, {flagged} flagged"
-                    ));
-                    break;
-                }
-            }
-        }
-        self.outcome.broken = broken;
+
+        // Only the first wrong subscriber of each peer is reported.
+        let broken = self.healthy().filter_map(|(place, programs)| {
+            programs.subscriptions.iter().find_map(|subscription| self.judge(place, subscription))
+        });
+        self.outcome.broken = broken.collect();
     }
 
+    /// Checks that a subscriber has got each message that was accepted after its start: once, in
+    /// order and unflagged. Returns a description if it has not.
+    fn judge(&self, place: usize, subscription: &Subscription) -> Option<String> {
+        let accepted = self.programs.iter().flat_map(|programs| &programs.accepted);
+        let earlier = accepted.filter(|at| **at <= subscription.since).count() as u64;
+        let expected = self.load.messages() - earlier;
+
+        let Subscriber { received, out_of_order, flagged, .. } = &subscription.subscriber;
+        if *received == expected && out_of_order + flagged == 0 {
+            return None;
+        }
+
+        let since = subscription.since.since(self.began);
+        Some(format!(
+            "peer {place} since {since:?}: {received} of {expected}, {out_of_order} out of order, {flagged} flagged"
+        ))
+    }
+
+    /// Runs for this time, and returns the mean number of cores that were busy.
+    fn busy_cores_during(&mut self, time: Duration) -> f64 {
+        let work_done = |run: &Self| run.world.processors.as_ref().unwrap().work_done;
+        let before = work_done(self);
+        self.run_for(time);
+        (work_done(self) - before).div_duration_f64(time)
+    }
+
+    /// Runs the whole load and a quiet time after it. Returns its figures, and the promises that
+    /// were broken.
     fn finish(mut self) -> Outcome {
         self.deliver_all();
         self.world.trace.write_file("load");
+
+        // The network has 20 s to become idle.
         self.run_for(20 * SECOND);
-        let work = |run: &Self| run.world.processors.as_ref().unwrap().work_done;
-        let before = work(&self);
-        self.run_for(20 * SECOND);
-        let busy = (work(&self) - before).div_duration_f64(20 * SECOND);
+        let busy = self.busy_cores_during(20 * SECOND);
+
         let peers = || self.peers.iter().map(|id| self.world.nodes[*id].peer().unwrap());
         let duplicates: u64 = peers().map(|peer| peer.counters().duplicates).sum();
         let reported: u64 = peers().map(missed).sum();
+        let deliveries = self.load.messages() * (self.peers.len() as u64 - 1);
         let mut outcome = self.outcome;
-        outcome.duplicates =
-            duplicates as f64 / (self.load.messages() * (self.peers.len() as u64 - 1)) as f64;
+        outcome.duplicates = duplicates as f64 / deliveries as f64;
+
         if reported > 0 {
             outcome.broken.push(format!("{reported} reported as missed"));
         }
@@ -278,6 +364,7 @@ impl<'a> Run<'a> {
     }
 }
 
+/// Runs a load, and prints its figures under this name.
 fn run(name: &str, number: u64, load: &Load) -> Outcome {
     let outcome = Run::new(number, load).finish();
     let Outcome { rate, duplicates, broken, .. } = &outcome;
@@ -344,7 +431,7 @@ fn a_slow_member_brakes_no_publisher_and_reports_what_it_has_lost() {
         run.deliver_all();
         run.run_for(120 * SECOND);
         let reported = missed(run.world.nodes[run.peers[slow]].peer().unwrap());
-        let lost = load.messages() - run.programs[slow].subscribers[0].1.received;
+        let lost = load.messages() - run.programs[slow].received();
         let (share, broken) = (run.outcome.rate / usual.outcome.rate, run.outcome.broken);
         println!("{number}: {share:.2} of the rate, {lost} lost, {reported} reported; {broken:?}");
         broken.is_empty() && share > 0.7 && lost == reported
