@@ -28,6 +28,29 @@ const START: Time = Time::from_millis(1_795_206_851_000);
 /// The group of each node. Nodes of different groups cannot reach each other.
 pub type Groups = Vec<usize>;
 
+/// A line on its way to a node.
+struct InFlight {
+    to: usize,
+    line: String,
+}
+
+/// How far a broadcast value has spread.
+struct Spread {
+    broadcast_at: Time,
+    /// The number of nodes that have it.
+    nodes: usize,
+    /// When the latest of them got it.
+    last_arrival: Time,
+}
+
+impl Spread {
+    fn latency(&self) -> Duration {
+        self.last_arrival.since(self.broadcast_at)
+    }
+}
+
+/// Nodes that exchange lines of JSON, as they do under Maelstrom. The node in place 3 has the name
+/// `n3`.
 pub struct Network {
     pub now: Time,
     pub nodes: Vec<Node>,
@@ -36,12 +59,15 @@ pub struct Network {
     added: Vec<bool>,
     /// The time of each node's next timer.
     wakes: Vec<Option<Time>>,
-    lines: SortedMap<(Time, u64), (usize, String)>,
+    /// By their time of arrival, and then by the order in which they were sent.
+    lines: SortedMap<(Time, u64), InFlight>,
+    /// The number of lines that were not lost.
     sequence: u64,
     latency: Duration,
     pub loss: f64,
     /// Loses each line between two nodes whose number is a multiple of this; 0 loses none.
     pub every: u64,
+    /// The number of lines from each node to each other one.
     sent: SortedMap<(usize, usize), u64>,
     pub groups: Option<Groups>,
     /// Positions of the nodes in a ring in which each one reaches only the nearest quarter on
@@ -50,10 +76,11 @@ pub struct Network {
     pub rng: SmallRng,
     /// Messages between nodes.
     pub messages: u64,
-    /// For each value the time of its broadcast, the number of nodes that have it, and when the
-    /// latest of them got it.
-    spread: SortedMap<u64, (Time, usize, Time)>,
+    /// By value.
+    spread: SortedMap<u64, Spread>,
+    /// The values that each node had at its last read, in order.
     seen: Vec<Vec<u64>>,
+    /// The lines for clients that have not been taken yet.
     replies: Vec<String>,
 }
 
@@ -66,8 +93,8 @@ impl Network {
         Self::with_latency(many, options, number, ms(100))
     }
 
+    /// Makes `many` nodes, and sends each `init` and then `topology`, as Maelstrom does.
     fn with_latency(many: usize, options: Options, number: u64, latency: Duration) -> Self {
-        let names: Vec<String> = (0..many).map(|place| format!("n{place}")).collect();
         let mut network = Self {
             now: START,
             nodes: (0..many as u64).map(|seed| Node::new(options.clone(), seed)).collect(),
@@ -87,52 +114,60 @@ impl Network {
             seen: vec![Vec::new(); many],
             replies: Vec::new(),
         };
+
         // The first node, to which most others open links, is added last.
+        let names: Vec<String> = (0..many).map(|place| format!("n{place}")).collect();
         for place in (0..many).rev() {
             network.added[place] = true;
             let name = &names[place];
             network.ask(place, json!({"type": "init", "node_id": name, "node_ids": names}));
             network.run_for(ms(1));
         }
+
         for place in 0..many {
             network.ask(place, json!({"type": "topology", "topology": {}}));
         }
         network
     }
 
-    /// A client's request, which arrives without delay.
+    /// Sends a client's request, which arrives without delay, and returns the body of the reply.
     pub fn ask(&mut self, place: usize, body: Value) -> Value {
         serde_json::from_str::<Line<Value>>(&self.reply_to(place, body)).unwrap().body
     }
 
+    /// Sends a client's request, and returns the line of the reply.
     fn reply_to(&mut self, place: usize, mut body: Value) -> String {
         body["msg_id"] = json!(1);
         let line = json!({"src": "c1", "dest": format!("n{place}"), "body": body}).to_string();
-        let is_read = body["type"] == "read";
-        if is_read {
-            self.hand_over(place, Some(&line))
+
+        // `feed` records new values by a read, so a read must not go through it.
+        if body["type"] == "read" {
+            self.run_turn(place, Some(&line));
         } else {
-            self.feed(place, Some(&line))
+            self.feed(place, Some(&line));
         }
         self.replies.pop().expect("a client is answered at once")
     }
 
+    /// Gives a node a line, or a tick for `None`, and records the values that it gains.
     fn feed(&mut self, place: usize, line: Option<&str>) {
-        self.hand_over(place, line);
+        self.run_turn(place, line);
         if self.nodes[place].known() > self.seen[place].len() {
-            self.look(place);
+            self.record_new_values(place);
         }
     }
 
-    fn hand_over(&mut self, place: usize, line: Option<&str>) {
-        let mut out = Vec::new();
+    /// Gives a node a line, or a tick for `None`, and sends the lines that it writes.
+    fn run_turn(&mut self, place: usize, line: Option<&str>) {
+        let mut outputs = Vec::new();
         match line {
-            Some(line) => self.nodes[place].line(self.now, line, &mut out),
-            None => self.nodes[place].tick(self.now, &mut out),
+            Some(line) => self.nodes[place].line(self.now, line, &mut outputs),
+            None => self.nodes[place].tick(self.now, &mut outputs),
         }
         self.wakes[place] = self.nodes[place].wake_at();
-        for out in out {
-            match out {
+
+        for output in outputs {
+            match output {
                 Out::Message(message) => self.route(place, &message),
                 Out::Complaint(complaint) => panic!("n{place}: {complaint}"),
                 Out::Event(_) => {}
@@ -140,28 +175,32 @@ impl Network {
         }
     }
 
-    /// Records the new values at a node.
-    fn look(&mut self, place: usize) {
+    /// Reads the values of a node as a client does, and records the arrival of the new ones. The
+    /// node may have lost none.
+    fn record_new_values(&mut self, place: usize) {
         let reply = self.reply_to(place, json!({"type": "read"}));
         let Read { messages, value } = serde_json::from_str::<Line<_>>(&reply).unwrap().body;
         let all = messages.or(value).expect("a list");
         assert!(all.is_sorted());
+
+        // Both lists are sorted, so one pass finds the new values.
         let mut seen = self.seen[place].iter().peekable();
         for value in &all {
-            if seen.next_if_eq(&value).is_none()
-                && let Some((_, count, last)) = self.spread.get_mut(value)
-            {
-                *count += 1;
-                *last = self.now;
+            let is_new = seen.next_if_eq(&value).is_none();
+            if is_new && let Some(spread) = self.spread.get_mut(value) {
+                spread.nodes += 1;
+                spread.last_arrival = self.now;
             }
         }
         assert_eq!(seen.next(), None, "n{place} has lost a value");
         self.seen[place] = all;
     }
 
+    /// Sends a line that a node has written. A client gets it at once. Another node gets it after
+    /// the latency, unless it is lost.
     fn route(&mut self, from: usize, message: &str) {
-        let to = serde_json::from_str::<Line<IgnoredAny>>(message).unwrap().dest;
-        let Some(to) = to.strip_prefix('n').map(|place| place.parse::<usize>().unwrap()) else {
+        let dest = serde_json::from_str::<Line<IgnoredAny>>(message).unwrap().dest;
+        let Some(to) = dest.strip_prefix('n').map(|place| place.parse::<usize>().unwrap()) else {
             self.replies.push(message.to_owned());
             return;
         };
@@ -169,34 +208,41 @@ impl Network {
             self.added[to],
             "n{from} sends to n{to}, which Maelstrom does not know yet: {message}"
         );
+
+        // A line counts as sent even if it is lost.
         self.messages += 1;
-        let cut = self.groups.as_ref().is_some_and(|groups| groups[from] != groups[to])
-            || self.ring.as_ref().is_some_and(|ring| are_apart(ring, from, to));
         let sent = self.sent.entry((from, to)).or_default();
         *sent += 1;
-        let in_turn = self.every > 0 && sent.is_multiple_of(self.every);
-        if cut || in_turn || (self.loss > 0.0 && self.rng.random_bool(self.loss)) {
+
+        let is_lost_in_turn = self.every > 0 && sent.is_multiple_of(self.every);
+        let is_cut = self.groups.as_ref().is_some_and(|groups| groups[from] != groups[to])
+            || self.ring.as_ref().is_some_and(|ring| are_apart(ring, from, to));
+        if is_cut || is_lost_in_turn || (self.loss > 0.0 && self.rng.random_bool(self.loss)) {
             return;
         }
+
         self.sequence += 1;
-        self.lines.insert((self.now + self.latency, self.sequence), (to, message.to_owned()));
+        self.lines.insert(
+            (self.now + self.latency, self.sequence),
+            InFlight { to, line: message.to_owned() },
+        );
     }
 
+    /// Delivers the lines and the ticks up to and including `until`, in the order of their times.
     pub fn run_until(&mut self, until: Time) {
         loop {
-            let line = self.lines.first_key_value().map(|((at, _), _)| *at);
+            let next_line = self.lines.first_key_value().map(|((at, _), _)| *at);
             let ticks = self.wakes.iter().enumerate();
-            let tick = ticks.filter_map(|(place, wakes)| Some(((*wakes)?, place))).min();
-            let tick_at = tick.map(|(at, _)| at);
-            let Some(next) = [line, tick_at].into_iter().flatten().min() else { break };
-            if next > until {
-                break;
-            }
+            let next_tick = ticks.filter_map(|(place, wake)| Some(((*wake)?, place))).min();
+            let next = next_line.into_iter().chain(next_tick.map(|(at, _)| at)).min();
+            let Some(next) = next.filter(|next| *next <= until) else { break };
+
+            // A line comes before a tick at the same time.
             self.now = self.now.max(next);
-            if line == Some(next) {
-                let (_, (place, line)) = self.lines.pop_first().unwrap();
-                self.feed(place, Some(&line));
-            } else if let Some((_, place)) = tick {
+            if next_line == Some(next) {
+                let (_, InFlight { to, line }) = self.lines.pop_first().unwrap();
+                self.feed(to, Some(&line));
+            } else if let Some((_, place)) = next_tick {
                 self.feed(place, None);
             }
         }
@@ -211,7 +257,8 @@ impl Network {
     fn broadcast(&mut self) {
         let value = self.spread.len() as u64;
         let place = self.rng.random_range(0..self.nodes.len());
-        self.spread.insert(value, (self.now, 0, self.now));
+        self.spread
+            .insert(value, Spread { broadcast_at: self.now, nodes: 0, last_arrival: self.now });
         let reply = self.ask(place, json!({"type": "broadcast", "message": value}));
         assert_eq!(reply["type"], "broadcast_ok");
     }
@@ -235,13 +282,12 @@ impl Network {
 
     /// The number of values that some node lacks.
     fn lost(&self) -> usize {
-        self.spread.values().filter(|(_, count, _)| *count < self.nodes.len()).count()
+        self.spread.values().filter(|spread| spread.nodes < self.nodes.len()).count()
     }
 
     /// Median and greatest latency.
     fn latencies(&self) -> (Duration, Duration) {
-        let mut all: Vec<Duration> =
-            self.spread.values().map(|(at, _, last)| last.since(*at)).collect();
+        let mut all: Vec<Duration> = self.spread.values().map(Spread::latency).collect();
         all.sort();
         (all[all.len() / 2], all[all.len() - 1])
     }
@@ -267,15 +313,18 @@ struct Read {
     value: Option<Vec<u64>>,
 }
 
-/// Messages between servers per operation, and latencies, counted as in Maelstrom: all messages
-/// from `init` over 20 s of load to the end of the ten quiet seconds before the last reads.
+/// Returns the messages between servers per operation, and the median and the greatest latency.
+/// They are counted as in Maelstrom: all messages from `init` over 20 s of load to the end of the
+/// ten quiet seconds before the last reads.
 fn figures(batch: Duration) -> (f64, Duration, Duration) {
     let mut network = Network::new(25, batch, 1);
-    network.run_for(ms(1_000)); // clients come when all nodes have answered
+    // Clients come when all nodes have answered.
+    network.run_for(ms(1_000));
     let operations = network.load(ms(20_000));
     let under_load = network.messages;
     network.run_for(ms(10_000));
     assert_eq!(network.lost(), 0);
+
     let quiet = network.messages - under_load;
     let (median, most) = network.latencies();
     let each = network.messages as f64 / operations as f64;
@@ -343,12 +392,15 @@ pub fn large() -> usize {
     quick_or_deep(10, 25)
 }
 
-/// Partitions of ten seconds with ten seconds between them, as Maelstrom's nemesis makes them, and
-/// ten quiet seconds at the end.
+/// Checks that no broadcast is lost in partitions of up to ten seconds, as Maelstrom's nemesis
+/// makes them. Each line is also lost with the probability `loss`. At the end all nodes have ten
+/// quiet seconds to get all values.
 fn nemesis(many: usize, batch: Duration, number: u64, loss: f64) {
     let mut network = Network::new(many, batch, number);
     network.loss = loss;
     network.run_for(ms(2_000));
+
+    // The first partition has two sides, and the second one up to as many as there are nodes.
     for cut in 0..2 {
         network.load(ms(2_000));
         let sides = if cut == 0 { 2 } else { many };
@@ -357,6 +409,7 @@ fn nemesis(many: usize, batch: Duration, number: u64, loss: f64) {
         network.groups = None;
         network.load(ms(2_000));
     }
+
     network.loss = 0.0;
     let healed = network.now;
     let mut took = None;
@@ -366,6 +419,7 @@ fn nemesis(many: usize, batch: Duration, number: u64, loss: f64) {
             took.get_or_insert(network.now.since(healed));
         }
     }
+
     println!("{many} nodes, batch {batch:?}, number {number}, loss {loss}: whole after {took:?}");
     assert_eq!(network.lost(), 0, "{many} nodes, batch {batch:?}, number {number}, loss {loss}");
 }
@@ -385,6 +439,7 @@ fn latencies_in_partition(many: usize, batch: Duration, number: u64) -> (Duratio
     let mut network = Network::new(many, batch, number);
     network.run_for(ms(1_000));
     network.load(ms(2_000));
+
     let mut ring: Vec<usize> = (0..many).collect();
     ring.shuffle(&mut network.rng);
     network.ring = Some(ring);
@@ -392,10 +447,15 @@ fn latencies_in_partition(many: usize, batch: Duration, number: u64) -> (Duratio
     network.load(ms(12_000));
     network.run_for(ms(10_000));
     assert_eq!(network.lost(), 0, "{many} nodes, batch {batch:?}, number {number}");
-    let (mut first, mut later) = (Duration::ZERO, Duration::ZERO);
-    for (at, _, last) in network.spread.values().filter(|(at, ..)| *at >= cut) {
-        let most = if at.since(cut) < ms(3_000) { &mut first } else { &mut later };
-        *most = last.since(*at).max(*most);
+
+    let mut first = Duration::ZERO;
+    let mut later = Duration::ZERO;
+    for spread in network.spread.values().filter(|spread| spread.broadcast_at >= cut) {
+        if spread.broadcast_at.since(cut) < ms(3_000) {
+            first = first.max(spread.latency());
+        } else {
+            later = later.max(spread.latency());
+        }
     }
     (first, later)
 }
@@ -422,19 +482,24 @@ fn an_unacknowledged_message_is_rerouted_after_a_second() {
     assert!(late.is_empty(), "{late:#?}");
 }
 
-/// The time until twenty broadcasts have reached every node.
+/// The time until twenty broadcasts have reached every node, in a network whose losses `lose` sets.
 fn time_to_converge(many: usize, lose: impl FnOnce(&mut Network)) -> Duration {
     let mut network = Network::new(many, DEFAULT_BATCH, 8);
     lose(&mut network);
     for _ in 0..20 {
         network.broadcast();
     }
-    let said = network.now;
+
+    let start = network.now;
     while network.lost() > 0 {
         network.run_for(ms(100));
-        assert!(network.now.since(said) < ms(60_000), "{} of 20 are still missing", network.lost());
+        assert!(
+            network.now.since(start) < ms(60_000),
+            "{} of 20 are still missing",
+            network.lost()
+        );
     }
-    network.now.since(said)
+    network.now.since(start)
 }
 
 #[test]
