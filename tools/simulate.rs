@@ -101,6 +101,7 @@ impl Run {
         self.world.now.since(START)
     }
 
+    /// The peers that run.
     fn up(&self) -> Vec<NodeId> {
         self.peers.iter().copied().filter(|id| self.world.nodes[*id].is_up()).collect()
     }
@@ -115,8 +116,8 @@ impl Run {
         overlay::graph(&self.world.neighbours_of(&self.up()))
     }
 
-    /// Mean number of bytes that a peer has sent since the last call.
-    fn sent(&mut self) -> u64 {
+    /// Mean number of bytes that a peer has sent since the last call. The count then begins anew.
+    fn take_bytes_sent(&mut self) -> u64 {
         let sent = self.world.watch.as_mut().and_then(|watch| watch.sent.replace(0));
         sent.unwrap_or(0) / self.up().len().max(1) as u64
     }
@@ -126,32 +127,49 @@ impl Run {
         let seed = self.seeds.first().and_then(|id| self.world.nodes[*id].seed());
         seed.map_or(0, |seed| seed.registry().size())
     }
-
-    fn told(&self, words: &str) -> u64 {
-        let lines = self.world.watch.as_ref().map(|watch| &watch.lines);
-        lines.and_then(|lines| lines.get(words)).copied().unwrap_or(0)
-    }
 }
 
+/// Waits for up to a minute until all peers are members, and prints the network that they form.
 fn join(run: &mut Run, out: &mut impl Write) -> io::Result<()> {
-    let most = run.simulated() + Duration::from_secs(60);
-    while run.members() < run.peers.len() && run.simulated() < most {
+    let limit = run.simulated() + Duration::from_secs(60);
+    while run.members() < run.peers.len() && run.simulated() < limit {
         run.world.run_for(Duration::from_millis(100));
     }
     run.world.run_for(Duration::from_secs(5));
-    let (seeds, told) = (run.seeds.len() as u64, run.told("registration committed"));
+
+    let lines = run.world.logged("registration committed");
     writeln!(out, "members           {} of {} peers", run.members(), run.peers.len())?;
-    writeln!(out, "registrations     {told} lines at {seeds} seeds")?;
+    writeln!(out, "registrations     {lines} lines at {} seeds", run.seeds.len())?;
     shape(run, out)
 }
 
+/// Replaces the conditions under which the peers have joined by those of the options.
+fn set_conditions(run: &mut Run, options: &Options) {
+    // The latency of nodes that are far apart follows from their distances.
+    let latency = if options.far_apart {
+        Delay::between(Duration::ZERO, Duration::from_micros(1))
+    } else {
+        let longest = options.latency_to.max(options.latency_from);
+        Delay::between(Duration::from_millis(options.latency_from), Duration::from_millis(longest))
+    };
+    run.world.conditions = Conditions {
+        loss: options.loss,
+        latency,
+        far_apart: options.far_apart,
+        ..Conditions::default()
+    };
+}
+
+/// Prints the shape of the overlay: its links, its pieces, and the power law that its degrees
+/// follow.
 fn shape(run: &Run, out: &mut impl Write) -> io::Result<()> {
     let graph = run.graph();
     let degrees: Vec<u64> = graph.iter().map(|neighbours| neighbours.len() as u64).collect();
-    let (all, most) = (degrees.iter().sum::<u64>(), degrees.iter().max().unwrap_or(&0));
-    let components = overlay::components(&graph);
-    let parts = components.len();
-    writeln!(out, "overlay           {} links, greatest degree {most}, {parts} piece(s)", all / 2)?;
+    let links = degrees.iter().sum::<u64>() / 2;
+    let most = degrees.iter().max().unwrap_or(&0);
+    let pieces = overlay::components(&graph).len();
+    writeln!(out, "overlay           {links} links, greatest degree {most}, {pieces} piece(s)")?;
+
     match fit(&degrees) {
         Some(law) => writeln!(
             out,
@@ -162,6 +180,8 @@ fn shape(run: &Run, out: &mut impl Write) -> io::Result<()> {
     }
 }
 
+/// Publishes ten messages a second, each at another peer, and prints how they have spread after 30
+/// s more.
 fn publish(run: &mut Run, options: &Options, out: &mut impl Write) -> io::Result<()> {
     for number in 0..options.messages {
         let ids = run.up();
@@ -171,39 +191,56 @@ fn publish(run: &mut Run, options: &Options, out: &mut impl Write) -> io::Result
         run.world.run_for(Duration::from_millis(100));
     }
     run.world.run_for(Duration::from_secs(30));
+
     let Some(watch) = &run.world.watch else { return Ok(()) };
     let peers = run.peers.len();
-    let mut took: Vec<Duration> = Vec::new();
-    let mut whole = 0;
-    for spread in watch.messages.values() {
-        whole += usize::from(spread.took.len() == peers);
-        took.extend(spread.took.iter().skip(1));
-    }
-    took.sort_unstable();
     let sent = watch.messages.len();
-    let expected = sent * peers.saturating_sub(1);
-    writeln!(out, "messages          {whole} of {sent} reached all {peers} peers")?;
-    if let (Some(median), Some(late), Some(last)) =
-        (took.get(took.len() / 2), took.get(took.len() * 99 / 100), took.last())
-    {
-        let part = took.len() as f64 / expected as f64 * 100.0;
-        writeln!(out, "coverage          {part:.4} % of {expected} deliveries")?;
+    let everywhere = watch.messages.values().filter(|spread| spread.took.len() == peers).count();
+    writeln!(out, "messages          {everywhere} of {sent} reached all {peers} peers")?;
+
+    // The first delivery of each message is at its publisher, and does not count.
+    let mut took: Vec<Duration> =
+        watch.messages.values().flat_map(|spread| spread.took.iter().skip(1)).copied().collect();
+    took.sort_unstable();
+    if let Some(last) = took.last() {
+        let expected = sent * peers.saturating_sub(1);
+        let percent = took.len() as f64 / expected as f64 * 100.0;
+        writeln!(out, "coverage          {percent:.4} % of {expected} deliveries")?;
+
+        let median = took[took.len() / 2];
+        let late = took[took.len() * 99 / 100];
         writeln!(out, "latency           {median:?} median, {late:?} p99, {last:?} greatest")?;
     }
-    let counters = run.up().into_iter().filter_map(|id| run.world.nodes[id].peer());
-    let (payloads, resent) = counters.fold((0, 0), |(payloads, resent), peer| {
-        (payloads + peer.counters().payloads_sent, resent + peer.counters().resent)
-    });
+
+    let mut payloads = 0;
+    let mut resent = 0;
+    for peer in run.up().into_iter().filter_map(|id| run.world.nodes[id].peer()) {
+        payloads += peer.counters().payloads_sent;
+        resent += peer.counters().resent;
+    }
     let copies = payloads as f64 / took.len().max(1) as f64;
     writeln!(out, "copies            {copies:.2} a delivery, {resent} sent again by anti-entropy")
+}
+
+/// Prints the time in which a message reaches all peers round the world, beside the shortest
+/// possible one.
+fn study_distances(run: &mut Run, out: &mut impl Write) -> io::Result<()> {
+    let peers = run.up();
+    match distance::study(&mut run.world, &peers, 40) {
+        Some(study) => writeln!(out, "round the world   everybody after {study}"),
+        None => writeln!(out, "round the world   not everybody has every message"),
+    }
 }
 
 /// Measures how far messages travel, and the traffic of idle peers.
 fn reach(run: &mut Run, out: &mut impl Write) -> io::Result<()> {
     const MESSAGES: usize = 10;
-    run.sent();
+
+    // The bytes of the earlier steps do not count.
+    run.take_bytes_sent();
     run.world.run_for(Duration::from_secs(10));
-    let idle = run.sent() / 10;
+    let idle = run.take_bytes_sent() / 10;
+
     let peers = run.up();
     let Reach { hops, everywhere, diameter } = large::reach(&mut run.world, &peers, MESSAGES);
     writeln!(
@@ -216,50 +253,66 @@ fn reach(run: &mut Run, out: &mut impl Write) -> io::Result<()> {
 
 /// Cuts the network in two halves, and measures how it heals.
 fn cut(run: &mut Run, options: &Options, out: &mut impl Write) -> io::Result<()> {
-    let (peers, before) = (run.up().len(), run.told("rejoining"));
+    let peers = run.up().len();
+    let rejoined_before = run.world.logged("rejoining");
     run.world.cut(large::EVERY_OTHER);
     run.world.run_for(Duration::from_secs(options.cut));
-    let left = run.members();
+    let members = run.members();
+
+    // The network has healed once each peer knows all others, and the overlay is connected.
     run.world.heal();
-    let (healed, most) = (run.simulated(), Duration::from_secs(options.calm));
-    while run.simulated() - healed < most {
+    let cut_ended = run.simulated();
+    while run.simulated() - cut_ended < Duration::from_secs(options.calm) {
         run.world.run_for(Duration::from_millis(500));
         if run.all_know(peers) && overlay::is_one_piece(&run.world, &run.up()) {
             break;
         }
     }
-    let (took, whole) = (run.simulated() - healed, run.all_know(peers));
+
+    let took = run.simulated() - cut_ended;
     writeln!(
         out,
-        "cut in halves     {left} of {peers} were members after {} s; {} {took:?} after its end, \
+        "cut in halves     {members} of {peers} were members after {} s; {} {took:?} after its end, \
          {} had to rejoin",
         options.cut,
-        if whole { "each knew all" } else { "not each knew all" },
-        run.told("rejoining") - before
+        if run.all_know(peers) { "each knew all" } else { "not each knew all" },
+        run.world.logged("rejoining") - rejoined_before
     )?;
     shape(run, out)
 }
 
+/// Kills a random part of the peers at once. Prints how long the first seed and the other peers
+/// take to remove them.
 fn kill(run: &mut Run, options: &Options, out: &mut impl Write) -> io::Result<()> {
     let mut dying = run.up();
     dying.shuffle(&mut run.world.rng);
     dying.truncate((dying.len() as f64 * options.deaths) as usize);
-    dying.iter().for_each(|id| run.world.crash(*id));
-    let (dead, before) = (dying.len(), run.simulated());
+    for id in &dying {
+        run.world.crash(*id);
+    }
+
+    let dead = dying.len();
     let left = run.peers.len() - dead;
-    let (mut gone_after, mut known_after) = (None, None);
-    run.sent();
-    while run.simulated() - before < Duration::from_secs(options.calm) {
+    let killed_at = run.simulated();
+    // The bytes are counted from here.
+    run.take_bytes_sent();
+
+    // The run goes on for the whole calm time, also after both moments were found.
+    let mut removed_after = None;
+    let mut known_after = None;
+    while run.simulated() - killed_at < Duration::from_secs(options.calm) {
         run.world.run_for(Duration::from_millis(100));
-        if run.members() <= left && gone_after.is_none() {
-            gone_after = Some(run.simulated() - before);
+        let passed = run.simulated() - killed_at;
+        if removed_after.is_none() && run.members() <= left {
+            removed_after = Some(passed);
         }
         if known_after.is_none() && run.all_know(left) {
-            known_after = Some((run.simulated() - before, run.sent()));
+            known_after = Some((passed, run.take_bytes_sent()));
         }
     }
+
     let members = run.members();
-    let after = gone_after.map_or("not".to_owned(), |took| format!("after {took:?}"));
+    let after = removed_after.map_or("not".to_owned(), |took| format!("after {took:?}"));
     writeln!(
         out,
         "deaths            {dead} killed at once, all removed {after}; {members} of {left} left are members"
@@ -273,53 +326,50 @@ fn kill(run: &mut Run, options: &Options, out: &mut impl Write) -> io::Result<()
         }
         None => writeln!(out, "  not known to all left")?,
     }
+
+    // These lines of the log are counted since the start of the run.
     for words in ["suspected", "suspicion refuted", "Dead Node", "dead-node committed", "rejoining"]
     {
-        writeln!(out, "  {words:<22} {}", run.told(words))?;
+        writeln!(out, "  {words:<22} {}", run.world.logged(words))?;
     }
     shape(run, out)
 }
 
+/// Lets one network join, publish, heal a partition and lose peers. Each step prints its
+/// measurements.
 fn main() -> io::Result<()> {
     let options = Options::parse();
     let out = &mut io::stdout().lock();
     let began = Instant::now();
+
     let mut run = Run::new(&options);
     run.world.conditions.far_apart = options.far_apart;
     join(&mut run, out)?;
+
+    // Counting bytes is slow. It begins, like the losses, only once all peers have joined.
     run.world.watch.get_or_insert_default().sent = Some(0);
-    let far_apart = options.far_apart;
-    let latency = if far_apart {
-        Delay::between(Duration::ZERO, Duration::from_micros(1))
-    } else {
-        let longest = options.latency_to.max(options.latency_from);
-        Delay::between(Duration::from_millis(options.latency_from), Duration::from_millis(longest))
-    };
-    run.world.conditions =
-        Conditions { loss: options.loss, latency, far_apart, ..Conditions::default() };
+    set_conditions(&mut run, &options);
+
     publish(&mut run, &options, out)?;
-    if far_apart {
-        let up = run.up();
-        let study = distance::study(&mut run.world, &up, 40);
-        match study {
-            Some(study) => writeln!(out, "round the world   everybody after {study}")?,
-            None => writeln!(out, "round the world   not everybody has every message")?,
-        }
+    if options.far_apart {
+        study_distances(&mut run, out)?;
     }
     reach(&mut run, out)?;
     if options.cut > 0 {
         cut(&mut run, &options, out)?;
     }
     kill(&mut run, &options, out)?;
-    let took = began.elapsed();
+
+    // The last line has the speed of the simulator itself.
+    let took = began.elapsed().as_secs_f64();
     let seconds = run.simulated().as_secs_f64();
-    let peer_seconds = seconds * run.peers.len() as f64 / took.as_secs_f64();
+    let peer_seconds = seconds * run.peers.len() as f64 / took;
     writeln!(
         out,
-        "simulated         {seconds:.1} s in {:.1} s: {:.3} s a simulated second, {peer_seconds:.0} peer-seconds a second",
-        took.as_secs_f64(),
-        took.as_secs_f64() / seconds
+        "simulated         {seconds:.1} s in {took:.1} s: {:.3} s a simulated second, {peer_seconds:.0} peer-seconds a second",
+        took / seconds
     )?;
+
     if let Some(path) = &options.trace {
         std::fs::write(path, run.world.trace.words())?;
     }
