@@ -1,8 +1,9 @@
 //! Programs that use one feature only must not pay for the data of strangers (invariant 13).
 //!
-//! A *bystander* takes a lock, changes a tag or publishes messages, and never uses the store. Beside it strangers import,
-//! flood and crash, and members are slow, full, hung or new. Each number runs twice: with the order, and with
-//! `--delivery-wait 0s` at all peers. The links are as busy in both runs, so the difference is the cost of the order.
+//! A *bystander* takes a lock, changes a tag or publishes messages, and never uses the store.
+//! Beside it strangers import, flood and crash, and members are slow, full, hung or new. Each
+//! number runs twice: with the order, and with `--delivery-wait 0s` at all peers. The links are as
+//! busy in both runs, so the difference is the cost of the order.
 
 use std::time::Duration;
 
@@ -28,7 +29,8 @@ use super::tally::Tally;
 use super::workload::{Job, Workload, value};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Time for which the bystanders work, and the time in which their last deliveries may arrive after that.
+/// Time for which the bystanders work, and the time in which their last deliveries may arrive after
+/// that.
 const WORK: Duration = Duration::from_secs(12);
 const AFTERMATH: Duration = Duration::from_secs(8);
 /// Interval at which each bystander acts. A holder keeps the name for as long.
@@ -38,8 +40,9 @@ const FAST: Rates = Rates::mbit(100.0);
 const SLOW: Rates = Rates::mbit(2.0);
 /// Number of peers at which bystanders run. Three strangers follow them.
 const BYSTANDERS: usize = 3;
-/// The longest delay of a bystander may be twice that without the order, or this much longer. It covers a question to all
-/// members that a silent one prolongs, and the turn of a waiter that lacks writes.
+/// The longest delay of a bystander may be twice that without the order, or this much longer. It
+/// covers a question to all members that a silent one prolongs, and the turn of a waiter that lacks
+/// writes.
 const ALLOWANCE: Duration = Duration::from_millis(1_250);
 const NAME: &str = "job";
 /// The first token of the bystanders' messages. Those of the strangers' clients are lower.
@@ -63,13 +66,15 @@ enum Disturbance {
     Full,
     /// A bystander's peer has a slow link.
     SlowBystander,
-    /// A stranger has written 8 MB under the bystanders' name. Those with slow links cannot begin for long.
+    /// A stranger has written 8 MB under the bystanders' name. Those with slow links cannot begin
+    /// for long.
     SharedName,
     /// A newcomer with a slow link lists the members, and is a bystander too.
     Newcomer,
     /// The holder of the name loses power.
     PowerCut,
-    /// Another program writes at a bystander's peer as fast as it can. That bystander does without the order.
+    /// Another program writes at a bystander's peer as fast as it can. That bystander does without
+    /// the order.
     BusyNeighbour,
 }
 
@@ -218,7 +223,8 @@ impl Run {
         false
     }
 
-    /// Lets each bystander release or claim the name, change its tag and publish. Both name the step.
+    /// Lets each bystander release or claim the name, change its tag and publish. Both name the
+    /// step.
     fn act(&mut self) {
         let (world, step) = (&mut self.load.world, self.steps);
         for (&id, bystander) in &mut self.bystanders {
@@ -347,7 +353,8 @@ impl Run {
     }
 }
 
-/// Runs a number with and without the order. Returns what the order has cost beyond the bounds, and its tally.
+/// Runs a number with and without the order. Returns what the order has cost beyond the bounds, and
+/// its tally.
 fn compare(number: u64, disturbances: &[Disturbance], flaws: Flaws) -> (Vec<String>, Tally) {
     let without = Run::new(number, disturbances, false, NO_FLAWS).finish();
     let with = Run::new(number, disturbances, true, flaws).finish();

@@ -12,9 +12,10 @@ use super::world::World;
 #[cfg(test)]
 use crate::support::depth::quick_or_deep;
 
-/// Average round trips between regions of IBM Cloud from 28 September to 27 October 2024, milliseconds
-/// (<https://cloud.ibm.com/docs/vpc?topic=vpc-network-latency-dashboard>): Dallas, Toronto, Washington,
-/// Frankfurt, London, Madrid, Osaka, Sydney, Tokyo, Sao Paulo. Within a region it is 2 ms between zones.
+/// Average round trips between regions of IBM Cloud from 28 September to 27 October 2024,
+/// milliseconds (<https://cloud.ibm.com/docs/vpc?topic=vpc-network-latency-dashboard>): Dallas,
+/// Toronto, Washington, Frankfurt, London, Madrid, Osaka, Sydney, Tokyo, Sao Paulo. Within a region
+/// it is 2 ms between zones.
 const ROUND_TRIPS: [[u64; 10]; 10] = [
     [2, 34, 31, 123, 113, 119, 150, 185, 141, 144],
     [34, 2, 19, 93, 84, 108, 169, 214, 162, 131],
@@ -39,7 +40,8 @@ pub struct Regions {
     /// The region of each node.
     pub of: Vec<usize>,
     pub one_way: [[Duration; 3]; 3],
-    /// Probability that a message between two regions has to be sent again, which delays the later ones too.
+    /// Probability that a message between two regions has to be sent again, which delays the later
+    /// ones too.
     pub loss: f64,
 }
 

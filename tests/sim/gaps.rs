@@ -1,4 +1,5 @@
-//! The reports of missed messages and the flag `incomplete` say what has happened, also after partitions and restarts.
+//! The reports of missed messages and the flag `incomplete` say what has happened, also after
+//! partitions and restarts.
 
 use std::time::Duration;
 

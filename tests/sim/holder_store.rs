@@ -48,7 +48,8 @@ fn succeed(load: &mut Workload, id: NodeId, command: ToPeerMachine) {
     reply(load, id, |reply| matches!(reply, ToHost::Stored { reply: Ok(_), .. }).then_some(()));
 }
 
-/// Takes a name, reads through it, and releases it. Returns whether the store was refused for lost writes.
+/// Takes a name, reads through it, and releases it. Returns whether the store was refused for lost
+/// writes.
 fn is_stuck(load: &mut Workload, id: NodeId, name: &str) -> bool {
     let (held, ..) = take(load, id, name);
     let is_refused = as_holder(load, id, &held, read()) == Err(StoreError::Behind);

@@ -1,9 +1,9 @@
 //! The ledger: exact costs of each kind of work, so that none rises unseen (docs/testing.md).
 //!
-//! `tests/fixtures/ledger.txt` has the counts. A row is the work of all nodes for one event: the counts of a network with
-//! such events, less those of its idle twin. All networks have three seeds and a key. A row of a start is the work for
-//! each peer when all start at once, until 15 s after the last one is ready. The second table has the seconds that each
-//! trouble of `outages` costs.
+//! `tests/fixtures/ledger.txt` has the counts. A row is the work of all nodes for one event: the
+//! counts of a network with such events, less those of its idle twin. All networks have three seeds
+//! and a key. A row of a start is the work for each peer when all start at once, until 15 s after
+//! the last one is ready. The second table has the seconds that each trouble of `outages` costs.
 
 use std::fmt::Write;
 use std::fs;
@@ -20,7 +20,8 @@ use super::workload::{Job, Workload, value};
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/ledger.txt");
 const COLUMNS: [&str; 7] =
     ["connections", "frames", "bytes", "turns", "disk-writes", "log-lines", "bytes-of-a-key"];
-/// The part by which a count may differ from the file, and the amount for small counts, which the idle traffic blurs.
+/// The part by which a count may differ from the file, and the amount for small counts, which the
+/// idle traffic blurs.
 const COUNT_TOLERANCE: (f64, f64) = (0.03, 0.2);
 /// The same for seconds. Those depend on the moment at which a trouble meets the timers.
 const TIME_TOLERANCE: (f64, f64) = (0.25, 1.0);
@@ -32,7 +33,8 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 type Counts = [f64; COLUMNS.len()];
 
-/// A kind of event: its name, its number in a run, the time for each, and a function that causes the one with a number.
+/// A kind of event: its name, its number in a run, the time for each, and a function that causes
+/// the one with a number.
 type Row = (&'static str, u32, Duration, fn(&mut Workload, usize));
 
 const OFTEN: Duration = Duration::from_millis(50);
@@ -130,7 +132,8 @@ fn table() -> String {
     text
 }
 
-/// The figures of `measured` that are too far from those of `recorded`. Each row begins with `labels` words.
+/// The figures of `measured` that are too far from those of `recorded`. Each row begins with
+/// `labels` words.
 fn differences(recorded: &str, measured: &str, labels: usize, (part, least): (f64, f64)) -> String {
     let [recorded, measured] = [recorded, measured].map(|table| {
         table.lines().map(|row| row.split_whitespace().collect()).collect::<Vec<Vec<_>>>()

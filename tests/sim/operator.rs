@@ -161,7 +161,8 @@ fn one_of_two_seeds_retires_only_when_the_other_has_the_new_list() {
     }
 }
 
-/// Such a seed has nobody to get the list in force from. A network of its own would grant the same locks again.
+/// Such a seed has nobody to get the list in force from. A network of its own would grant the same
+/// locks again.
 #[test]
 fn a_removed_seed_whose_config_names_only_itself_stops_at_each_start() {
     let (mut world, _, seeds) = super::chaos::with_seeds(0, 3, Flaw::None);

@@ -219,7 +219,8 @@ pub fn read() -> Request {
     Request::Get("k".into())
 }
 
-/// Lets the first peer write under a lock and release it, while it reaches the seeds and no other peer.
+/// Lets the first peer write under a lock and release it, while it reaches the seeds and no other
+/// peer.
 pub fn write_apart(load: &mut Workload, name: &str) {
     let writer = load.peers[0];
     load.world.cut_between(1 << writer, u64::MAX << load.peers[1]);
@@ -296,7 +297,8 @@ fn use_names(load: &mut Workload, id: NodeId, count: usize) {
     load.other_replies = Some(Vec::new());
 }
 
-/// Takes and releases a name. Returns whether that took longer than some round trips, and whether it had the mark.
+/// Takes and releases a name. Returns whether that took longer than some round trips, and whether
+/// it had the mark.
 fn is_late_or_marked(load: &mut Workload, id: NodeId, name: &str) -> (bool, bool) {
     let began = load.world.now;
     let (held, _, is_incomplete) = take(load, id, name);
@@ -501,7 +503,8 @@ fn a_wait_goes_on_while_large_values_and_messages_move_towards_a_far_peer() {
     });
 }
 
-/// The deliveries at a peer since the last call, for a subscriber that wants the messages from `began` on.
+/// The deliveries at a peer since the last call, for a subscriber that wants the messages from
+/// `began` on.
 fn deliveries(load: &mut Workload, id: NodeId, began: Time) -> Vec<Delivered> {
     let replies = load.other_replies.replace(Vec::new()).unwrap_or_default().into_iter();
     let of_peer = replies.filter_map(|reply| match reply {
@@ -511,7 +514,8 @@ fn deliveries(load: &mut Workload, id: NodeId, began: Time) -> Vec<Delivered> {
     of_peer.filter(|delivered| delivered.audience.has(began)).collect()
 }
 
-/// The time in which a slow newcomer's subscriber gets three new messages of a publisher with 12 MB of old ones.
+/// The time in which a slow newcomer's subscriber gets three new messages of a publisher with 12 MB
+/// of old ones.
 fn time_behind_a_history(
     number: u64,
     (old_bytes, new_bytes): (usize, usize),

@@ -151,7 +151,8 @@ fn writes_of_sealed_replicas_stay_causally_consistent() {
 
 #[test]
 fn the_metadata_of_a_client_stays_bounded_while_replicas_restart() {
-    // The client writes one key or a new one each time, and another client may leave values that it never sees.
+    // The client writes one key or a new one each time, and another client may leave values that it
+    // never sees.
     for_all(0..4, |number| {
         let (has_new_keys, has_company) = (number & 1 == 1, number & 2 == 2);
         let Workload { mut world, peers, .. } = Workload::new(number, 0, 2);

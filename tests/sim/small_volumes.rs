@@ -30,7 +30,8 @@ struct Run {
 }
 
 impl Run {
-    /// Two peers with the store, and a newcomer whose volume has this many tenths of the store's bytes.
+    /// Two peers with the store, and a newcomer whose volume has this many tenths of the store's
+    /// bytes.
     fn new(source: Source, tenths: u64) -> Self {
         let mut load = Workload::new(6, 3, 2);
         load.world.checks = None;
@@ -71,7 +72,8 @@ impl Run {
     }
 }
 
-/// Runs a scenario with volumes that are far too small, and with volumes that are nearly large enough.
+/// Runs a scenario with volumes that are far too small, and with volumes that are nearly large
+/// enough.
 fn with_small_volumes(scenario: impl Fn(&mut Run) -> bool + Sync) {
     let cases = [(Source::Log, 3), (Source::Log, 9), (Source::Snapshot, 3), (Source::Snapshot, 17)];
     for_all(0..cases.len() as u64, |place| {

@@ -1,5 +1,6 @@
-//! Fleets whose machines are all replaced several times: an empty peer starts at a new address, and once it is
-//! ready an old one stops for good. Clients write and publish meanwhile, and nothing that was confirmed is lost.
+//! Fleets whose machines are all replaced several times: an empty peer starts at a new address, and
+//! once it is ready an old one stops for good. Clients write and publish meanwhile, and nothing
+//! that was confirmed is lost.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -32,7 +33,8 @@ const RUNS: (u64, u64) = (12, 35);
 const GENERATIONS: usize = 3;
 /// Number of nodes that partitions and regions can tell apart.
 const MAX_NODES: usize = 64;
-/// The longest that a peer may take to get ready, to stop, or to get all data, once nothing hinders it.
+/// The longest that a peer may take to get ready, to stop, or to get all data, once nothing hinders
+/// it.
 const LIMIT: Duration = Duration::from_secs(90);
 /// First token of the roaming client. Those of the workload are lower.
 const FIRST_TOKEN: u64 = 1 << 40;
@@ -226,8 +228,8 @@ impl Fleet {
         old
     }
 
-    /// Stops peers at nearly the same time, right after each has accepted this many jobs. Returns how long
-    /// the last stop took.
+    /// Stops peers at nearly the same time, right after each has accepted this many jobs. Returns
+    /// how long the last stop took.
     fn stop(&mut self, mut ids: Vec<NodeId>, job: &Job, jobs: u32) -> Duration {
         ids.iter().for_each(|id| self.load.offer(*id, job, jobs, Duration::ZERO));
         self.wait("requests are not accepted", |load| load.unaccepted() == 0);
@@ -262,7 +264,8 @@ impl Fleet {
         self.load.crash(id);
     }
 
-    /// Waits until each peer that serves has all confirmed writes, and some has each accepted message.
+    /// Waits until each peer that serves has all confirmed writes, and some has each accepted
+    /// message.
     fn settle(&mut self) {
         let serving = self.serving.clone();
         let lost = move |load: &Workload| {
@@ -299,7 +302,8 @@ impl Fleet {
         {
             self.broken.push("watch: its copy differs from the store".to_owned());
         }
-        // Without seeds, a peer that has just lost all its links finds a member dead before it learns of the leave.
+        // Without seeds, a peer that has just lost all its links finds a member dead before it
+        // learns of the leave.
         let is_exact = watched.has_seeds() || self.reports.len() == 1;
         for (id, report) in &self.reports {
             let status =
@@ -388,7 +392,8 @@ fn a_leave_is_repeated_if_the_probes_of_the_seeds_lose_packets() {
     assert_eq!(run(602).1, [""; 0]);
 }
 
-/// Runs a scenario with a fleet of five, with seeds and without. Their numbers have no earlier release.
+/// Runs a scenario with a fleet of five, with seeds and without. Their numbers have no earlier
+/// release.
 fn with_and_without_seeds(rates: Rates, scenario: impl Fn(&mut Fleet) + Sync) {
     for_all(0..2, |kind| {
         let mut fleet = Fleet::new(2 * kind, if kind == 0 { 3 } else { 0 }, 5, None, rates);
@@ -487,7 +492,8 @@ fn a_stop_with_nobody_to_take_the_data_is_quick_and_counts_it() {
             all.iter().filter(|it| **it == id || !is_cut_off).for_each(|id| fleet.load.stop(*id));
             let took = fleet.wait("the stop", |load| !load.world.nodes[id].is_up());
             assert!(took < ms(if is_cut_off { 2_000 } else { 500 }), "{took:?}");
-            // If all stop, no member could read a message, and only the last writes may be on no other disk.
+            // If all stop, no member could read a message, and only the last writes may be on no
+            // other disk.
             let LeaveReport { writes, messages, .. } = fleet.reports[&id];
             match is_cut_off {
                 true => assert_eq!((writes, messages), (7, 3)),

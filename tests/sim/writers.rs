@@ -1,7 +1,8 @@
-//! Fleets in which every member writes: the cost of a write, a key, an answer and an idle peer must not grow with
-//! the writers, present or former (docs/design/store.md).
+//! Fleets in which every member writes: the cost of a write, a key, an answer and an idle peer must
+//! not grow with the writers, present or former (docs/design/store.md).
 //!
-//! `RUMORMILL_WRITERS=1000` with `--nocapture` prints the costs of that many writers. It takes an hour and 18 GiB.
+//! `RUMORMILL_WRITERS=1000` with `--nocapture` prints the costs of that many writers. It takes an
+//! hour and 18 GiB.
 
 use std::time::{Duration, Instant};
 
@@ -37,7 +38,8 @@ struct Fleet {
     idle: (f64, f64),
 }
 
-/// What one write, message or change costs for each receiver: bytes of frames, and real seconds of simulation.
+/// What one write, message or change costs for each receiver: bytes of frames, and real seconds of
+/// simulation.
 type Cost = (f64, f64);
 
 impl Fleet {
@@ -54,7 +56,8 @@ impl Fleet {
         self.world.nodes[self.peers[place]].peer().unwrap().replica().store()
     }
 
-    /// Sends a request for the member's own client, which sends its metadata back if `has_metadata`.
+    /// Sends a request for the member's own client, which sends its metadata back if
+    /// `has_metadata`.
     fn ask(&mut self, place: usize, request: Request, has_metadata: bool) {
         let token = self.peers[place] as u64;
         let seen = has_metadata.then(|| self.world.sessions.get(&token).cloned()).flatten();
@@ -85,7 +88,8 @@ impl Fleet {
         self.idle.0
     }
 
-    /// Lets members act with a pause between them: all of them, or at least [`ROUND`] if they take turns.
+    /// Lets members act with a pause between them: all of them, or at least [`ROUND`] if they take
+    /// turns.
     fn each(&mut self, pause: Duration, act: impl Fn(&mut Self, usize)) -> Cost {
         let size = self.peers.len();
         let count = if pause == TURN { ROUND } else { size };
@@ -130,8 +134,8 @@ impl Fleet {
         }
     }
 
-    /// Prints the figures of the fleet as it is now, and checks those that the simulator can repeat. Returns the
-    /// bytes of a key and of an idle second.
+    /// Prints the figures of the fleet as it is now, and checks those that the simulator can
+    /// repeat. Returns the bytes of a key and of an idle second.
     fn judge(&mut self, age: &str) -> (f64, f64) {
         let size = self.peers.len();
         self.each(Duration::from_millis(1), |fleet, place| fleet.write(place, true, false));
