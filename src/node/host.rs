@@ -131,8 +131,9 @@ pub(super) struct Host<M: Hosted> {
 }
 
 impl<M: Hosted> Host<M> {
-    /// Starts to listen, and prepares the machine. It runs once [`Host::run`] is awaited. Returns
-    /// the host and the channels to its inboxes.
+    /// Starts to listen at `port`, and builds the host that will run the machine once [`Host::run`]
+    /// is awaited. `files` are the small files that the host keeps up to date with the machine's
+    /// state. Also returns the channels to its inboxes.
     pub fn start(
         machine: M,
         port: Port,
@@ -186,8 +187,8 @@ impl<M: Hosted> Host<M> {
         (host, Inboxes { urgent: sender, bulk })
     }
 
-    /// Runs the machine until it has stopped. Each round waits for inputs or the next timer, lets
-    /// the machine handle them, and flushes the effects.
+    /// Runs the machine until it has stopped. Each round, called a *turn*, waits for inputs or the
+    /// next timer, lets the machine handle them, and then writes to the disk and the sockets.
     ///
     /// # Errors
     ///
@@ -200,7 +201,7 @@ impl<M: Hosted> Host<M> {
 
         self.handle(now, Input::Start);
         self.flush(now);
-        self.keeper.follow(&self.machine, &self.waiters, now);
+        self.keeper.write_changed_files(&self.machine, &self.waiters, now);
 
         let mut batch = Vec::with_capacity(MAX_TURN_BATCHES);
         let sleep = sleep_until(self.clock.instant(now));
@@ -239,7 +240,7 @@ impl<M: Hosted> Host<M> {
             was_busy = has_several_inputs(&batch);
 
             now = self.clock.now();
-            self.follow_clock(now);
+            self.report_clock_jump(now);
             let has_more_work = self.turn(now, &mut batch);
             self.flush(now);
             self.after_turn(now);
@@ -269,9 +270,9 @@ impl<M: Hosted> Host<M> {
     /// Reaps the tasks of closed connections, and shows the machine's new state to the callers and
     /// the kept files that follow it.
     fn after_turn(&mut self, now: Time) {
-        self.conns.forget_farewells();
+        self.conns.reap_closing_tasks();
         self.machine.end_turn(&mut self.waiters, now);
-        self.keeper.follow(&self.machine, &self.waiters, now);
+        self.keeper.write_changed_files(&self.machine, &self.waiters, now);
         self.awaited.retain_mut(|is_over| !is_over(&self.machine));
     }
 
@@ -297,7 +298,7 @@ impl<M: Hosted> Host<M> {
     }
 
     /// Notifies the machine if the wall clock has jumped.
-    fn follow_clock(&mut self, now: Time) {
+    fn report_clock_jump(&mut self, now: Time) {
         let ahead = self.clock.ahead();
         if ahead.abs_diff(self.ahead) >= CLOCK_STEP {
             self.ahead = ahead;
@@ -306,8 +307,8 @@ impl<M: Hosted> Host<M> {
     }
 
     /// Winds the host down once the machine has stopped or failed: closes the connections, and
-    /// waits for the disk and the last messages, each within a time limit. Returns the reason of a
-    /// fatal failure.
+    /// waits for the disk and for the messages that are still queued, each within a time limit.
+    /// Returns the reason of a fatal failure.
     async fn end(mut self) -> Result<(), String> {
         // Take no further work. Dropping a bulk request makes its caller fail with `Stopped`.
         self.listener.abort();
@@ -316,8 +317,8 @@ impl<M: Hosted> Host<M> {
         self.conns.close_all(&mut self.log);
         self.log.flush();
 
-        // A disk that has stalled would hold up the stop for good. The journal has all confirmed
-        // changes.
+        // A stalled disk might never answer, so the stop does not wait for it. That loses no
+        // confirmed change, because those are on disk already.
         let limit = if self.is_stalled { Duration::ZERO } else { DISK_STALL };
         let unanswered = Finished {
             is_written: false,
@@ -332,15 +333,15 @@ impl<M: Hosted> Host<M> {
 
         if finished.is_written {
             // Callers may still wait for a write that was on its way to the disk. They get their
-            // answers now.
+            // answers now. Any dial that the machine begins in response is given up.
             self.on_inbound(self.clock.now(), Inbound::Durable(self.submitted));
             self.conns.close_all(&mut self.log);
             self.log.flush();
         }
 
-        let _ = timeout(FAREWELL_TIME, self.conns.farewells()).await;
+        let _ = timeout(FAREWELL_TIME, self.conns.wait_until_closed()).await;
 
-        // Write the small files a last time. A stalled disk has had its own warning.
+        // Write the small state files a last time. A stalled disk has had its own warning.
         self.inbox.close();
         for reason in self.keeper.finish(&mut self.machine, limit).await {
             if !self.is_stalled {
@@ -349,6 +350,7 @@ impl<M: Hosted> Host<M> {
         }
         self.log.flush();
 
+        // A caller may have asked to read the final state of the machine.
         if let Some(look) = self.last_look.take() {
             look(&self.machine, self.clock.now());
         }
@@ -447,7 +449,8 @@ impl<M: Hosted> Host<M> {
     /// process.
     fn on_inbound(&mut self, now: Time, inbound: Inbound<M>) {
         match inbound {
-            // The permit is held until the messages are handled.
+            // The permit is held until the messages are handled, which limits how far the
+            // connection's reader gets ahead.
             Inbound::Messages { conn, messages, permit: _permit } => {
                 self.on_messages(now, conn, messages)
             }
@@ -460,15 +463,20 @@ impl<M: Hosted> Host<M> {
                 self.on_connection_lost(now, conn, reason.as_deref())
             }
             Inbound::Writable { conn } => self.conns.writable(conn),
+
+            // After a change of the network keys, both ends of each link prove which keys they
+            // have. A link without a common key is closed at a deadline.
             Inbound::KeysChanged => self.prove_keys(self.conns.open.keys().copied().collect()),
             Inbound::ProofsDue(conns) => self.end_unproved(now, conns),
 
+            // The handles in this process send closures, which make a command or read the machine.
             Inbound::Ask(ask) => {
                 if let Some(command) = ask(&mut self.waiters) {
                     self.handle(now, Input::Command(command));
                 }
             }
-            // The caller may reveal the state that it reads, so the log is written first.
+            // The caller may show others the state that it reads, and the log must have each event
+            // before that.
             Inbound::Look(look) => {
                 self.log.flush();
                 look(&self.machine, now);
@@ -511,10 +519,11 @@ impl<M: Hosted> Host<M> {
         };
 
         self.handle(now, Input::Incoming { conn, hello, version });
-        self.take_over(conn);
+        self.start_serving(conn);
     }
 
-    /// Passes the result of a dial to the machine, unless that has given up the attempt.
+    /// Passes the result of an attempt to open a connection to the machine, and starts to read from
+    /// the new connection. Nothing happens if the machine has given up the attempt.
     fn on_dialled(
         &mut self,
         now: Time,
@@ -538,7 +547,7 @@ impl<M: Hosted> Host<M> {
             self.handle(now, Input::Command(reached.into()));
         }
 
-        self.take_over(conn);
+        self.start_serving(conn);
         self.log_version(conn);
     }
 
@@ -556,7 +565,8 @@ impl<M: Hosted> Host<M> {
             self.handle(now, Input::DiskStalled(false));
         }
 
-        // Two commits that end within one turn count as one.
+        // `now` is the same for all inputs of one round of the host's loop. So a second report in
+        // that round measures zero, and is not passed on as a duration.
         let took = now.since(self.commit_began);
         self.commit_began = now;
         if last > self.durable && !took.is_zero() {
@@ -570,8 +580,9 @@ impl<M: Hosted> Host<M> {
         self.durable = last;
     }
 
-    /// Starts to serve a new connection, if the machine has kept it open.
-    fn take_over(&mut self, conn: Conn) {
+    /// Starts to read from a new connection, and proves the network keys over it, if the machine
+    /// has kept it open.
+    fn start_serving(&mut self, conn: Conn) {
         if self.conns.is_open(conn) {
             self.conns.listen(conn);
             self.prove_keys(vec![conn]);
@@ -587,7 +598,8 @@ impl<M: Hosted> Host<M> {
         }
 
         for message in messages {
-            // The host checks the network keys itself.
+            // A proof of the network keys that the other side has is for the host, and the machine
+            // never sees it.
             if let Envelope::KeyProof(proof) = &message {
                 self.keys_proved(conn, proof);
                 continue;
@@ -708,8 +720,9 @@ impl<M: Hosted> Host<M> {
         writer.write(std::mem::take(&mut self.unwritten));
     }
 
-    /// Ends a turn: passes the changes to the disk, and writes the queues of all connections that
-    /// have new bytes.
+    /// Carries out the I/O that the last inputs have caused: passes the changes to the disk, and
+    /// writes the send queues to their sockets. The machine learns of each queue that has filled
+    /// up, drained or failed.
     fn flush(&mut self, now: Time) {
         self.write_changes(now);
         self.log.flush();
@@ -720,15 +733,17 @@ impl<M: Hosted> Host<M> {
                 Flushed::Congested => self.handle(now, Input::Congested { conn }),
                 Flushed::Relieved => self.handle(now, Input::Relieved { conn }),
                 Flushed::Broken(reason) => {
-                    // Only a full queue has a reason. A failed write has none.
-                    if reason.is_some() {
+                    // `Connection::flush` gives a reason only for a full queue, and none for a
+                    // failed write.
+                    let is_queue_full = reason.is_some();
+                    if is_queue_full {
                         self.over_limit(Limit::Queue, self.conns.peer(conn));
                     }
                     self.on_connection_lost(now, conn, reason);
                 }
             }
-            // Log these events now, before flushing the next connection can reveal them to another
-            // process.
+            // An event has to be in the log before another process can see it, and flushing the
+            // next connection may reveal these.
             self.log.flush();
         }
 

@@ -243,11 +243,14 @@ impl<C: Change> Backlog for ChangeBacklog<C> {
     type In = C;
     type Out = C;
 
+    /// Queues a change of a member for a subscriber, which may be slow. Each change that has to be
+    /// dropped is counted in `missed`.
     fn push(&mut self, change: C) {
         self.numbers_used += 1;
         let previous = self.latest.insert(change.subject(), self.numbers_used);
 
-        // In a long backlog, this change replaces the previous one of its subject.
+        // In a long backlog, this change replaces the unread one of the same subject, such as one
+        // member's tags. The subscriber still arrives at the present state.
         if let Some(previous) = previous
             && self.changes.len() >= MAX_UNMERGED
             && let Some(obsolete) = self.changes.remove(&previous)

@@ -78,22 +78,25 @@ pub struct ClaimWaiters {
 }
 
 impl ClaimWaiters {
-    /// Passes a reply to its caller, or a notification to the holder. The log is written first.
+    /// Passes the machine's report about a lock to the caller that waits for it, or to the lock's
+    /// holder. The log is written first, so that it has each event before a program sees it.
     pub fn on_reply(&mut self, log: &mut HostLog, clock: Clock, reply: ClaimReply) {
         log.flush();
         match reply {
             ClaimReply::Claimed { request, result } => self.answer(request, result),
-            // A grant and each renewal report the new end of the claim.
+            // A grant and each renewal report until when the lock is held.
             ClaimReply::Valid { name, token, until } => {
                 let validity = Validity { clock, until };
                 let held = self.held.entry((name, token));
                 held.or_insert_with(|| latest::Sender::new(validity)).set(validity);
             }
+            // This report about the previous holder comes just before `Claimed`, and is kept to be
+            // passed on with that grant.
             ClaimReply::Inherited { last_holder, is_incomplete, past, .. } => {
                 self.inherited = Inherited { last_holder, is_incomplete, past };
             }
-            // Dropping the sender notifies the holder. The name may stay taken for the time that
-            // was left.
+            // Dropping the sender notifies the holder. Others may still find the lock taken for the
+            // rest of its lease.
             ClaimReply::Lost { name, token } => drop(self.held.remove(&(name, token))),
             ClaimReply::Ended { request, was_held } => {
                 if let Some(caller) = self.ending.remove(&request) {

@@ -22,11 +22,12 @@ pub struct History {
 }
 
 impl History {
-    /// The deliveries with which the first subscription to a topic begins. A later subscription
-    /// gets none.
+    /// The messages of a topic that the peer has fetched when it joined, for a program that
+    /// subscribes only afterwards. Only the first subscription to the topic gets them.
     ///
     /// They are the messages of others that were published before this peer was ready. The later
-    /// ones of the same publishers follow, because a gap in a publisher's order would go unnoticed.
+    /// ones of the same publishers are included, because the subscriber would not notice a gap
+    /// between these and its live messages.
     pub fn take(
         &mut self,
         machine: &PeerMachine,
@@ -34,7 +35,8 @@ impl History {
         ready_since: Option<Time>,
         now: Time,
     ) -> Vec<Delivered> {
-        // Some time after the join, the list holds no earlier message any more.
+        // Messages expire after `MAX_AGE`. So by now none from before the join is left, and the
+        // topics need not be remembered.
         let joined = ready_since.unwrap_or(now);
         if now.since(joined) > MAX_AGE + AGE_ERROR {
             self.taken.clear();
@@ -51,11 +53,11 @@ impl History {
         // The origins that have a message in `earlier`.
         let mut publishers = SortedSet::new();
         let mut earlier = Vec::new();
-        for (message, mark) in deliveries.with_history(list) {
+        for (message, incomplete) in deliveries.with_history(list) {
             let origin = message.origin;
-            let is_own =
+            let is_from_this_run =
                 origin.addr == machine.address() && origin.life >= machine.started().millis();
-            let is_early = message.published_by_age() <= joined && !is_own;
+            let is_early = message.published_by_age() <= joined && !is_from_this_run;
             if !is_early && !publishers.contains(&origin.tag) {
                 continue;
             }
@@ -63,12 +65,17 @@ impl History {
             // A subscriber gets the payload without the topic in front of it.
             let mut gossip = message.outgoing(now);
             let whole = message.payload();
-            let (own_topic, payload) = topic_of(&whole).unzip();
-            if own_topic == topic.as_deref() {
+            let (message_topic, payload) = topic_of(&whole).unzip();
+            if message_topic == topic.as_deref() {
                 publishers.insert(origin.tag);
                 gossip.payload = payload.unwrap_or(gossip.payload);
                 let message = Delivery { id: *message.id, gossip, from: Some(origin.addr) };
-                earlier.push(Delivered { message, at: now, mark, audience: Audience::All });
+                earlier.push(Delivered {
+                    message,
+                    at: now,
+                    mark: incomplete,
+                    audience: Audience::All,
+                });
             }
         }
         earlier

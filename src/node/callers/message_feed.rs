@@ -105,8 +105,9 @@ pub struct Batch<T> {
 struct Reader {
     cursor: Cursor,
     filter: Option<Arc<TopicFilter>>,
-    /// Gaps before this position are older than the reader.
-    counts_from: u64,
+    /// The first position whose loss is reported to the client. Earlier gaps are older than the
+    /// reader.
+    counts_losses_from: u64,
     /// Whether it could not resume at its position, and the client has not been notified yet.
     is_lost: bool,
     /// Whether the list has to be read, whatever has arrived.
@@ -114,8 +115,10 @@ struct Reader {
 }
 
 impl Reader {
-    /// Places a new reader in the peer's list of deliveries. `start` may be the cursor of a client
-    /// that resumes.
+    /// Makes the reader for a client's stream of messages, at the position in the peer's numbered
+    /// deliveries that `start` asks for. A client that resumes passes its last cursor. If that
+    /// position cannot be used, the reader `is_lost`, and the client is notified that it may have
+    /// missed messages.
     fn new(
         machine: &PeerMachine,
         now: Time,
@@ -132,18 +135,20 @@ impl Reader {
         };
         let fresh = Cursor { position: next, began: now, reached: now, ..oldest.clone() };
 
-        let mut counts_from = next;
+        let mut counts_losses_from = next;
         let mut is_lost = false;
         let cursor = match start {
             Start::Now => fresh,
             Start::Oldest => oldest,
-            // The cursor is from this run, so the reader has missed whatever was dropped behind it.
+            // The cursor is from this run of the peer, so each later delivery that was dropped is a
+            // loss.
             Start::After(Some(last)) if last.run == run && last.position <= next => {
-                counts_from = last.position;
+                counts_losses_from = last.position;
                 last
             }
-            // A position of another run means nothing here. The reader goes through the whole list,
-            // and its marks leave out the messages that it has had.
+            // Positions begin anew in each run, so the reader starts at the oldest delivery. `read`
+            // has the last publication time that the client has got from each publisher, by which
+            // repeats are skipped.
             Start::After(Some(Cursor { began, read, .. })) => {
                 is_lost = true;
                 let read_before = read.clone();
@@ -156,7 +161,7 @@ impl Reader {
             }
         };
 
-        Self { cursor, filter, counts_from, is_lost, is_behind: true }
+        Self { cursor, filter, counts_losses_from, is_lost, is_behind: true }
     }
 
     /// Whether the reader wants this message. Its age alone does not show that it is new, because a
@@ -171,9 +176,9 @@ impl Reader {
         is_new && self.filter.as_ref().is_none_or(|filter| filter.matches(&message.payload()))
     }
 
-    /// Reads the next batch from the peer's list, and moves the cursor past it. The batch also
-    /// counts the messages that this reader will never get. It is short, because the peer handles
-    /// no input meanwhile.
+    /// Reads the next batch for a client from the peer's list of messages, and moves the cursor
+    /// past it. The batch also counts the messages that this client will never get. It is short,
+    /// because the peer handles no input meanwhile.
     fn read<T>(&mut self, machine: &PeerMachine, copy: Copier<T>) -> Batch<T> {
         let list = machine.rumors().list();
         let deliveries = machine.rumors().deliveries();
@@ -182,7 +187,7 @@ impl Reader {
         // The reader has missed the deliveries that were dropped before it came to them, and the
         // messages that the peer has failed to fetch since the last batch.
         let first = self.cursor.position.max(start);
-        let dropped = first.saturating_sub(self.cursor.position.max(self.counts_from));
+        let dropped = first.saturating_sub(self.cursor.position.max(self.counts_losses_from));
         let unfetched = machine.rumors().missed();
         let mut missed = dropped + unfetched.saturating_sub(self.cursor.unfetched);
         self.cursor.unfetched = unfetched;
@@ -192,24 +197,27 @@ impl Reader {
         let mut bytes = 0;
         for position in first..end.min(first + MAX_BATCH_POSITIONS) {
             self.cursor.position = position + 1;
+            // A message may be delivered twice, for readers that began at different times. Each
+            // takes one of the two.
             if !deliveries.is_for(position, self.cursor.began) {
                 continue;
             }
-            let Some((message, mark)) = deliveries.get(list, position) else {
+            let Some((message, incomplete)) = deliveries.get(list, position) else {
                 // The list has dropped the message. That is no loss if it is older than the reader.
-                missed += u64::from(position >= self.counts_from);
+                missed += u64::from(position >= self.counts_losses_from);
                 continue;
             };
 
-            // The messages that were read in an earlier run are now too old to come again. Without
-            // their marks the ids of events get shorter.
+            // `read_before` recognises the messages that the client has had before a restart of the
+            // peer. Once those are too old to arrive again, it is cleared. That shortens the
+            // cursor, which is sent with each message.
             if message.received().since(self.cursor.reached) > MAX_AGE + AGE_ERROR {
                 self.cursor.read_before = ReadMarks::default();
             }
 
             if self.wants(&message) {
                 self.cursor.read.add(&message.origin.tag, message.published());
-                messages.push((self.cursor.clone(), copy(machine, message, mark)));
+                messages.push((self.cursor.clone(), copy(machine, message, incomplete)));
                 bytes += EVENT_BYTES + message.bytes();
             }
             if bytes >= MAX_BATCH_BYTES {
@@ -245,14 +253,14 @@ pub struct MessageFeed {
 }
 
 impl MessageFeed {
-    /// Begins to read the messages that match the filter, or all.
+    /// Opens a client's stream of the messages that match the filter, or of all, from `start` on.
     pub async fn open(
         peer: PeerHandle,
         start: Start,
         filter: Option<Arc<TopicFilter>>,
     ) -> Result<Self, Stopped> {
-        // This runs between two inputs of the machine, so no delivery falls between the reader's
-        // position and its wakeup.
+        // This runs between two inputs of the machine. So no message is delivered after the reader
+        // has taken its position, but before it is registered to be woken.
         let opened = peer.with_machine(move |machine, waiting, now| {
             let streams = &mut waiting.message_streams;
             let wakeup = match &filter {
@@ -262,8 +270,9 @@ impl MessageFeed {
             let opening = Opening { time: now, end: machine.rumors().deliveries().numbers().end };
             let reader = Reader::new(machine, now, start, filter);
 
-            // A reader that wants no history is registered, so that new messages do not wait for
-            // that history.
+            // A new message normally waits until the older ones of its publisher are fetched. A
+            // reader that does not want those older ones is registered, so that the machine
+            // delivers new messages to it without that wait.
             let began = reader.cursor.began;
             let entry =
                 (began != Audience::WITH_HISTORY).then(|| waiting.add_new_subscriber(began));

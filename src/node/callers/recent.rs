@@ -212,6 +212,7 @@ pub struct Follower<T> {
     kept: Arc<Mutex<RecentItems<T>>>,
     newest: latest::Receiver<u64>,
     next: u64,
+    /// Whether it has resumed with a number from another run, and has yet to report that.
     is_lost: bool,
     _guard: Option<Guard>,
 }
@@ -269,14 +270,20 @@ impl<T> Follower<T> {
         self.next = next;
     }
 
-    /// Takes the next batch of about `most_bytes`, which may be empty.
+    /// Takes this subscriber's next batch of numbered items, of about `most_bytes`, without
+    /// waiting. It may be empty. The result also counts the items before it that the subscriber has
+    /// missed.
     pub(crate) fn take(&mut self, most_bytes: usize) -> SizedNews<T> {
-        // Both are read under the lock, so that no item is added between them.
+        // The batch and the newest number are read under one lock, so that no item is added between
+        // them.
         let kept = lock(&self.kept);
         let (items, bytes) = kept.batch(self.next, most_bytes);
         let end = self.newest.get() + 1;
         drop(kept);
 
+        // Numbers are consecutive, so a jump shows items that the buffer does not have. A
+        // subscriber that `is_lost` has resumed with a number from another run of the node, which
+        // allows no count.
         let gap = items.first().map_or(end, |(first, _)| *first) - self.next;
         let missed = if self.is_lost {
             Missed::Unknown

@@ -61,8 +61,9 @@ impl RequestQueue {
         (Self { requests, room, refuse: Box::new(refuse) }, receiver)
     }
 
-    /// Queues a request. It is refused if too many requests or bytes wait, or if the program has
-    /// dropped its end.
+    /// Queues another member's request for this peer's program. It is refused if too many requests
+    /// or bytes wait, or if the program has dropped its end. `is_incomplete` means that this peer
+    /// may lack writes that the sender had made before.
     pub fn offer(&self, reply_to: ReplyTo, from: Addr, payload: Bytes, is_incomplete: bool) {
         let bytes = u32::try_from(payload.len()).unwrap_or(u32::MAX);
         let Ok(_room) = Arc::clone(&self.room).try_acquire_many_owned(bytes) else {

@@ -99,6 +99,9 @@ pub enum TagEdit {
 }
 
 impl TagEdit {
+    /// Applies this edit to the peer's `tags`. `ends` has the expiry time of each tag with a time
+    /// to live. A tag that is set again loses its old expiry time, and a patch without a value
+    /// removes its tag.
     fn apply(self, tags: &mut TagMap, ends: &mut Ends) {
         let now = Instant::now();
         match self {

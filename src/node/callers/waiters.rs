@@ -248,7 +248,7 @@ impl Hosted for PeerMachine {
     }
 
     /// Passes an output of the machine to the caller that waits for it, or to the subscribers of
-    /// its kind. The log is flushed first, so that a program sees an event only after its line.
+    /// its kind. The log is flushed first, so that it has each event before a program sees it.
     fn on_reply(waiting: &mut PeerWaiters, log: &mut HostLog, clock: Clock, reply: ToHost) {
         match reply {
             ToHost::Published { token, result } => {
@@ -290,7 +290,7 @@ impl Hosted for PeerMachine {
                 waiting.member_values.apply(clock.now(), &diff);
                 notify_watchers(waiting, &diff);
             }
-            // These messages have not reached the peer. Their topics are unknown, so each
+            // The peer has failed to fetch this many messages. Their topics are unknown, so each
             // subscriber gets the count.
             ToHost::Missed(count) => {
                 #[cfg(feature = "http")]
@@ -302,7 +302,8 @@ impl Hosted for PeerMachine {
     }
 }
 
-/// Passes a delivered message to its subscribers, and wakes the HTTP streams of its topic.
+/// Passes a delivered message to its subscribers, and wakes the HTTP streams of its topic. The log
+/// is flushed first, so that it has the delivery before a program sees it.
 fn deliver(waiting: &mut PeerWaiters, log: &mut HostLog, mut delivered: Delivered) {
     // A subscriber to several topics gets the payload with its topic in front.
     if !waiting.filtered_subscribers.is_empty() {

@@ -170,7 +170,7 @@ impl<M: Hosted> Connection<M> {
 
     /// Marks the connection to be flushed at the end of the turn. Returns true if it was not marked
     /// before.
-    pub fn mark(&mut self) -> bool {
+    pub fn mark_dirty(&mut self) -> bool {
         !std::mem::replace(&mut self.dirty, true)
     }
 
@@ -213,17 +213,20 @@ impl<M: Hosted> Connection<M> {
         self.queue.push_bytes(answer);
     }
 
-    /// Writes as much of the queue as the socket accepts, and returns the effect on the queue.
+    /// Writes as much of the send queue as the socket accepts. Returns whether the connection has
+    /// thereby failed, become congested, or stopped being congested.
     pub fn flush(&mut self) -> Flushed {
         self.dirty = false;
-        if self.blocked.is_none() && self.write_out().is_err() {
+        let is_writable = self.blocked.is_none();
+        if is_writable && self.write_out().is_err() {
             return Flushed::Broken(None);
         }
         if self.overfull {
             return Flushed::Broken(Some("the other side does not read: queue full"));
         }
 
-        // Only a crossing of a mark is reported. Between the two marks the state stays as it is.
+        // Congestion begins above `HIGH_WATER`, and ends only below `LOW_WATER`. Each change is
+        // reported once.
         let waiting = self.queue.len();
         if waiting > HIGH_WATER && !self.congested {
             self.congested = true;
@@ -289,15 +292,16 @@ impl<M: Hosted> Connection<M> {
         let is_only_handshake = self.sent != SentSoFar::More;
         if rest.len() == 0 && is_only_handshake {
             // If a reader task is running, dropping the write half sends FIN and the reader drains
-            // the socket. Otherwise this was a probe.
+            // the socket. Otherwise this was a probe: a handshake that only checks whether a
+            // process runs.
             if let Some(read) = unread {
                 close_probe(read, write, self.sent);
             }
             return None;
         }
 
-        // Closing while bytes are unread would reset the connection, and could lose the last
-        // messages.
+        // Closing while incoming bytes are unread would reset the connection, and could lose the
+        // last messages. So `linger` discards them until the other side closes too.
         Some(async move {
             let _ = timeout(LINGER, write_all(&write, &mut rest)).await;
             drop(write);
@@ -399,6 +403,9 @@ fn make_room(buffer: &mut BytesMut) {
 /// The task that reads one connection. It passes messages to the host until the connection ends,
 /// and reports that end. If the host closes the connection first, it drops the sender of `closed`,
 /// and gets no report.
+///
+/// Either way `linger` then discards incoming bytes for a moment. Closing with unread bytes would
+/// reset the connection, and could lose the last messages that this side has sent.
 async fn run_reader<M: Hosted>(
     conn: Conn,
     mut source: ByteSource,
@@ -441,7 +448,8 @@ async fn read_messages<M: Hosted>(
         let is_batch_full = messages.len() >= BATCH;
 
         if messages.is_empty() {
-            // The machine is notified at intervals of a message that takes long to arrive.
+            // While a long message arrives, report its progress at intervals, so that the machine
+            // does not take the sender for silent.
             if incomplete_since.get_or_insert_with(Instant::now).elapsed() >= ARRIVING_INTERVAL {
                 incomplete_since = Some(Instant::now());
                 let bytes = buffer.len() + source.sealed_bytes();
@@ -472,8 +480,8 @@ async fn read_messages<M: Hosted>(
             Err(_) => return None,
         }
 
-        // The answer to the hello has reached the other side. So the listener's time limit for
-        // unacknowledged bytes is over.
+        // The listener has limited how long its answer to the handshake may stay unacknowledged. A
+        // caller sends more only after that answer, so these bytes end the limit.
         if is_first_read {
             is_first_read = false;
             source.read.limit_unacknowledged(None);

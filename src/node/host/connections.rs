@@ -44,40 +44,41 @@ pub(super) struct Conns<M: Hosted> {
     /// Set if links are encrypted.
     pub security: Option<Security>,
     /// Number of open connections above which only probes are accepted.
-    most: usize,
+    max_open: usize,
     pub open: SortedMap<Conn, Box<Connection<M>>>,
     unanswered: SortedMap<Conn, Unanswered>,
     dialling: SortedMap<Conn, AbortHandle>,
-    /// The number of the last incoming connection.
-    incoming_used: Conn,
+    last_incoming_number: Conn,
     /// Open connections to be flushed at the end of the turn.
     dirty: Vec<Conn>,
     encoder: Encoder,
     /// Tasks that send the remaining messages of closed connections.
-    farewells: Tasks<()>,
+    closing_tasks: Tasks<()>,
 }
 
 impl<M: Hosted> Conns<M> {
-    /// Creates an empty connection table. Reader tasks will deliver their messages to `inbox`.
+    /// Creates an empty connection table, which will accept up to `max_open` lasting connections.
+    /// Reader tasks will deliver their messages to `inbox`.
     pub fn new(
         inbox: mpsc::Sender<Inbound<M>>,
         transport: Transport,
         security: Option<Security>,
-        most: usize,
+        max_open: usize,
     ) -> Self {
         Self {
             inbox,
             transport,
             security,
-            most,
+            max_open,
             open: SortedMap::new(),
             unanswered: SortedMap::new(),
             dialling: SortedMap::new(),
-            // Incoming connections get odd numbers. The machine numbers those that it opens itself.
-            incoming_used: 1,
+            // Incoming connections get odd numbers. The machine gives even ones to those that it
+            // opens.
+            last_incoming_number: 1,
             dirty: Vec::new(),
             encoder: Encoder::default(),
-            farewells: Tasks::new(),
+            closing_tasks: Tasks::new(),
         }
     }
 
@@ -110,12 +111,12 @@ impl<M: Hosted> Conns<M> {
     ) -> Option<Conn> {
         // A probe is always accepted. It only checks whether this process runs, and ends with the
         // answer.
-        if self.open.len() >= self.most && hello.purpose != Purpose::Probe {
+        if self.open.len() >= self.max_open && hello.purpose != Purpose::Probe {
             return None;
         }
 
-        self.incoming_used += 2;
-        let conn = self.incoming_used;
+        self.last_incoming_number += 2;
+        let conn = self.last_incoming_number;
         debug_assert!(conn % 2 == 1, "even numbers are the machine's");
         self.unanswered.insert(conn, Unanswered { opened, peer: hello.from, slots });
         Some(conn)
@@ -152,8 +153,8 @@ impl<M: Hosted> Conns<M> {
     }
 
     /// Opens a connection in a task of its own, which reports the result to the inbox. `hints` are
-    /// addresses to try after those from DNS. The connection has to be accepted `within` that time,
-    /// and then the answer may be late by `patience`.
+    /// addresses to try after those from DNS. The TCP connection has to be accepted `within` that
+    /// time. A busy process then gets the extra time `patience` to answer the hello.
     pub fn open(
         &mut self,
         conn: Conn,
@@ -236,8 +237,9 @@ impl<M: Hosted> Conns<M> {
         Ok(())
     }
 
-    /// Queues a message with numbers in place of the names of replicas, if the other side can read
-    /// that form.
+    /// Queues a message of the store in its short form, if the other side can read that. The short
+    /// form replaces each replica's name by a number, which the first message with that name
+    /// assigns for this connection.
     fn send_numbered(
         &mut self,
         log: &mut HostLog,
@@ -252,8 +254,8 @@ impl<M: Hosted> Conns<M> {
         };
         let result = self.send_as_it_is(log, &[conn], numbered.as_ref().unwrap_or(message));
 
-        // The other side never gets the numbers that this message has assigned, so the numbering
-        // begins anew.
+        // A message that could not be encoded is not sent, so the other side never learns the
+        // numbers that it has assigned. The numbering then begins anew.
         if result.is_err()
             && let Some(link) = self.open.get_mut(&conn)
             && let Some(numbers) = &mut link.numbers
@@ -289,13 +291,13 @@ impl<M: Hosted> Conns<M> {
                     continue;
                 }
 
-                // If the queue is full, `queue` writes to the socket before the turn ends. So the
-                // log has to be written first.
+                // If the queue is full, `queue` writes to the socket at once. The log is written
+                // first, because it must have each event before another process can see it.
                 if connection.is_full_for(&frame) {
                     log.flush();
                 }
                 connection.queue(&frame, priority);
-                if connection.mark() {
+                if connection.mark_dirty() {
                     self.dirty.push(*conn);
                 }
             }
@@ -306,7 +308,7 @@ impl<M: Hosted> Conns<M> {
     /// Marks a connection to be flushed at the end of the turn.
     pub fn mark(&mut self, conn: Conn) {
         if let Some(connection) = self.open.get_mut(&conn)
-            && connection.mark()
+            && connection.mark_dirty()
         {
             self.dirty.push(conn);
         }
@@ -356,13 +358,13 @@ impl<M: Hosted> Conns<M> {
             log.flush();
         }
         if let Some(farewell) = connection.close() {
-            self.farewells.spawn(farewell);
+            self.closing_tasks.spawn(farewell);
         }
     }
 
     /// Reaps the finished tasks of closed connections.
-    pub fn forget_farewells(&mut self) {
-        self.farewells.forget_ended();
+    pub fn reap_closing_tasks(&mut self) {
+        self.closing_tasks.forget_ended();
     }
 
     /// Closes all open connections, and gives up those that are being opened.
@@ -374,8 +376,8 @@ impl<M: Hosted> Conns<M> {
     }
 
     /// Waits until the last messages of all closed connections are sent.
-    pub async fn farewells(&mut self) {
-        while self.farewells.join_next().await.is_some() {}
+    pub async fn wait_until_closed(&mut self) {
+        while self.closing_tasks.join_next().await.is_some() {}
     }
 
     fn abort_dials(&self) {

@@ -42,8 +42,10 @@ pub(in crate::node) struct KeptFile<M: Hosted> {
 }
 
 impl<M: Hosted> KeptFile<M> {
-    /// `stored` is the content on disk, if it is known. While `content` returns None, the file
-    /// stays as it is.
+    /// Describes a file that the host keeps up to date with the machine's state. Whenever the
+    /// number from `revision` changes, `content` reads that state, and `write` stores it. While
+    /// `content` returns None, the file stays as it is. `stored` is the content on disk, if it is
+    /// known.
     pub fn new<T: Clone + PartialEq + Send + 'static>(
         revision: fn(&M, &M::Waiters) -> u64,
         mut stored: Option<T>,
@@ -53,6 +55,7 @@ impl<M: Hosted> KeptFile<M> {
         let write = Arc::new(Mutex::new(write));
         let prepare = move |machine: &M, has_failed: bool| -> Option<Write> {
             let content = content(machine)?;
+            // Unchanged content needs no write, unless the last attempt to write it has failed.
             if !has_failed && Some(&content) == stored.as_ref() {
                 return None;
             }
@@ -119,14 +122,15 @@ impl<M: Hosted> Keeper<M> {
         Self { files: files.into_iter().map(begin).collect(), platform, inbox }
     }
 
-    /// The time at which [`follow`](Self::follow) has a write to begin.
+    /// The time at which [`Self::write_changed_files`] has a write to begin.
     pub fn wake_at(&self) -> Option<Time> {
         self.files.iter().filter_map(Progress::next_write).min()
     }
 
-    /// Notes the changes of a turn, and begins the writes that are due. The end of each arrives as
-    /// [`Inbound::FileWritten`].
-    pub fn follow(&mut self, machine: &M, waiters: &M::Waiters, now: Time) {
+    /// Keeps the files up to date, after the machine has handled inputs. A file whose revision
+    /// number has changed becomes due after its delay. Each due write runs in a task, and its end
+    /// arrives as [`Inbound::FileWritten`].
+    pub fn write_changed_files(&mut self, machine: &M, waiters: &M::Waiters, now: Time) {
         for (index, kept) in self.files.iter_mut().enumerate() {
             let revision = (kept.file.revision)(machine, waiters);
             if revision != kept.seen {
@@ -138,7 +142,8 @@ impl<M: Hosted> Keeper<M> {
                 continue;
             }
 
-            // A new revision may still have the content that is on disk.
+            // `prepare` returns None if there is nothing to write, as when the file has this
+            // content already.
             kept.due = None;
             let Some(write) = (kept.file.prepare)(machine, kept.has_failed) else { continue };
             kept.not_before = now + (kept.file.pause)(machine);
@@ -229,10 +234,10 @@ mod tests {
         let mut keeper = Keeper::new(vec![file], Platform::default(), inbox);
         let at = |seconds: u64| Time::from_millis(seconds * 1_000);
         waiters.deliveries = 1;
-        keeper.follow(&peer, &waiters, at(10));
+        keeper.write_changed_files(&peer, &waiters, at(10));
         for second in [13, 14] {
             assert_eq!(keeper.wake_at(), Some(at(second)));
-            keeper.follow(&peer, &waiters, at(second));
+            keeper.write_changed_files(&peer, &waiters, at(second));
             let Some(Inbound::FileWritten { index, is_written }) = ended.recv().await else {
                 panic!()
             };

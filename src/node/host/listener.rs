@@ -178,8 +178,10 @@ impl Port {
         TcpListener::from_std(copy.into())
     }
 
-    /// Serves the other protocol of a shared port before a node runs. Links are closed, and their
-    /// callers dial again. Drop the future once the node has started.
+    /// Lets the other protocol of a shared port, such as HTTP, be served while the node is still
+    /// starting. The future accepts connections, and passes those of that protocol to its server.
+    /// Connections from other nodes (*links*) are closed, and their callers dial again. Drop the
+    /// future once the node has started.
     #[cfg(feature = "programs")]
     pub(crate) fn pass_on_others(&self) -> std::io::Result<impl Future<Output = ()> + use<>> {
         let listener = self.copy_of_socket()?;
@@ -193,7 +195,7 @@ impl Port {
                     tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;
                     continue;
                 };
-                // A port that is not shared has only links.
+                // `other` is None if the port is not shared. Then each connection is a link.
                 let Some(other) = other.clone() else {
                     drop(stream);
                     tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;
@@ -257,25 +259,26 @@ impl RefusalLog {
         Self { log, budget: Mutex::new(budget), recently_logged: Mutex::default() }
     }
 
-    /// The severity of this text about `from`: a warning, or a debug line if it was logged
-    /// recently.
-    fn severity_of(&self, what: &'static str, from: Addr, words: &str) -> Severity {
+    /// The severity of this text about `from`: a warning, or a debug line if it was logged in the
+    /// last minute.
+    fn warn_unless_repeated(&self, what: &'static str, from: Addr, words: &str) -> Severity {
         let is_new =
             lock(&self.recently_logged).should_log(self.log.clock().now(), what, from, words);
         if is_new { Severity::Warn } else { Severity::Debug }
     }
 
-    /// Logs why a connection from this address was closed during its handshake. A refusal is logged
-    /// once a minute for each caller. A caller that has not sent its listen address is tracked by
-    /// IP, because its source port changes.
+    /// Logs why a connection from this address was closed during its handshake. A refusal is a
+    /// warning once a minute for each caller, and otherwise a debug line. A caller that has not
+    /// sent its listen address is tracked by IP, because its source port changes.
     fn log_refusal(&self, from: Addr, error: &AcceptError) {
         let host = Addr::from(SocketAddr::new(from.ip(), 0));
         match error {
             AcceptError::Refused(refused, caller) => {
-                // Deduplicate by reason as well as by caller. Otherwise callers on one host with
-                // alternating reasons would be logged every time.
+                // Only the last text of each subject is remembered, so the reason itself is the
+                // subject here. Otherwise callers on one host with alternating reasons would cause
+                // a warning every time.
                 let reason = refused.words();
-                let severity = self.severity_of(reason, caller.unwrap_or(host), "");
+                let severity = self.warn_unless_repeated(reason, caller.unwrap_or(host), "");
                 self.note(
                     severity,
                     "link refused",
@@ -286,10 +289,12 @@ impl RefusalLog {
             AcceptError::NoVersion { by: caller, .. } => {
                 let what = "link refused";
                 let reason = error.to_string();
-                let severity = self.severity_of(what, caller.unwrap_or(host), &reason);
+                let severity = self.warn_unless_repeated(what, caller.unwrap_or(host), &reason);
                 self.note(severity, what, Some(caller.unwrap_or(from)), reason);
             }
             error => {
+                // A caller that goes away before its hello is usually a port scan or a health
+                // check.
                 let severity = if error.is_silent() { Severity::Info } else { Severity::Warn };
                 self.note(severity, "link closed", Some(from), error.to_string());
             }
@@ -414,11 +419,13 @@ impl<M: Hosted> Acceptor<M> {
         }
     }
 
-    /// Runs the handshake on a new connection, or hands it to the other protocol if it is not a
-    /// link. Until then the connection is in `half_open`, under its `number`.
+    /// Runs the handshake on a new connection, and passes it to the host. If the port is shared
+    /// with another protocol, such as HTTP, a connection of that protocol goes to its server
+    /// instead. Until then the connection is in `half_open`, under its `number`.
     async fn open(self: Arc<Self>, number: u64, stream: Stream) {
         let from = Addr::from(stream.remote);
-        if self.other.is_some()
+        let is_port_shared = self.other.is_some();
+        if is_port_shared
             && let Some(socket) = stream.socket()
             && !handshake::is_link(socket).await
         {
@@ -426,17 +433,17 @@ impl<M: Hosted> Acceptor<M> {
             return self.pass_on(from, stream);
         }
 
-        // Limit the time for which sent bytes may stay unacknowledged. The caller may wait long for
-        // the answer, and cannot see that it was lost. It gets a reset once this side has given up.
-        // The caller's first message lifts the limit.
+        // If the answer to the hello is lost, the caller cannot tell that from a busy process, and
+        // waits long. So this side gives up the connection once its bytes stay unacknowledged, and
+        // the caller gets a reset. The caller's first message lifts the limit.
         stream.read.limit_unacknowledged(Some(handshake::HELLO_TIMEOUT));
         let greeting =
             handshake::read_greeting(stream, &self.network, self.security.as_ref()).await;
         if let Ok((opened, hello)) = &greeting
             && hello.purpose == Purpose::Council
         {
-            // A seed sends no message over a connection that it has opened to another seed, so lift
-            // the limit now.
+            // The caller is another seed. It sends no message over this connection, so lift the
+            // limit now.
             opened.stream.read.limit_unacknowledged(None);
         }
 

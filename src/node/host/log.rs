@@ -95,9 +95,11 @@ impl NodeLog {
         Self { log, role, me }
     }
 
-    /// Writes lines with their wall-clock times, and then gives them to the followers.
+    /// Writes log lines with their wall-clock times, and empties `lines`. If the node has an event
+    /// log, which subscribers read, that gets them afterwards.
     fn write(&self, lines: &mut Vec<(Time, Event)>) {
-        // Each drop because of a limit is counted, but only few get a line.
+        // An `OverLimit` event reports something that was discarded because of a limit. All are
+        // counted, but most are kept out of the log. One that stays carries the count.
         lines.retain_mut(|(_, event)| {
             let Event::OverLimit { .. } = event else { return true };
             let Some(counted) = self.log.dropped.count(self.log.clock.now(), event) else {

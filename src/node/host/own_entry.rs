@@ -84,9 +84,12 @@ pub(crate) struct ListedTwice {
     pub other: Addr,
 }
 
-/// Returns this seed's entry in the list: its IP address or its host name. If no entry matches yet,
-/// returns the `former` one, or else waits until a listed name resolves to this seed. `show_wait`
-/// gets the reason of that wait.
+/// Finds out at a seed's start how the seed list names it: by its IP address `me`, or by a host
+/// name that resolves to it.
+///
+/// If no entry matches, it returns `former`, its entry in the last list that it has stored. The
+/// other seeds need it under that entry to agree on a list without it. Without one, it waits until
+/// a listed name resolves to `me`. `show_wait` gets the reason of that wait.
 pub(crate) async fn find_myself(
     transport: &Transport,
     me: Addr,
@@ -116,7 +119,7 @@ pub(crate) async fn find_myself(
         }
 
         // The wait is logged again only if the answers of DNS have changed.
-        let keys = waits_for(me, &names);
+        let keys = wait_warning_fields(me, &names);
         if keys != logged_keys {
             show_wait(&format!("waiting for a name that leads to {}", me.ip()));
             log.note(Severity::Warn, WAITING, keys.clone());
@@ -190,11 +193,14 @@ fn decide(me: Addr, names: &[Lookup]) -> Result<Option<Addr>, ListedTwice> {
     }
 }
 
-/// Returns the log fields for a waiting seed: the candidate names, their addresses, and advice. If
-/// some names are unresolved, only those are listed as candidates, since the rest point elsewhere.
-fn waits_for(me: Addr, names: &[Lookup]) -> Vec<(&'static str, String)> {
+/// The fields of the warning of a seed that cannot start, because no host name of the seed list
+/// resolves to its address `me` yet. They are the names that may turn out to be its own, the
+/// addresses that DNS has given, and advice.
+fn wait_warning_fields(me: Addr, names: &[Lookup]) -> Vec<(&'static str, String)> {
     let (resolved, unresolved): (Vec<_>, Vec<_>) =
         names.iter().partition(|lookup| !lookup.ips.is_empty());
+    // A resolved name points to another machine, so the unresolved ones are the likelier
+    // candidates.
     let candidates = if unresolved.is_empty() { &resolved } else { &unresolved };
     let candidates: Vec<Addr> = candidates.iter().map(|lookup| lookup.name).collect();
     let mut keys = vec![("names", Addr::join(&candidates))];
@@ -248,10 +254,10 @@ mod tests {
         let me = Addr::from(([10, 0, 0, 1], 5000));
         let stale = Lookup { name: name("a.test"), ips: vec!["127.0.1.1".parse().unwrap()] };
         let absent = Lookup { name: name("b.test"), ips: Vec::new() };
-        let keys = waits_for(me, &[stale.clone(), absent]);
+        let keys = wait_warning_fields(me, &[stale.clone(), absent]);
         assert_eq!(keys[0], ("names", "b.test:5000".to_owned()));
         assert_eq!(keys[1], ("found", "a.test:5000=127.0.1.1".to_owned()));
         assert!(keys[2].1.contains("10.0.0.1") && keys[2].1.contains("/etc/hosts"), "{keys:?}");
-        assert_eq!(waits_for(me, &[stale])[0], ("names", "a.test:5000".to_owned()));
+        assert_eq!(wait_warning_fields(me, &[stale])[0], ("names", "a.test:5000".to_owned()));
     }
 }

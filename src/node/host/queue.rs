@@ -91,8 +91,9 @@ impl Unsent {
         write.try_write(&slices)
     }
 
-    /// Removes this many bytes from the front, because they were written. An emptied buffer gives
-    /// back its spare memory.
+    /// Removes `written` bytes from the front of the queue, after the socket has accepted them. The
+    /// queue is the finished buffers in `pieces`, and then the buffer `last`, which is still being
+    /// filled. An emptied buffer gives back its spare memory.
     fn advance(&mut self, mut written: usize) {
         self.len = self.len.saturating_sub(written);
 
@@ -108,7 +109,7 @@ impl Unsent {
             self.pieces.shrink_to(MAX_PIECES);
         }
 
-        // The remaining bytes were written from `last`.
+        // The remaining bytes were written from `last`, whose written part `sent` measures.
         self.sent += written;
         if self.sent >= self.last.len() {
             self.last.clear();

@@ -387,15 +387,15 @@ also_on_node!(
 );
 
 impl PeerHandle {
-    /// Claims a name for this `term`, and waits for the grant. Dropping the future withdraws the
-    /// claim.
+    /// Requests a lock, and waits for the grant. `term` sets how the lock ends, and `data` how the
+    /// grant waits for the writes of its last holders. Dropping the future withdraws the claim.
     pub(crate) async fn claim_for(
         &self,
         request: ClaimRequest,
         term: ClaimTerm,
         data: DataWait,
     ) -> Result<Claim, ClaimError> {
-        // The claim of an unordered handle waits for no writes.
+        // An unordered handle has opted out of all waits for earlier writes.
         let data = self.is_ordered.then_some(data);
         let name = Arc::clone(&request.name);
 
@@ -410,6 +410,8 @@ impl PeerHandle {
         let Grant { token, validity, inherited } = granted.await??;
 
         guard.is_granted = true;
+        // A lost claim reports this time as its end. So it has to be in the past by both clocks,
+        // also in a test that has paused tokio's.
         let granted = Instant::now().min(tokio::time::Instant::now().into_std());
         Ok(Claim { name, token, validity, inherited, granted, guard })
     }

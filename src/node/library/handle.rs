@@ -387,7 +387,8 @@ impl<M: Hosted> Node<M> {
     }
 
     /// Makes the host of a machine, which listens but does not run yet, and the first handle for
-    /// it. `notes` stores the node's notes about its seeds, and `files` are its other small files.
+    /// it. `notes` writes the file with the node's knowledge of its seeds: their lists and last
+    /// addresses. `files` are the other small files that follow the machine's state.
     fn prepare(
         machine: M,
         mut port: Port,
@@ -396,6 +397,7 @@ impl<M: Hosted> Node<M> {
         notes: Option<KeepNotes>,
         files: Vec<KeptFile<M>>,
     ) -> (Host<M>, Handle<M>) {
+        // The machine checks the identities of seeds itself, so the handshake does not.
         port.security = port.security.take().map(Security::for_machine);
 
         // The host takes the port, so first get the parts that the handles need.

@@ -114,8 +114,9 @@ impl MemberValues {
         self.values.iter().flat_map(|value| value.awaited.values()).map(|wait| wait.until).min()
     }
 
-    /// Brings all values up to date after a turn, and gives each new caller its own. `was_ready` is
-    /// whether the peer is ready, or has been.
+    /// Updates the member list behind each [`Members`] stream, after the machine has handled
+    /// inputs. Each new caller of `members()` gets a list of its own. `was_ready` is whether the
+    /// peer is ready, or has been.
     pub fn end_turn(&mut self, machine: &PeerMachine, now: Time, was_ready: bool) {
         self.values.retain(|value| value.listed.has_receivers());
 
@@ -127,11 +128,11 @@ impl MemberValues {
         }
 
         for value in &mut self.values {
-            value.end_waits(now, was_ready);
+            value.end_waits_for_tags(now, was_ready);
             value.copy_round_trips(machine, now);
         }
 
-        // The callers are answered last, so that they see an up-to-date value at once.
+        // The callers are answered last, so that their first list is up to date.
         for (caller, members) in answers {
             let _ = caller.send(members);
         }
@@ -157,11 +158,13 @@ struct MemberValue {
 }
 
 impl MemberValue {
-    /// Makes a value with the present members, and the stream that follows it.
+    /// Makes a program's list of the present members with their tags, and the stream through which
+    /// the program reads it. A member whose tags may still be on their way is not listed yet.
     fn new(machine: &PeerMachine, now: Time) -> (Self, Members) {
         let listed = latest::Sender::new(Listed::default());
         let members = Members(listed.subscribe());
-        // The first call of `next` does not wait, also if there is no member yet.
+        // This counts as a change, so the stream's first `next` does not wait, even if there is no
+        // member yet.
         listed.set(Listed::default());
 
         let mut value = Self {
@@ -243,8 +246,8 @@ impl MemberValue {
     }
 
     /// Shows the members whose tags have not come in time. A peer that gets ready has fetched the
-    /// tags of all.
-    fn end_waits(&mut self, now: Time, is_ready: bool) {
+    /// tags of all, so then all waits end.
+    fn end_waits_for_tags(&mut self, now: Time, is_ready: bool) {
         let shows_all = is_ready && !self.was_whole;
         self.was_whole |= is_ready;
 
@@ -259,8 +262,8 @@ impl MemberValue {
         }
     }
 
-    /// Copies the round trips of the neighbours into the details, once in `ROUND_TRIP_INTERVAL`.
-    /// That wakes no stream.
+    /// Copies the measured round-trip time of each neighbour into the list that
+    /// [`Members::details`] returns, once in `ROUND_TRIP_INTERVAL`.
     fn copy_round_trips(&mut self, machine: &PeerMachine, now: Time) {
         if now < self.round_trips_due {
             return;
@@ -272,7 +275,8 @@ impl MemberValue {
             return;
         }
 
-        // A former neighbour loses its round trip.
+        // A former neighbour loses its round trip. The result `false` means that no stream is woken
+        // for this change.
         self.listed.update(|listed| {
             let details = Arc::make_mut(&mut listed.details);
             for address in before.keys().chain(self.round_trips.keys()) {

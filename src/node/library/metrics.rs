@@ -154,8 +154,8 @@ fn of_peer(peer: &PeerMachine, now: Time) -> Sample {
 
 /// The values of a peer that rise and fall. Each row has a name, a help text and the value.
 fn gauges_of_peer(peer: &PeerMachine, now: Time) -> Vec<Metric> {
-    // The clock of another process counts while that is a member or a seed. Only neighbours report
-    // a corrected clock.
+    // The skew is the largest measured offset of a member's or seed's clock. Only a neighbour would
+    // report that its clock was corrected, so the offsets of the others expire.
     let neighbours = peer.neighbours();
     let is_member = |process: &Addr| {
         peer.members().alive(process).is_some() || peer.network().seeds().contains(process)
@@ -245,11 +245,12 @@ fn gauges_of_peer(peer: &PeerMachine, now: Time) -> Vec<Metric> {
 
 /// Reads the values of a seed's metrics. Each row has a name, a help text and the value.
 fn of_seed(seed: &SeedMachine, now: Time) -> Sample {
-    // The clock of another process counts while that is a member or a seed.
+    // The skew is the largest measured offset of a member's or seed's clock.
     let is_member = |process: &Addr| {
         seed.registry().alive(process).is_some() || seed.network().seeds().contains(process)
     };
-    // Each member has a connection to each seed, over which it reports a corrected clock.
+    // Each member is connected to each seed, and would report that its clock was corrected. So no
+    // offset has to expire.
     let skew = seed.clocks().present(now, is_member, |_| true);
 
     let count_of =

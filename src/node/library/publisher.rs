@@ -77,12 +77,12 @@ impl Publisher {
         let payload = payload.into();
         let is_ordered = self.0.is_ordered;
 
-        // The bytes of all waiting messages are bounded, so wait for a share of them.
+        // The bytes of all waiting messages are bounded, so wait until this one fits.
         let room = self.0.post_room().acquire_many_owned(room_for(&payload)?).await;
         let _room = room.map_err(|_| PublishError::Leaving)?;
 
-        // The host publishes the message once the machine has room. At a stop it drops `answer`
-        // instead.
+        // The host takes the message from `posted` once the peer is not busy. At a stop it drops
+        // `answer` instead, and the caller gets `Leaving`.
         let publish = move |waiting: &mut PeerWaiters, answer| {
             if !waiting.is_stopping {
                 waiting.posted.push_back(Posted {
@@ -136,7 +136,8 @@ impl Publisher {
 
         let publish = Box::new(move |waiting: &mut PeerWaiters| {
             waiting.posted.push_back(Posted { payload, is_ordered, answer: None, _room });
-            // If the command to stop has overtaken this message, the machine has to count one more.
+            // The command to stop gives the machine the number of posted messages that it still has
+            // to publish. If that command has overtaken this message, a second one adds it.
             waiting.is_stopping.then_some(ToPeerMachine::Leave { posted: 1 })
         });
         self.0.inbox.try_send(Inbound::Ask(publish)).map_err(|error| match error {
@@ -148,9 +149,10 @@ impl Publisher {
 
 #[cfg(feature = "http")]
 impl Publisher {
-    /// Publishes payloads in their order, and gives up once the peer has had no room for
-    /// `patience`. Returns the ids of those that were accepted, and why the rest was not. Each turn
-    /// of the peer gets one burst, so that a long list holds up no other work.
+    /// Publishes payloads in their order, and gives up once the peer has been too busy to accept
+    /// any for the time `patience`. Returns the ids of those that were accepted, and why the rest
+    /// was not. The peer gets at most `MAX_BURST` at once, so that a long list holds up no other
+    /// work.
     pub(crate) async fn publish_all(
         &self,
         payloads: &[Bytes],

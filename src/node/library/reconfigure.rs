@@ -52,13 +52,16 @@ impl<M: Hosted> Handle<M> {
             return Err(ChangeError::Invalid(why.to_owned()));
         }
 
-        // The list is stored before the machine gets it.
+        // The list is stored first, so that the machine never acts on one that a restart would
+        // lose.
         #[cfg(feature = "durable")]
         if let Some(file) = self.given_seeds() {
             let kept = self.unblock(move || file.keep(texts)).await?;
             kept.map_err(|error| ChangeError::Invalid(error.to_string()))?;
         }
 
+        // The seeds take a list for a request to change theirs only if it is newer, so it carries
+        // the present time.
         let written = self.log().clock().wall().millis();
         Ok(self.command_about_seeds(AboutSeeds::listing(&listed, written)).await?)
     }

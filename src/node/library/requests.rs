@@ -180,8 +180,9 @@ impl Stream for Requests {
                 return Poll::Ready(None);
             };
 
-            // Only a request that has been in the queue for a while is worth a question to the
-            // host. It stays in `first` until the answer is here.
+            // A request beyond its time limit is discarded, and a fresh one is passed on unchecked.
+            // For any other, the machine is asked whether the caller still waits. The request stays
+            // in `first` meanwhile.
             let waited = arrived.elapsed();
             let is_awaited = if waited >= reply_to.limit {
                 false
@@ -327,7 +328,8 @@ impl PeerHandle {
         .await
     }
 
-    /// Subscribes to the incoming requests of one kind, in place of an earlier subscription.
+    /// Subscribes to the incoming requests of one kind, in place of an earlier subscription. The
+    /// kinds are requests to the embedding program, and queries, which the HTTP API answers.
     async fn take_requests(&self, kind: CallKind) -> Result<Requests, Stopped> {
         let inbox = self.inbox.clone();
         let refuse = move |to, why| {

@@ -184,15 +184,15 @@ impl Store {
         self.exchange(false, |token| ToPeerMachine::GiveUpAllLostWrites { token }).await.map(drop)
     }
 
-    /// Holds the reply to a write back until enough replicas have the state that it shows, if this
-    /// store asks for copies. Returns that reply, or an error if the copies were too few or too
-    /// late. The write is not taken back.
+    /// Holds the reply to a write back until enough replicas have that write, if this store asks
+    /// for copies. Returns that reply, or an error if the copies were too few or too late. The
+    /// write is not taken back.
     async fn copied(&self, reply: Reply) -> Reply {
         let Some(Copies { count, within }) = self.copies else { return reply };
 
-        // A key that is absent may have been deleted by an earlier attempt, so that answer needs
-        // all writes that its metadata requires. Otherwise the last write stands for all, because a
-        // replica applies them in order.
+        // A delete that finds no key makes no write. But it may repeat an earlier delete that still
+        // lacks its copies, so it waits for all writes that the client has seen. Otherwise the last
+        // write stands for all, because a replica applies them in order.
         let (writes, seen) = match &reply {
             Ok(Done { edited, seen, .. }) if edited.contains(&Edited::Absent) => {
                 (seen.bound(), seen)
@@ -211,6 +211,8 @@ impl Store {
         let start = Instant::now();
         let confirmed = self.count_copies(writes, count, within).await;
         if confirmed >= count {
+            // A write under a lock fails even so if the next holder may have begun before the
+            // copies were made.
             return self.check_copied_in_time().await.and(reply);
         }
 
@@ -257,7 +259,8 @@ impl Store {
             let confirmed = self.peer.ask(ask).await.unwrap_or(1);
             left -= within;
 
-            // A peer that stops ends the round early.
+            // With too few copies a round takes its whole time, unless the peer is stopping. Then a
+            // further round is useless.
             let has_ended_early = began.elapsed() < within / 2;
             if confirmed >= copies || left.is_zero() || has_ended_early {
                 return confirmed;
@@ -297,7 +300,8 @@ impl Store {
         .await
     }
 
-    /// Sends the command that `command` makes of a request's number, and waits for the reply.
+    /// Sends a request of the store to the machine, and waits for the reply. `command` builds it
+    /// from the number by which the reply is matched.
     async fn exchange(
         &self,
         is_write: bool,
@@ -311,8 +315,8 @@ impl Store {
         };
 
         // Two errors leave open whether a write has taken effect: the machine has applied it
-        // without confirming it, or the peer has stopped during the request. All other outcomes are
-        // returned as they are.
+        // without confirming it, or the peer has stopped during the request. A peer that had
+        // stopped before has certainly done nothing.
         let error = match self.peer.ask(ask).await {
             Ok(Err(StoreError::Unconfirmed(error))) => *error,
             Ok(reply) => return reply,
@@ -320,7 +324,8 @@ impl Store {
             Err(Stopped) => return Err(StoreError::Stopped),
         };
 
-        // Only the HTTP API gets the wrapper `Unconfirmed`. A program gets the inner error.
+        // The HTTP API distinguishes such a write from a refused one, so it gets the wrapper
+        // `Unconfirmed`. A program gets the inner error.
         let is_reported = is_write && self.reports_unconfirmed;
         Err(if is_reported { StoreError::Unconfirmed(Box::new(error)) } else { error })
     }
@@ -552,8 +557,11 @@ impl Store {
         .await
     }
 
-    /// Adds a follower of the store's changes, and makes the machine report them. `finish` runs in
-    /// the host's task, with no change between the two, and makes the result of the follower.
+    /// Subscribes to the store's changes, from now on or after the change with the number `last`.
+    /// `prefix` names the keys whose changes the caller passes on to its client, if any.
+    ///
+    /// `finish` makes the result from the new subscription. It runs in the host's task, so no
+    /// change happens between the two.
     async fn follow<T: Send + 'static>(
         &self,
         prefix: Option<Arc<str>>,
@@ -563,7 +571,8 @@ impl Store {
         let random = self.peer.platform().random();
         let peer = self.peer.clone();
         let follow = move |waiting: &mut PeerWaiters, answer: oneshot::Sender<_>| {
-            // Changes are kept only from the first follower on.
+            // The buffer of recent changes exists only from the first subscription on. Its numbers
+            // start at random, so that a `last` from another run is recognised.
             let changes = waiting
                 .changes
                 .get_or_insert_with(|| Recent::numbered_by(random, MAX_CHANGES, MAX_CHANGE_BYTES));

@@ -113,15 +113,16 @@ impl Store {
         Ok(found.and_then(|found| found.versions.into_iter().next()).map(|version| version.value))
     }
 
-    /// Starts a task that follows the key `name`, or all keys with that prefix. It ends when the
-    /// receiver is dropped.
+    /// Starts a task that sends the value of the key `name`, or of each key with that prefix: first
+    /// the present ones, and then each that changes. It ends when the receiver is dropped.
     async fn watch(
         &self,
         name: Arc<str>,
         is_prefix: bool,
     ) -> Result<mpsc::Receiver<Result<Current, StoreError>>, StoreError> {
-        // The watch reads each value anew. Only that read counts as showing a write to the program,
-        // not the change.
+        // The peer tracks which writes its program has seen, because the next holder of a lock
+        // waits for those. No prefix is passed, so the changes do not count as seen. They only
+        // trigger a read, which counts.
         let changes = self.changes_showing(None, None).await.map_err(|_| StoreError::Stopped)?;
         let (items, receiver) = mpsc::channel(1);
         let watch = Watch {
@@ -130,7 +131,7 @@ impl Store {
             is_prefix,
             changes,
             // So the first items are the present values.
-            is_lost: true,
+            must_read_all: true,
             stale: SortedSet::new(),
             shown: SortedMap::new(),
         };
@@ -153,7 +154,7 @@ struct Watch {
     is_prefix: bool,
     changes: Follower<KeyChange>,
     /// Whether any key may have changed.
-    is_lost: bool,
+    must_read_all: bool,
     /// The keys that have to be read again.
     stale: SortedSet<Arc<str>>,
     /// The content id of the last item of each key, or None if it was absent. A prefix keeps no
@@ -178,25 +179,29 @@ impl Watch {
         }
     }
 
-    /// Waits until a watched key differs from its last item, and returns it with its present value.
+    /// Waits until a watched key has another value than was last returned for it, and returns it
+    /// with its present value. A change only marks its key as stale. The value is then read from
+    /// the store.
     async fn next(&mut self) -> Result<Current, StoreError> {
         loop {
-            if self.is_lost {
+            if self.must_read_all {
                 self.mark_all_stale().await?;
-                self.is_lost = false;
+                self.must_read_all = false;
             }
 
             // A key stays stale until it is read, so that a failed read is repeated.
             while let Some(key) = self.stale.iter().next().cloned() {
                 let value = self.store.first_value(&key).await?;
                 self.stale.remove(&key);
-                if self.record(&key, value.as_ref()) {
+                let has_changed = self.record(&key, value.as_ref());
+                if has_changed {
                     return Ok((key, value));
                 }
             }
 
+            // If changes were missed, any key may have changed.
             let news = self.changes.next().await.ok_or(StoreError::Stopped)?;
-            self.is_lost = news.missed != Missed::Nothing;
+            self.must_read_all = news.missed != Missed::Nothing;
             for (_, change) in &news.items {
                 if self.is_watched(&change.key) {
                     self.stale.insert(Arc::clone(&change.key));
