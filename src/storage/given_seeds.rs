@@ -30,7 +30,10 @@ pub(crate) struct GivenSeedsFile {
 }
 
 impl GivenSeedsFile {
-    /// Reads the file, if there is one. Also returns the seeds with which the node starts.
+    /// Opens the file, and decides with which seeds the node starts. `settings` is the
+    /// application's list for this start. The file has the list that was `given` to the running
+    /// node earlier, if any, with the settings of that time. The more recent of the two decisions
+    /// wins.
     pub fn open(
         dir: &Directory,
         mut settings: Vec<String>,
@@ -44,8 +47,8 @@ impl GivenSeedsFile {
         match kept {
             // The settings are unchanged, so the given list is the later decision.
             Some(kept) if kept.settings == settings => return Ok((opened, kept.given)),
-            // The settings have changed, and win. The file is updated, because a later return to
-            // the old settings is a decision of its own.
+            // The settings have changed, and win. The file is overwritten, so that a later return
+            // to the old settings does not revive the old given list.
             Some(_) => opened.keep(settings.clone())?,
             None => {}
         }

@@ -107,8 +107,8 @@ fn open_known_seeds_in(dir: &Directory, network: &Network) -> Result<KnownSeeds,
     let file = SmallFile::new(dir, KNOWN_SEEDS);
     let mut learned = file.read_lines("a seed's address and its identity", parse_known_seed)?;
 
-    // If a seed has several lines, the last one wins. The file may have a seed that CONFIG does not
-    // list yet.
+    // If a seed has several lines, the last one wins. The file may have a seed that the settings do
+    // not list yet.
     let mut seeds: SortedMap<Addr, Option<Identity>> =
         learned.iter().map(|(seed, identity)| (*seed, Some(*identity))).collect();
 
@@ -119,7 +119,7 @@ fn open_known_seeds_in(dir: &Directory, network: &Network) -> Result<KnownSeeds,
     }
 
     // A new identity rewrites the whole file, and counts as learned only once it is on disk.
-    let kept = learned.clone();
+    let on_disk = learned.clone();
     let known = KnownSeeds::new(seeds, move |seed, identity| {
         let all = learned.iter().copied().chain([(seed, *identity)]);
         let lines: String = all.map(|(seed, identity)| format!("{seed} {identity}\n")).collect();
@@ -127,7 +127,7 @@ fn open_known_seeds_in(dir: &Directory, network: &Network) -> Result<KnownSeeds,
         learned.push((seed, *identity));
         Ok(())
     });
-    Ok(known.having_kept(kept))
+    Ok(known.having_kept(on_disk))
 }
 
 /// Parses a line of the form `ADDRESS IDENTITY`.

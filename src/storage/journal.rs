@@ -88,9 +88,10 @@ pub(super) struct Replay {
 }
 
 impl Journal {
-    /// Opens the journal of a database with this epoch, creating it if needed. `known` is the
-    /// number of the last record that the database contains. Also returns the later records, which
-    /// have to be replayed.
+    /// Opens the write-ahead journal of a database, creating it if needed. `epoch` is a random
+    /// number that both files store, to show that they belong together. `known` is the number of
+    /// the last record that the database contains. Also returns the later records, which have to be
+    /// replayed.
     ///
     /// # Errors
     ///
@@ -109,8 +110,8 @@ impl Journal {
         let mut content = Vec::new();
         file.read_to_end(&mut content)?;
 
-        // The file has to begin with the epoch of the database. Without an epoch, as in format 4,
-        // it must have no header at all.
+        // The file has to begin with the epoch of the database. A database has none after a clean
+        // stop and in older formats, and then the file must have no header at all.
         let header = header_of(epoch);
         let has_header = content.starts_with(&header);
         let has_unexpected_header = epoch.is_none() && content.starts_with(&MAGIC);
@@ -126,7 +127,8 @@ impl Journal {
             Self { file, path: path.to_owned(), epoch, has_header, length: 0, last: known };
         let mut replay = journal.read(body)?;
 
-        // Only a journal with an epoch is expected to end with its header or a mark.
+        // `is_cut` warns that the file may have lost its end. That shows only in a journal with an
+        // epoch, which has to end with its header or with the mark that follows a synced record.
         let ends_within_header = content.len() < FILE_HEADER;
         replay.is_cut = epoch.is_some() && (replay.is_cut || ends_within_header);
         replay.content = content;
@@ -134,7 +136,7 @@ impl Journal {
     }
 
     /// Finds the records in `body`, the file behind its header, that the database lacks. The next
-    /// append continues after the last of them.
+    /// append continues after the last of them. The caller fills in the `content` of the result.
     ///
     /// Fails if records are missing between the database and the journal, or if a confirmed record
     /// is damaged.
@@ -144,7 +146,8 @@ impl Journal {
         let mut previous = None;
 
         while let Some(Parsed { number, content: Some(record), rest }) = self.parse(unread) {
-            // A break in the numbering marks a stale record from before the last rewind.
+            // The file is overwritten from its start after each checkpoint. So a break in the
+            // numbering is where the stale records begin.
             if previous.is_some_and(|previous| number.checked_sub(1) != Some(previous)) {
                 break;
             }
@@ -163,9 +166,9 @@ impl Journal {
             }
         }
 
-        // A crash can tear only the last record, which was not confirmed. If anything was written
-        // after the next record was whole, that record is damaged. Its length cannot be trusted, so
-        // each offset is tried.
+        // No intact record `next` follows. That is normal, since a crash can tear the last record
+        // before it is confirmed. But intact later data shows that `next` was confirmed, and
+        // damaged afterwards. Its length cannot be trusted, so each offset is searched.
         let next = self.last.saturating_add(1);
         let is_damaged = (0..unread.len())
             .any(|at| unread.get(at..).is_some_and(|bytes| self.proves_confirmed(bytes, next)));
@@ -176,7 +179,8 @@ impl Journal {
             )));
         }
 
-        // A mark follows each record once it is synced. Without it, the file may have lost its end.
+        // A *mark*, a header without content, is written behind each record once that is synced.
+        // Without it, the file may have lost its end.
         let ends_with_mark = matches!(self.parse(unread), Some(Parsed { content: None, .. }));
         let is_cut = !body.is_empty() && !ends_with_mark;
         Ok(Replay { content: Vec::new(), records, is_cut })

@@ -124,10 +124,12 @@ impl StoredReplica {
         )
     }
 
-    /// Adds one batch of a replica's changes to the stored state.
+    /// Adds one batch of a replica's changes to the state that this in-memory disk keeps for a
+    /// restart.
     fn apply(&mut self, batch: Vec<StoreChange>) {
-        // A snapshot arrives in pieces, which take effect together with the batch that has its
-        // version vector.
+        // A snapshot, the copy of another replica's keys, arrives in several batches (*pieces*),
+        // each with a marker as its first change. They take effect together with the batch that has
+        // the snapshot's version vector.
         if batch.first() == Some(&StoreChange::piece_mark()) {
             return self.add_piece(batch);
         }

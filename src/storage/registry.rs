@@ -319,12 +319,13 @@ impl<'a> Tables<'a> {
             SeedChange::Standing(standing) => {
                 self.meta.insert(STANDING_KEY, encode_standing(*standing))?;
             }
-            SeedChange::Founders(marks) => {
-                for mark in marks {
-                    self.founders.insert(mark, ())?;
+            // Each seed that has founded the network is known by a unique number.
+            SeedChange::Founders(numbers) => {
+                for number in numbers {
+                    self.founders.insert(number, ())?;
                 }
             }
-            // `RegistryWriter` makes the backup after the commit.
+            // This requests a backup, which `RegistryWriter` makes after the commit.
             SeedChange::SetAside(_) => {}
             SeedChange::Lists(lists) => {
                 for list in lists {
@@ -338,14 +339,16 @@ impl<'a> Tables<'a> {
             SeedChange::Config(modified) => {
                 self.meta.insert(CONFIG_KEY, modified)?;
             }
+            // This process is no longer a seed, so its state is deleted.
             SeedChange::Retire => self.retire()?,
             SeedChange::Claim(claim) => {
                 self.claims.insert(&*claim.name, json(claim).as_slice())?;
             }
-            // A row without a name keeps the highest fencing token of all deleted claims.
-            SeedChange::ForgetClaim { name, floor } => {
+            // A row without a name keeps the highest fencing token of all deleted claims, so that
+            // tokens go on rising.
+            SeedChange::ForgetClaim { name, floor: highest_token } => {
                 self.claims.remove(&**name)?;
-                let row = forgotten_claims(*floor);
+                let row = forgotten_claims(*highest_token);
                 self.claims.insert(&*row.name, json(&row).as_slice())?;
             }
             SeedChange::Record(peer, record) => self.merge_record(peer, record)?,
@@ -449,11 +452,14 @@ pub(super) fn read_all(database: &Database, file: &Path) -> Result<RegistryState
     read_state(database).map_err(|what| StorageError::Damaged { file: file.to_owned(), what })
 }
 
-/// Reads all tables of a seed's registry in one transaction. The error describes the damage.
+/// Reads all that a seed has stored, at its start, in one transaction. The error describes the
+/// damage.
 fn read_state(database: &Database) -> Result<RegistryState, String> {
     let transaction = database.begin_read().map_err(describe)?;
     let records = read_records(&transaction)?;
 
+    // The standing is the bootstrap stage: how far the seed has come from an empty registry to
+    // voting.
     let meta = transaction.open_table(META).map_err(describe)?;
     let standing = match read_number(&meta, STANDING_KEY)? {
         Some(stored) => {
@@ -464,12 +470,14 @@ fn read_state(database: &Database) -> Result<RegistryState, String> {
         None => BootstrapStage::Fresh,
     };
 
+    // The seed lists are kept with the time of the last edit of the file CONFIG. The founders are a
+    // unique number of each seed that has founded the network.
     let config_modified = read_number(&meta, CONFIG_KEY)?;
     let lists = read_lists(&transaction, config_modified)?;
     let founders = read_founders(&transaction)?;
 
-    // The rest is about locks: this seed's votes, the last holders of each lock, and the holders
-    // that it may have missed.
+    // The rest is about locks: this seed's votes, the last holders of each lock, and bounds on the
+    // fencing token and the time of the grants of which it has no record.
     let claims = read_by_name(&transaction, CLAIMS)?;
     let claims = claims.into_iter().map(|(_, claim)| claim).collect();
     let rows = read_by_name(&transaction, LAST_HOLDERS)?;

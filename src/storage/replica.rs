@@ -71,8 +71,8 @@ impl OpenReplica {
     /// Recovers the replica from its database and its journal, and prepares the writer. The
     /// database has the state of the last checkpoint, and the journal has the changes since then.
     fn read(dir: &Path) -> Result<Self, StorageError> {
-        // Opening a database after a crash may write to it. On a full volume that needs a part of
-        // the reserve.
+        // Opening a database after a crash may write to it. On a full volume, make room by
+        // shrinking the reserve, a file that holds space for such cases.
         if dir.join(FORMAT.name).exists() {
             Volume::of(dir).release_for(0);
         }
@@ -100,7 +100,8 @@ impl OpenReplica {
             ReadError::Damaged(what) => StorageError::Damaged { file: file.clone(), what },
         })?;
 
-        // The writer moves the changes of the journal into the database, and begins a new epoch.
+        // `prepare` moves the changes of the journal into the database, and starts an empty journal
+        // for this run.
         let volume = Volume::of(dir);
         let writer = ReplicaWriter::new(
             database,
@@ -181,8 +182,8 @@ struct OpenJournal {
 /// Opens the journal of a database, and reads the changes that the database lacks. Fails if the
 /// journal is damaged, belongs to another database, or is missing after a crash.
 fn read_journal(path: &Path, meta: &Meta) -> io::Result<OpenJournal> {
-    // A clean stop removes the epoch from the database. So a database with an epoch needs its
-    // journal.
+    // A running peer stores an epoch, a random number that ties the database to its journal, and a
+    // clean stop removes it. So a database with an epoch needs its journal.
     let exists = path.try_exists()?;
     if !exists && meta.epoch.is_some() {
         let what = "it is missing, and may have confirmed writes: the peer did not stop cleanly";

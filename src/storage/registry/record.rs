@@ -19,6 +19,7 @@ const VOTER: usize = 2;
 pub(super) fn encode(record: &Record) -> Vec<u8> {
     // A record has a signature of each voter or none at all.
     let is_signed = !record.signatures.is_empty() && record.signatures.len() == record.voters.len();
+    // Seed lists are numbered, and the number of the first one is not stored.
     let has_list = record.list != 1;
 
     // The high bits of the status byte show which optional fields follow.

@@ -216,9 +216,10 @@ pub(super) fn read_all(
     let mut seals = read_seals(&transaction)?;
     seals.extend(later.seals.iter().cloned());
 
-    // The text of a long sibling is in a table of its own, also for a version from the journal.
-    // Such a text is missing only if the end of the journal is lost, which had a delete of its key.
-    // So that is no error here.
+    // Long siblings (concurrent values of one key) have their texts in the table `SIBLINGS`, and a
+    // version in the journal may refer to one. That text is gone if a later delete of the key has
+    // reached the database, and the end of the journal with that delete is lost. So a missing text
+    // only drops its version here.
     let versions = table(&transaction, VERSIONS)?;
     let texts = table(&transaction, SIBLINGS)?;
     let mut later_keys = Vec::new();
@@ -255,7 +256,8 @@ pub(super) fn read_all(
     let seal_count = seals.len();
     let store = StoreState::recovered(name, context, lamport, seals, keys);
 
-    // The store leaves out a seal that does not fit the earlier ones.
+    // A seal is a write that removes stopped replicas from the version vector, and it builds on
+    // earlier seals. The store ignores one that does not fit them, so a lower count shows damage.
     if store.seals().len() != seal_count {
         return Err(ReadError::Damaged("seals that do not follow on each other".to_owned()));
     }
@@ -320,8 +322,9 @@ struct StoredKey {
     bytes: u64,
 }
 
-/// Decodes the versions of one key, and gives its long siblings their texts, which are stored
-/// apart.
+/// Decodes the versions of one key from its row, at the start. If the key has several concurrent
+/// values (*siblings*), the long ones have their texts in the table `texts`, and get them back
+/// here.
 fn read_key(
     row: Result<Row<'_>, redb::StorageError>,
     texts: Option<&Texts>,
@@ -389,8 +392,9 @@ fn write_versions(
     Ok(size(&json) - replaced)
 }
 
-/// Writes the versions of some keys in one commit. Returns the bytes by which the stored versions
-/// have grown.
+/// Writes the versions of some keys in one commit. `ending` decides whether a crash may undo it,
+/// and whether it completes a checkpoint, which moves all changes of the journal into the database.
+/// Returns the bytes by which the stored versions have grown.
 pub(super) fn commit(
     database: &Database,
     keys: &[(Arc<str>, Vec<Version>)],
@@ -419,8 +423,9 @@ pub(super) fn commit(
     Ok(growth)
 }
 
-/// Replaces the versions of these keys. The texts of long siblings go to a table of their own, so
-/// that each is written only once. Returns the bytes by which both tables have grown.
+/// Replaces the versions of these keys. If a key has several concurrent values (*siblings*), the
+/// texts of the long ones go to a table of their own, so that a change of the key does not write
+/// them all again. Returns the bytes by which both tables have grown.
 fn write_keys(
     transaction: &WriteTransaction,
     keys: &[(Arc<str>, Vec<Version>)],
@@ -434,7 +439,8 @@ fn write_keys(
 
     let mut growth = 0;
     for (key, versions) in keys {
-        // A key without siblings may still have texts of earlier ones, unless that table is empty.
+        // A key with one value or none may have had siblings before, whose texts have to be
+        // removed. That is needless while the table is empty.
         if let Some(texts) = &mut texts
             && (versions.len() > 1 || !texts.is_empty()?)
         {
@@ -447,8 +453,9 @@ fn write_keys(
     Ok(growth)
 }
 
-/// Stores the replica's name, the raised entries of its version vector, and its new seals, at the
-/// end of a checkpoint.
+/// Stores the changes other than those of keys, when the journal is moved into the database: the
+/// replica's name, the entries of its version vector that have risen, and the new seals. A *seal*
+/// is a write that removes stopped replicas from the version vector.
 fn write_bookkeeping(
     transaction: &WriteTransaction,
     changes: &Bookkeeping,
@@ -472,8 +479,8 @@ fn write_bookkeeping(
         });
         seals.insert((last_number.saturating_add(1), &*seal.dot.replica), json.as_slice())?;
 
-        // A seal names the last writes of stopped replicas, and stands for their entries in the
-        // version vector. An entry stays if its replica has written again.
+        // The seal names the last write of each stopped replica, and replaces its entry. An entry
+        // stays if its replica has written again.
         for ended in &seal.replaces {
             let count = context.get(&*ended.replica)?.map(|stored| stored.value());
             if count.is_some_and(|count| count <= ended.count) {
@@ -484,8 +491,9 @@ fn write_bookkeeping(
     Ok(())
 }
 
-/// Moves the texts of long siblings back into their versions, and removes the table of texts. A
-/// clean stop does that, because it leaves a format that earlier releases read.
+/// Converts the database at a clean stop to a format that earlier releases read. While the peer
+/// runs, long siblings (concurrent values of one key) have their texts in a table of their own.
+/// This moves the texts back into the rows of their keys, and removes that table.
 fn join_texts(transaction: &WriteTransaction) -> Result<(), redb::Error> {
     let mut table = transaction.open_table(VERSIONS)?;
     let texts = transaction.open_table(SIBLINGS)?;

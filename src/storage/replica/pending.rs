@@ -91,10 +91,13 @@ impl KeyEntry {
 }
 
 impl Entry {
-    /// Converts one batch of a replica's changes to entries of the journal. Deadlines are moved by
-    /// `shift` microseconds, to the clock of the disk.
+    /// Converts one batch of a replica's changes to entries of the journal. Expiry deadlines are
+    /// moved by `shift` microseconds, from the clock of this process to the one that the files use
+    /// across restarts.
     pub fn of(changes: Vec<StoreChange>, shift: i64) -> Vec<Self> {
-        // A piece of a snapshot is one entry, because its keys take effect only later.
+        // A snapshot, the copy of another replica's keys, arrives in several batches (*pieces*),
+        // each with a marker as its first change. A piece becomes one entry, because its keys take
+        // effect only with the whole snapshot.
         if changes.first() == Some(&StoreChange::piece_mark()) {
             let keys = changes.into_iter().filter_map(|change| match change {
                 StoreChange::Versions(key, versions) => Some(KeyEntry::new(key, versions, shift)),
@@ -103,8 +106,8 @@ impl Entry {
             return vec![Self::Piece(keys.collect())];
         }
 
-        // The batch with the snapshot's version vector ends it. The pieces take effect before the
-        // changes of that batch.
+        // The batch with the snapshot's version vector ends it. `Adopt` makes the pieces take
+        // effect, before the changes of that batch.
         let ends_snapshot = changes.iter().any(|change| matches!(change, StoreChange::Seen(..)));
         let mut entries = Vec::with_capacity(usize::from(ends_snapshot) + changes.len());
         if ends_snapshot {
@@ -113,6 +116,7 @@ impl Entry {
 
         entries.extend(changes.into_iter().map(|change| match change {
             StoreChange::Named(name) => Self::Named(name),
+            // A seal removes stopped replicas from the version vector, and is stored whole.
             StoreChange::Write(write) if write.is_seal() => Self::Seal(write),
             // The new versions of the write's key are a separate change.
             StoreChange::Write(write) => {
@@ -324,6 +328,9 @@ impl Pending {
 
     /// Adds the entries of one journal record to the changes that the database lacks. `record` is
     /// its place in the journal.
+    ///
+    /// A snapshot, the copy of another replica's keys, is spread over many `Piece` entries. They
+    /// take effect only once `Adopt` follows.
     pub fn add(&mut self, entries: Vec<Entry>, record: Span) {
         for (index, entry) in entries.into_iter().enumerate() {
             let bookkeeping = &mut self.bookkeeping;
@@ -373,8 +380,11 @@ impl Pending {
         self.keys.set(entry);
     }
 
-    /// Reads the next piece of an adopted snapshot from the journal, and moves its keys into
-    /// `keys`. Returns false if there is no such piece.
+    /// Reads the next part of a complete snapshot from the journal, and adds its keys to those that
+    /// wait for the database. Returns false if there is no such part.
+    ///
+    /// A snapshot is the copy of another replica's keys. It is as large as the store, so its parts
+    /// (*pieces*) are loaded one at a time. It is *adopted* once all have arrived.
     ///
     /// # Errors
     ///
@@ -390,7 +400,8 @@ impl Pending {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "a record has changed"));
         };
 
-        // A change that was made after this snapshot took effect is newer than the piece.
+        // A key that was changed after this snapshot took effect keeps that newer change. `newer`
+        // has the number of snapshots that were adopted at the time of the change.
         for entry in keys {
             let has_changed_since =
                 self.newer.get(&entry.key).is_some_and(|adopted| *adopted > piece.snapshot);

@@ -99,9 +99,9 @@ pub(super) struct Shortened {
     pub growth: i64,
 }
 
-/// Updates the table of texts for the new `versions` of a key, during a checkpoint. A long sibling
-/// has its text *apart* in that table, so that the text is written only once, however often its key
-/// changes.
+/// Updates the table of texts for the new `versions` of a key, and returns the versions without the
+/// texts that it holds. If a key has several concurrent values (*siblings*), the long ones have
+/// their texts *apart* in that table. So each is written only once, however often its key changes.
 pub(super) fn store_texts(
     table: &mut Table<'_, TextKey, &'static [u8]>,
     key: &str,
@@ -119,8 +119,9 @@ pub(super) fn store_texts(
                 Some(index) => {
                     unused.swap_remove(index);
                 }
-                // The text is nowhere, so the version is left out. Its key was deleted later, and
-                // the journal with that delete is lost.
+                // Neither the version nor the table has the text. A later delete of the key has
+                // removed it, and the part of the journal with that delete is lost. So the version
+                // is dropped.
                 None if lacks_text(version) => continue,
                 None => {
                     table.insert(text_key(key, &version.dot), &version.value.text()[..])?;

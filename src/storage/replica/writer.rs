@@ -171,8 +171,8 @@ pub(super) struct ReplicaWriter {
     stuck: Option<Stuck>,
     /// Whether the journal has an epoch of this run.
     has_own_epoch: bool,
-    /// Whether the writer is prepared, and has not run.
-    is_unused: bool,
+    /// Whether the writer is prepared, and has not run. Then nothing else closes its files.
+    closes_on_drop: bool,
     /// Entries that precede the next record. They discard an incomplete snapshot of the last run.
     preface: Vec<Entry>,
     stored_texts: StoredTexts,
@@ -201,13 +201,16 @@ impl ReplicaWriter {
         volume: Volume,
         content: u64,
     ) -> io::Result<Self> {
-        // The last run may have ended in the middle of a snapshot. Its pieces are discarded here,
-        // and in the journal by an empty piece at the start of the next record.
+        // The last run may have ended while it received a snapshot, the copy of another replica's
+        // keys. The parts that had arrived are discarded here. The `preface` of the next record
+        // discards them in the journal too, by an empty `Piece`.
         let preface =
             if pending.is_in_snapshot() { vec![Entry::Piece(Vec::new())] } else { Vec::new() };
         pending.abandon_snapshot();
 
-        // Only a start compacts a sparse file of any size.
+        // Plan a compaction if space is short, or the file is mostly free space. While the peer
+        // runs, only files with little live data are compacted for that reason. At a start there is
+        // no such limit.
         let next_compaction = if volume.is_nearly_full() {
             Some(Compact::Always)
         } else if is_sparse(content, fs::metadata(&file)?.len()) {
@@ -228,7 +231,7 @@ impl ReplicaWriter {
             slices: None,
             stuck: None,
             has_own_epoch: false,
-            is_unused: false,
+            closes_on_drop: false,
             preface,
             stored_texts: StoredTexts::default(),
             committed_deletes: 0,
@@ -276,7 +279,7 @@ impl ReplicaWriter {
         }
 
         self.refill_reserve();
-        self.is_unused = true;
+        self.closes_on_drop = true;
         Ok(())
     }
 
@@ -289,18 +292,19 @@ impl ReplicaWriter {
         batches: &Receiver<Vec<Batch<StoreChange>>>,
         mut report: impl FnMut(DiskRoom, Option<u64>),
     ) -> Result<bool, redb::Error> {
-        self.is_unused = false;
+        self.closes_on_drop = false;
         let mut new_keys = 0;
         let mut is_idle = false;
 
         loop {
-            // The work that no client waits for is done in steps, between the writes.
+            // The work that no client waits for is done in steps, between the writes. That work may
+            // take space from the reserve, a file that holds space for a full volume.
             self.maintain(new_keys, is_idle)?;
             self.refill_reserve();
             report(self.room(), None);
 
-            // There is no pause between two slices of a checkpoint, so that time does not count as
-            // idle.
+            // The pause is zero while a checkpoint moves the journal into the database. A timeout
+            // then does not show that the writer is idle.
             let pause = self.pause();
             let next = batches.recv_timeout(pause);
             is_idle = next.is_err() && !pause.is_zero();
@@ -323,12 +327,17 @@ impl ReplicaWriter {
         // A checkpoint continues at once, unless only the pieces of an incomplete snapshot are
         // left.
         let awaits_snapshot = !self.pending.has_keys() && self.pending.has_pieces();
-        if self.slices.is_some() && !awaits_snapshot {
+        if self.is_in_checkpoint() && !awaits_snapshot {
             return Duration::ZERO;
         }
 
         let can_make_room = self.volume.is_nearly_full() && self.has_deletes();
         if self.compaction.is_some() || can_make_room { URGENT } else { IDLE }
+    }
+
+    /// Whether a checkpoint has begun, and not ended.
+    fn is_in_checkpoint(&self) -> bool {
+        self.slices.is_some()
     }
 
     /// Whether there are deletes that have not made room yet: pending ones that no checkpoint has
@@ -342,7 +351,7 @@ impl ReplicaWriter {
     /// under way.
     fn refill_reserve(&mut self) {
         self.volume.measure();
-        if self.slices.is_none() && self.compaction.is_none() {
+        if !self.is_in_checkpoint() && self.compaction.is_none() {
             self.volume.refill();
         }
     }
@@ -368,21 +377,22 @@ impl ReplicaWriter {
         let record = record.map_err(io::Error::other)?;
         let appended = self.append(&record);
 
-        // The database is needed below, so a compaction has to give it back.
+        // Without room in the journal, the changes go to the database below. A compaction's thread
+        // may have that, so wait for it.
         let is_journal_full = had_no_room(&appended);
         if is_journal_full {
             self.finish_compaction()?;
         }
 
-        // The changes now wait for a checkpoint.
+        // The changes now wait for a checkpoint, which moves them into the database.
         let keys = entries.iter().map(Entry::keys).sum();
         let has_piece =
             entries.iter().any(|entry| matches!(entry, Entry::Piece(keys) if !keys.is_empty()));
         self.pending.add(entries, self.journal.last_place(record.len()));
 
-        // The database may still have free pages, so a whole checkpoint can replace the record.
-        // That is impossible for a new piece or an incomplete snapshot, which only the journal can
-        // hold.
+        // On a full volume the database may still have free pages, so a whole checkpoint can
+        // replace the record. That is impossible while a snapshot of another replica arrives: its
+        // parts (*pieces*) are kept only in the journal until it is complete.
         let needs_journal = has_piece || self.pending.is_in_snapshot();
         if is_journal_full && !needs_journal {
             while self.pending.load_piece(&mut self.journal)? {}
@@ -426,9 +436,10 @@ impl ReplicaWriter {
         appended
     }
 
-    /// Does one step of the work that no client waits for: a slice of a checkpoint, or the start or
-    /// end of a compaction. `new_keys` is the number of keys that the last write has changed.
-    /// `is_idle` means that no batch arrived during the last pause.
+    /// Does one step of the work that no client waits for: a part of a checkpoint, which moves the
+    /// journal's changes into the database, or the start or end of a compaction. `new_keys` is the
+    /// number of keys that the last write has changed. `is_idle` means that no batch arrived during
+    /// the last pause.
     fn maintain(&mut self, new_keys: usize, is_idle: bool) -> Result<(), redb::Error> {
         // The thread of a compaction has the database until it ends.
         if self.compaction.as_ref().is_some_and(|thread| !thread.is_finished()) {
@@ -437,15 +448,16 @@ impl ReplicaWriter {
         self.finish_compaction()?;
 
         // Continue or begin a checkpoint. All else waits for its end.
-        if self.slices.is_some() || self.is_checkpoint_due(is_idle) {
+        if self.is_in_checkpoint() || self.is_checkpoint_due(is_idle) {
             let stepped = self.checkpoint_step(new_keys);
             self.recover_if_full(stepped)?;
         }
-        if self.slices.is_some() {
+        if self.is_in_checkpoint() {
             return Ok(());
         }
 
-        // Under load the journal's file keeps its length, which makes syncing faster.
+        // Truncate the file of an empty journal, but only when idle. Under load it is overwritten
+        // in place, which makes syncing faster.
         if is_idle && self.journal.length() == 0 {
             self.journal.clear()?;
         }
@@ -502,21 +514,22 @@ impl ReplicaWriter {
     /// Writes all pending changes to the database.
     fn checkpoint(&mut self) -> Result<(), redb::Error> {
         self.checkpoint_step(0)?;
-        while self.slices.is_some() {
+        while self.is_in_checkpoint() {
             self.checkpoint_step(0)?;
         }
         Ok(())
     }
 
-    /// Begins or continues a checkpoint. It writes more keys than the `new_keys` that have just
-    /// been added, so that the checkpoint ends under any load.
+    /// Begins or continues a checkpoint, which moves the journal's changes into the database in
+    /// *slices* of some keys each. A step writes more keys than the `new_keys` that have just been
+    /// added, so that the checkpoint ends under any load.
     fn checkpoint_step(&mut self, new_keys: usize) -> Result<(), redb::Error> {
         self.make_room();
-        let slices = *self.slices.get_or_insert(0);
+        let slices_written = *self.slices.get_or_insert(0);
 
         // On a nearly full volume, all deletes come before the first slice, because they make room
         // for it.
-        if slices == 0 && self.volume.is_nearly_full() && self.pending.keys.deleted() > 0 {
+        if slices_written == 0 && self.volume.is_nearly_full() && self.pending.keys.deleted() > 0 {
             let commits = 1 + 2 * new_keys / MAX_DELETES_WHEN_FULL;
             for _ in 0..commits {
                 self.commit_deletes()?;
@@ -547,11 +560,12 @@ impl ReplicaWriter {
         Ok(())
     }
 
-    /// Moves one slice of the pending keys into the database, and ends the checkpoint if no more
-    /// are pending. Only that last slice is durable, so the database on disk is always the state of
-    /// one checkpoint.
+    /// Moves one *slice* of the journal's changes into the database: up to this many keys and
+    /// bytes. The slice that leaves nothing pending ends the checkpoint. Only that last slice is
+    /// durable, so the database on disk is always the state of one checkpoint.
     fn write_slice(&mut self, max_keys: usize, max_bytes: u64) -> Result<(), redb::Error> {
-        // The pieces of a snapshot are read from the journal one at a time, when a slice has room.
+        // A snapshot of another replica is as large as the store. So its parts (*pieces*) are read
+        // from the journal one at a time, when a slice has room.
         let has_room = self.pending.keys.len() < max_keys && self.pending.keys.bytes() < max_bytes;
         if has_room {
             self.pending.load_piece(&mut self.journal)?;
@@ -562,8 +576,8 @@ impl ReplicaWriter {
         self.committed_deletes += deletes as u64;
         let database = self.database.get()?;
 
-        // The pieces of a snapshot are only in the journal, so the checkpoint cannot end and rewind
-        // it while any is left.
+        // The end of the checkpoint lets the journal be overwritten. So it has to wait while any
+        // piece is only in the journal.
         let is_last = self.pending.keys.is_empty() && !self.pending.has_pieces();
         if !is_last {
             if !keys.is_empty() {
@@ -579,6 +593,7 @@ impl ReplicaWriter {
             last: self.journal.last(),
             timeline: &self.timeline,
         };
+        // This commit also records how far the wall clock was set since the start.
         self.stored_clock_change = self.timeline.ahead();
         let growth = database::commit(database, &keys, &ending)?;
         self.content_changed(growth);
@@ -604,8 +619,8 @@ impl ReplicaWriter {
         self.stuck = None;
         self.journal.rewind();
 
-        // Plan a compaction. Measuring the free pages takes time proportional to the content, so an
-        // eighth of it has to be gone.
+        // Plan a compaction only if the content has shrunk by an eighth. Its check for free pages
+        // takes time proportional to the content, so it must be rare.
         let has_shrunk = self.content < self.peak_content - self.peak_content / 8;
         if has_shrunk {
             if self.volume.is_nearly_full() {
@@ -634,34 +649,36 @@ impl ReplicaWriter {
         Ok(self.journal.begin_epoch(epoch)?)
     }
 
-    /// Continues from the last checkpoint and the journal, if `result` shows that the volume was
-    /// full. The writer is then stuck until a checkpoint succeeds. Any other result is returned as
-    /// it is.
+    /// Recovers if `result` shows that a write to the database found the volume full. The database
+    /// falls back to its last checkpoint, and the later changes stay in the journal. The writer is
+    /// then *stuck*: it reports no room until a checkpoint succeeds. Any other result is returned
+    /// as it is.
     fn recover_if_full(&mut self, result: Result<(), redb::Error>) -> Result<(), redb::Error> {
         if !had_no_room(&result) {
             return result;
         }
 
         // redb refuses all work after an error, until the file is opened again. Opening may write
-        // to the file, so it needs room.
+        // to the file, so some reserved space is freed.
         self.database = OpenDatabase(None);
         self.volume.release_for(0);
         self.database = OpenDatabase(Some(builder().open(&self.file)?));
 
-        // The slices of an unfinished checkpoint are lost, so the pending changes are read from the
-        // journal again.
+        // The commits of an unfinished checkpoint were not durable, and are lost. So the pending
+        // changes are read from the journal again.
         let meta = database::read_meta(self.database.get()?)?;
         let (mut journal, replay) = Journal::open(self.journal.path(), meta.epoch, meta.known)?;
         self.pending = Pending::of(&mut journal, replay)?;
         self.journal = journal;
 
-        // The entry that discards an incomplete snapshot of the last run is not in the journal yet.
+        // The journal may still have a half-received snapshot of the last run, if the entry that
+        // discards it waits in `preface`. Then it was just read again.
         if !self.preface.is_empty() {
             self.pending.abandon_snapshot();
         }
 
-        // The next attempt waits for a change of these circumstances. A compaction may make room
-        // before it.
+        // The next checkpoint waits for more free space, further deletes or some time, counted from
+        // now. A compaction may make room before it.
         self.volume.measure();
         self.slices = None;
         self.stuck = Some(Stuck {
@@ -707,8 +724,9 @@ impl ReplicaWriter {
             return Ok(());
         }
 
-        // The recovery plans another compaction, which frees the whole reserve. If no reserve was
-        // left, that one would have no more room.
+        // The compaction has run out of space. The recovery plans another one, which may use the
+        // whole reserve, a file that holds space for this case. If no reserve is left, that one
+        // would have no more room, so it is cancelled.
         let has_reserve = self.volume.has_reserve();
         self.recover_if_full(result)?;
         if !has_reserve {
@@ -723,10 +741,11 @@ impl ReplicaWriter {
     /// then keeps the changes.
     fn close(&mut self) -> Result<bool, redb::Error> {
         self.finish_compaction()?;
+        // A snapshot of another replica that has arrived only in part is discarded.
         self.pending.abandon_snapshot();
 
-        // Write all changes, and remove the epoch, which binds the database to its journal. The
-        // flag keeps the checkpoint from beginning a new epoch first.
+        // Write all changes to the database, and remove the epoch, the number that binds it to its
+        // journal. A checkpoint would begin a new epoch unless `has_own_epoch` is set.
         self.has_own_epoch = true;
         let mut result = self.checkpoint().and_then(|()| self.change_epoch(None));
         let needs_no_journal = result.is_ok();
@@ -735,7 +754,8 @@ impl ReplicaWriter {
             result = self.start_compaction().and_then(|()| self.finish_compaction());
         }
 
-        // Also after an error, the database is closed and the reserve is filled for the next start.
+        // Also after an error, the database is closed, and disk space is reserved again for the
+        // next start.
         self.database = OpenDatabase(None);
         self.slices = None;
         self.refill_reserve();
@@ -751,7 +771,7 @@ impl Drop for ReplicaWriter {
     /// Closes a replica that was only read, and waits for a compaction, which has the lock of the
     /// file.
     fn drop(&mut self) {
-        if self.is_unused {
+        if self.closes_on_drop {
             self.next_compaction = None;
             // After an error the next start recovers as after a crash.
             let _ = catch_panic(|| self.close(), redb::Error::Corrupted);
