@@ -103,12 +103,15 @@ impl Encoder {
     ) -> Result<Frame<'_>, EncodeError> {
         self.buffer.clear();
 
+        // Many peers get the same member list, so its records are encoded only once.
         if let Envelope::Base(Message::ToPeer(ToPeer::List { request, records, more })) = message
             && !records.is_empty()
         {
             return self.encode_list(version, *request, records, *more);
         }
 
+        // A small frame is copied into each send queue. A large one becomes `shared`, so that the
+        // queues of all its receivers can refer to one copy.
         encode_envelope(message, version, &mut self.buffer)?;
         if self.buffer.len() < SHARED {
             Ok(Frame { before: &self.buffer, shared: Bytes::new(), after: &[] })
@@ -193,8 +196,9 @@ fn put_envelope(
         return put_envelope(&earlier, version, buffer);
     }
 
-    // Only the versions that tests invent have a mark.
-    buffer.extend(version.mark());
+    // A real version has no prefix. One that tests invent has a byte that makes it unreadable in
+    // others.
+    buffer.extend(version.test_prefix());
     if version < envelope.since() {
         return Err(EncodeError::Version(version));
     }
@@ -269,9 +273,10 @@ pub(crate) fn take_envelope(
     frame: &[u8],
     version: ProtocolVersion,
 ) -> Result<Envelope, DecodeError> {
-    // Only the versions that tests invent have a mark.
-    let mark = version.mark();
-    let frame = frame.strip_prefix(mark.as_slice()).ok_or(DecodeError::Version(version))?;
+    // A real version has no prefix. One that tests invent has a byte that makes it unreadable in
+    // others.
+    let prefix = version.test_prefix();
+    let frame = frame.strip_prefix(prefix.as_slice()).ok_or(DecodeError::Version(version))?;
 
     // Versions before 11 send a message without an envelope.
     let (envelope, rest) = if version < VERSION_11 {

@@ -10,7 +10,7 @@ const FIRST_OF_RANGES: u8 = 8;
 impl ProtocolVersion {
     /// A prefix byte for each message, used only by test versions above `HIGHEST`. It makes their
     /// messages unreadable in other versions.
-    pub(super) fn mark(self) -> Option<u8> {
+    pub(super) fn test_prefix(self) -> Option<u8> {
         (self > HIGHEST).then_some(self.0)
     }
 }

@@ -32,8 +32,8 @@ const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 /// addresses.
 ///
 /// The `hints` are addresses at which that process was last seen. They are tried too, so that a
-/// missing or late answer of DNS does not cut it off. A connection has to be accepted by
-/// `connect_by`, and its answer may be late by `patience`.
+/// missing or late answer of DNS does not cut it off. A TCP connection has to be accepted by
+/// `connect_by`. A busy process then gets the extra time `patience` to answer the hello.
 pub(super) async fn open_by_name(
     transport: &Transport,
     to: Addr,

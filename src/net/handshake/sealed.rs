@@ -21,8 +21,8 @@ impl Incomplete {
     /// Returns the connection with the caller's hello, or refuses the caller.
     ///
     /// The Noise handshake has three messages. This side sends the second, and the third carries
-    /// the caller's identity and hello. A *short probe* has its hello in the first message, and
-    /// skips the other two.
+    /// the caller's identity and hello. A probe only checks that this process runs. A *short probe*
+    /// has its hello in the first message, and skips the other two.
     pub(super) async fn read_sealed_hello(
         mut self,
         opening: Opening<'_>,
@@ -88,7 +88,8 @@ impl Incomplete {
         let prologue = codec::prologue(self.speaks);
         let inner = codec::encode_inner_greeting(&security.identity(), hello, self.speaks)?;
 
-        // A probe also puts its hello into the first message, so that one round trip is enough.
+        // A probe only checks that `to` runs. It also puts its hello into the first message, so
+        // that one round trip is enough.
         let short_probe = (hello.purpose == Purpose::Probe).then_some(&inner[..]);
         let (dialling, first) = Dialling::begin_with(security, key_index, &prologue, short_probe)
             .map_err(|_| DialError::Final(OpenError::Local))?;
@@ -183,8 +184,8 @@ impl Incomplete {
         session: Session,
         security: &Security,
     ) -> Result<(Established, Welcome), DialError> {
-        // For these purposes, a machine dials only seeds, so a first identity may be pinned. Any
-        // process may answer a probe.
+        // If no identity of the seed `to` is known yet, this one may be remembered as its own. That
+        // needs a purpose for which only seeds are dialled, because any process may answer a probe.
         let calls_a_seed = matches!(purpose, Purpose::Council | Purpose::Membership);
         let has_identity_of_seed = security.is_the_seed(to, &identity, calls_a_seed);
 

@@ -117,8 +117,9 @@ impl Dialling {
         Self::begin_with(security, 0, prologue, question)
     }
 
-    /// Like [`Dialling::begin`], with the network key at `key_index`, or the first key if there is
-    /// none at that index.
+    /// Begins a Noise handshake as the caller, and returns its state and the first message. It uses
+    /// the network key at `key_index`, or the first key if there is none at that index.
+    /// `probe_hello` is set for a probe, which only checks that the other side runs.
     pub(crate) fn begin_with(
         security: &Security,
         key_index: usize,
@@ -131,8 +132,9 @@ impl Dialling {
         let builder = builder(&secret, prologue, key)?;
         let mut state = builder.build_initiator().map_err(|_| NoiseError::Unable)?;
 
-        // The hello of a probe is the payload of the first message, if it fits. Otherwise that
-        // payload is empty, and the handshake takes all three messages.
+        // The hello of a probe is the payload of the first message, if it fits, so that one round
+        // trip is enough. Otherwise that payload is empty, and the handshake takes all three
+        // messages.
         let request = match probe_hello {
             Some(hello) if hello.len() <= MAX_PROBE_HELLO => ShortProbe::ask(key, prologue, hello),
             _ => None,
@@ -140,7 +142,8 @@ impl Dialling {
         let (probe, payload) = request.unzip();
         let message = write_message(&mut state, &payload.unwrap_or_default())?;
 
-        // The hint lets the other side find the key before it does any expensive work.
+        // The hint is a short hash of the key and the message. It lets the other side find the key
+        // before it does any expensive work.
         let first = [&key.hint(&message)[..], &message].concat();
         Ok((Self { state, key: key.clone(), probe }, first))
     }
@@ -189,8 +192,8 @@ pub enum Heard {
 }
 
 impl Accepting {
-    /// Reads the first message. All network keys are accepted, because the other side may have an
-    /// older or a newer key file.
+    /// Reads the first message of a Noise handshake as the called side. All network keys of this
+    /// process are accepted, because the other side may have an older or a newer key file.
     ///
     /// # Errors
     ///
@@ -201,7 +204,8 @@ impl Accepting {
         prologue: &[u8],
         opening: &[u8],
     ) -> Result<Heard, NoiseError> {
-        // The hint is checked first, so that a caller without a key costs no key agreement.
+        // The hint is a short hash that shows which key the caller uses. It is checked first, so
+        // that a caller without a key costs no key agreement.
         let (hint, message) = opening.split_at_checked(HINT).ok_or(NoiseError::Undecipherable)?;
         let keys = security.keys();
         let key = keys.hinted_at(hint, message).ok_or(NoiseError::NoKey)?;
@@ -211,7 +215,8 @@ impl Accepting {
         let mut state = builder.build_responder().map_err(|_| NoiseError::Unable)?;
         let payload = read_message(&mut state, message)?;
 
-        // A short probe has its hello in this payload, and needs no further handshake.
+        // A caller that only checks whether this process runs may have put its hello into this
+        // payload. It gets one answer, and needs no further handshake.
         if let Some((probe, hello)) = ShortProbe::receive(key, prologue, &payload) {
             return Ok(Heard::Question(hello, Session::for_answer(probe, security)));
         }

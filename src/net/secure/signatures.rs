@@ -105,8 +105,12 @@ fn challenge(r: &[u8; 32], who: &Identity, statement: &Statement) -> Scalar {
 struct Multiples([Vec<EdwardsPoint>; 2]);
 
 impl Multiples {
-    /// Builds the table of a point: the subset sums of the low group, and then those of the high
-    /// group.
+    /// Precomputes multiples of a point P, so that multiplying it by a scalar takes few additions
+    /// (the comb method).
+    ///
+    /// A scalar is sixteen 16-bit words, and word `i` multiplies the point `2^(16 i) P`. The first
+    /// table has the sums of all 256 subsets of the first eight of these points, and the second has
+    /// those of the other eight.
     fn of(mut point: EdwardsPoint) -> Self {
         Self(std::array::from_fn(|_| {
             // The sum of the empty subset is the neutral point.

@@ -124,10 +124,10 @@ fn next_interrupt() -> nix::Result<Signal> {
 /// killed guard leaves behind.
 pub fn start_guard(command: &mut Command, adopts: bool) -> io::Result<Descendants> {
     // A shell may have left children to this process, as for `> >(gzip)`. They are not the guard's.
-    let foreign = if adopts { processes_below(&[], &|_| false) } else { Vec::new() };
+    let unrelated = if adopts { processes_below(&[], &|_| false) } else { Vec::new() };
 
     let mut guard = Descendants::spawn(command.process_group(0), adopts, true)?;
-    guard.foreign = foreign;
+    guard.unrelated = unrelated;
     Ok(guard)
 }
 
@@ -157,17 +157,20 @@ impl GuardedParent {
         Ok(())
     }
 
-    /// Starts the command of this guard: in the parent's process group if it `shares` that, and
-    /// otherwise in its own. The guard adopts the orphans below the command.
+    /// Starts an operator's command from a guard, the helper process that supervises it. The
+    /// command runs in the process group of the guard's parent if it `shares` that, and otherwise
+    /// in its own. The guard adopts the orphans below the command.
     pub fn spawn(&self, command: &mut Command, shares: bool) -> io::Result<Descendants> {
         let shared_group = if shares { Some(getpgid(Some(self.0))?) } else { None };
         // The number 0 gives a process a new group.
         let group = shared_group.map_or(0, Pid::as_raw);
 
-        // The guard blocks SIGTTOU for itself. The command must not inherit that.
+        // The guard blocks SIGTTOU, so that a terminal does not stop it for printing. The command
+        // must not inherit that.
         SigSet::from(UnixSignal::SIGTTOU).thread_unblock()?;
         let spawned = match Descendants::spawn(command.process_group(group), true, false) {
-            // A shell runs a script without `#!` itself, as `execvp` would.
+            // A script without `#!` cannot be executed directly. It is given to a shell, as
+            // `execvp` would do.
             Err(error) if error.raw_os_error() == Some(Errno::ENOEXEC as i32) => {
                 Descendants::spawn(through_shell(command).process_group(group), true, false)
             }
@@ -205,8 +208,8 @@ fn started() -> MutexGuard<'static, Vec<Started>> {
     STARTED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Collects all children that have ended, also adopted ones, and notes how the started ones have
-/// ended. Returns whether any child is left.
+/// Reaps all children that have ended, also adopted orphans, without blocking. It records the exit
+/// status of those that this process has started. Returns whether any child is left.
 pub fn collect_children() -> bool {
     let mut started = started();
     loop {
@@ -224,7 +227,8 @@ pub fn collect_children() -> bool {
         if !status.stopped() {
             child.end = Some(status);
         } else if child.is_guard {
-            // A stopped guard could not end its command in time.
+            // A guard is the helper process that supervises a command. While it is suspended it
+            // cannot end that command in time, so it is resumed.
             let _ = kill(pid, UnixSignal::SIGCONT);
         }
     }
@@ -244,15 +248,17 @@ pub struct Descendants {
     is_guard: bool,
     /// The group of the guard's parent, if the child has begun in it.
     shared_group: Option<Pid>,
-    /// The processes that were below this one before the child.
-    foreign: Vec<Pid>,
+    /// The processes that were below this one before the child. They get no signals.
+    unrelated: Vec<Pid>,
     /// When the child last got SIGTERM.
     terminated: Option<Instant>,
 }
 
 impl Descendants {
     /// Starts a child, and adds it to the list in which `collect_children` notes its end. On Linux,
-    /// this process becomes the parent of the orphans below it if it `adopts` them.
+    /// this process becomes the parent of the orphans below it if it `adopts` them. `is_guard`
+    /// means that the child is a helper process that supervises a command, and not the command
+    /// itself.
     #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
     fn spawn(command: &mut Command, adopts: bool, is_guard: bool) -> io::Result<Self> {
         #[cfg(target_os = "linux")]
@@ -273,7 +279,7 @@ impl Descendants {
             stdout: spawned.stdout.take(),
             is_guard,
             shared_group: None,
-            foreign: Vec::new(),
+            unrelated: Vec::new(),
             terminated: None,
         })
     }
@@ -328,28 +334,30 @@ impl Descendants {
     /// Sends a signal to the child and to each process below it, parents first. Returns whether
     /// there was any.
     ///
-    /// One of them may be a nested guard, which runs a command of its own. It passes SIGTERM to its
-    /// own processes, so each gets it once.
+    /// One of them may be a nested guard: a helper process that supervises a command of its own. In
+    /// place of SIGTERM it gets `TerminateAll`, and then sends SIGTERM to its own processes. Those
+    /// are skipped here, so each gets it once.
     pub fn signal_all(&mut self, signal: Signal) -> bool {
         let passes_it_on = |pid: Pid| signal == Signal::Terminate && is_guard(pid);
-        let mut targets = processes_below(&self.foreign, &passes_it_on);
+        let mut targets = processes_below(&self.unrelated, &passes_it_on);
 
         // Without Linux's `/proc`, only the child is known. If it leads a process group, a negative
         // number reaches that whole group.
-        if targets.is_empty() && self.code.is_none() {
+        let is_child_running = self.code.is_none();
+        if targets.is_empty() && is_child_running {
             let is_leader = getpgid(Some(self.child)) == Ok(self.child);
             targets.push(if is_leader { Pid::from_raw(-self.child.as_raw()) } else { self.child });
         }
 
         for &pid in &targets {
-            // The child is skipped if it has just had this SIGTERM.
             if passes_it_on(pid) {
                 let _ = kill(pid, number_of(Signal::TerminateAll));
             } else if pid != self.child || !self.is_repeated(signal) {
+                // The condition spares the child a second SIGTERM if it has just had one.
                 let _ = kill(pid, number_of(signal));
             }
 
-            // A stopped process acts on no request to end.
+            // A suspended process acts on SIGTERM only once it is resumed.
             if signal == Signal::Terminate {
                 let _ = kill(pid, UnixSignal::SIGCONT);
             }
