@@ -95,7 +95,7 @@ fn start_seed(args: Vec<OsString>) -> Result<(), ExitReason> {
         (&mut options.args.common, &mut options.node)
     })?;
 
-    // Printing the identity opens no port, so it needs no key.
+    // Printing the identity opens no port. `insecure` skips the check that an open port has a key.
     options.args.common.insecure |= options.args.print_identity;
     let common = &options.args.common;
     let config = options.resolve().map_err(ExitReason::usage)?;
@@ -125,7 +125,8 @@ pub fn peer_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.into_iter().collect();
     watch_panics();
 
-    // A handler starts this program again as the guard of its command.
+    // A handler (`on`, `answer`) starts this program again as the guard, which runs and watches the
+    // handler's command.
     if args.get(1).is_some_and(|first| first == job::GUARD_FLAG) {
         return finish("peer", job::guard(&args[2..]));
     }
@@ -190,8 +191,10 @@ fn gate(common: &Common, node: &NodeOptions) -> Result<Gate, ExitReason> {
     Ok(gate.named(&node.http_allow_host).open_to(origins))
 }
 
-/// Returns the arguments that `SOCKET_ADDRESS` and `VIEW` imply: one port for links and HTTP, no
-/// seeds, and the replicas in `VIEW` as `--peers`. Empty if `SOCKET_ADDRESS` is not set.
+/// Returns the arguments for a peer that is started without any, as in a container that sets only
+/// `SOCKET_ADDRESS` (its own address) and `VIEW` (all replicas). They are a fixed preset: no seeds,
+/// no key, no generated messages, and one port for links and HTTP. Empty if `SOCKET_ADDRESS` is not
+/// set.
 fn implied_by_environment() -> Result<Vec<OsString>, ExitReason> {
     let Ok(address) = std::env::var("SOCKET_ADDRESS") else { return Ok(Vec::new()) };
     let Ok(view) = std::env::var("VIEW") else {
@@ -217,7 +220,8 @@ fn implied_by_environment() -> Result<Vec<OsString>, ExitReason> {
         "--insecure".to_owned(),
     ];
 
-    // `RUMORMILL_EPHEMERAL=false` keeps the data, and an argument would override that variable.
+    // The preset keeps nothing on disk. The user may override that with
+    // `RUMORMILL_EPHEMERAL=false`, which would lose against an argument.
     let is_unset = std::env::var_os("RUMORMILL_EPHEMERAL").is_none_or(|value| value.is_empty());
     if is_unset {
         implied.push("--ephemeral".to_owned());
@@ -300,14 +304,15 @@ fn print_identity(common: &Common) -> Result<(), ExitReason> {
     let identity = open_secret(&dir)?.identity();
 
     if is_new {
-        // The administrator runs this as root, and the service as the owner of the data directory.
+        // The administrator may run this as root. The service runs as the owner of the data
+        // directory, and has to be able to read the new files.
         for made in [&secret_file(&dir), &dir] {
             os::give_to_owner_of(&common.data_dir, made)?;
         }
 
         let mut advice = "if the seed has run before, give its IP, PORT and --data-dir".to_owned();
-        if let Some(former) = data_dir::former(&dir, "seed", common.listen()) {
-            advice += &format!(", or put {} in its place", former.display());
+        if let Some(old_ip_dir) = data_dir::former(&dir, "seed", common.listen()) {
+            advice += &format!(", or put {} in its place", old_ip_dir.display());
         }
         warn("seed", &format!("made a new identity in {}; {advice}", dir.display()));
     }
@@ -339,10 +344,11 @@ where
     N: FnOnce(Signals, LogHandle) -> F,
     F: Future<Output = Result<(), ExitReason>>,
 {
-    // HTTP clients could exhaust the usual limit of open files.
+    // HTTP clients could exhaust the usual limit of open files, so it is raised.
     os::allow_files();
 
-    // If the volume fills up, the log leaves the last room to the data.
+    // If the log shares a nearly full volume with the data, it drops lines so that the data has
+    // room.
     let log = logging::init(common.log_options(screen))?;
     if !common.ephemeral {
         log.give_way_to(common.data_dir.clone());
@@ -360,7 +366,8 @@ where
     if !matches!(ended, Err(ExitReason::SecondSignal)) {
         log.flush_file(FILE_FLUSH_LIMIT);
 
-        // A warning about dropped lines is a further line, which needs another flush.
+        // If the log has dropped lines, it adds a last warning about that, which needs another
+        // flush.
         let is_flushed = log.flush(FLUSH_LIMIT);
         if is_flushed && log.report_last_drops() {
             log.flush(FLUSH_LIMIT);

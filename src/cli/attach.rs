@@ -53,15 +53,17 @@ fn client_of(address: &str, token_file: Option<&Path>) -> Result<Client, Failure
     client.token(token.text()).map_err(|error| Failure::mistake(error.to_string()))
 }
 
-/// Lets the requests to the store depend on the locks under which this process runs. `lock` names
-/// its grants itself.
+/// Inside the command of `lock --fenced`, adds the grants of the surrounding locks to the client's
+/// requests to the store. The store then refuses them once a grant is over. `lock` itself does not
+/// use this, because it names its grants on its own.
 fn with_fence(client: Client) -> Client {
     let name = lock::variable(CLAIM_FENCE);
     if name.is_empty() {
         return client;
     }
 
-    // A fence without its token stays a fence, so the peer refuses each request to the store.
+    // If the token's variable is missing, the client is fenced all the same, so the peer refuses
+    // each request to the store.
     client.fenced(&name, &lock::variable(CLAIM_TOKEN), &lock::variable(CLAIM_OUTER))
 }
 
@@ -70,7 +72,9 @@ fn with_fence(client: Client) -> Client {
 fn run_console(console: &ConsoleArgs) -> Result<(), Failure> {
     let args = &console.args;
     let command = one_command::command_of(console)?;
-    let mut client = with_fence(client_of(&args.attach, args.http_token_file.as_deref())?);
+    let client = client_of(&args.attach, args.http_token_file.as_deref())?;
+    // Inside `lock --fenced`, requests to the store work only while that lock is held.
+    let mut client = with_fence(client);
     let style = if args.json { Style::Json } else { Style::People };
 
     let io_failure = |error: std::io::Error| Failure { text: error.to_string(), is_mistake: false };

@@ -50,7 +50,8 @@ pub(super) async fn import(
     let import = async { client.import(input).await.map_err(|error| failure_of(&error)) };
     let answer = unless_silent(probed, import).await?;
 
-    // The peer accepts an empty input, which an export that has failed leaves behind.
+    // A failed export leaves an empty file, and the peer accepts that without an error. So this
+    // side refuses an input in which it has seen no JSON object.
     let is_empty = !has_object.load(Ordering::Relaxed);
     if is_empty && answer["error"].is_null() {
         return Err(Failure { text: EMPTY.to_owned(), is_mistake: false });

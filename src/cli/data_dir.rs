@@ -30,8 +30,8 @@ pub(super) fn warn_of_former(dir: &Path, program: &str, listen: SocketAddr, log:
     log.note(Severity::Warn, "data of another address", keys);
 }
 
-/// Finds the directory that this node may have used at an earlier IP address. None if `dir` has
-/// data.
+/// Finds the data directory that this node may have used at an earlier IP address, so that a
+/// warning can name it. None if its present directory `dir` has data.
 ///
 /// The candidates are the directories `PROGRAM-IP-PORT` beside `dir` that have this node's port,
 /// and whose node does not run. The most recently changed one is returned.
@@ -49,7 +49,8 @@ pub(super) fn former(dir: &Path, program: &str, listen: SocketAddr) -> Option<Pa
         // Windows has underscores in place of colons.
         let ip: IpAddr = ip.replace('_', ":").parse().ok()?;
 
-        // A listener on all addresses excludes any other at its port.
+        // A directory is another node's if that node is listening. It cannot be if it or this node
+        // listens on all addresses, because the two could not share the port.
         let may_run = !ip.is_unspecified() && !listen.ip().is_unspecified();
         if may_run && is_in_use((ip, listen.port()).into()) {
             return None;

@@ -114,8 +114,8 @@ pub(super) fn parse<A: Parser>(args: impl IntoIterator<Item = OsString>) -> Resu
 /// Parses the arguments of a seed or a peer. `parts` selects the two structs that get the value of
 /// `--advertise`.
 ///
-/// That option needs special care. Its released field in `Common` holds only an IP address, but the
-/// option also takes a name, `auto` and a port.
+/// That option takes an IP address, a name or `auto`, and a port. Its field in `Common` holds only
+/// an IP address, and is public API that cannot change. So `NodeOptions` gets the whole value.
 pub(super) fn parse_node<A: Parser>(
     args: impl IntoIterator<Item = OsString>,
     parts: fn(&mut A) -> (&mut Common, &mut NodeOptions),
@@ -133,6 +133,7 @@ pub(super) fn parse_node<A: Parser>(
 
         let (common, node) = parts(&mut options);
         common.advertise = given.as_ref().and_then(Advertise::ip);
+        // Without the option, the node advertises the IP address on which it listens.
         node.advertise = given.unwrap_or_else(|| common.advertised());
         Ok(options)
     })

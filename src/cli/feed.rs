@@ -38,7 +38,7 @@ pub(super) struct Feed {
     client: Client,
     path: String,
     /// The line on stderr each time that the stream is open.
-    notice: String,
+    opened_text: String,
     /// The open stream, if there is one.
     events: Option<Events>,
     /// The position at which the next stream resumes.
@@ -46,8 +46,8 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    pub fn new(client: Client, path: String, notice: String) -> Self {
-        Self { client, path, notice, events: None, last_id: None }
+    pub fn new(client: Client, path: String, opened_text: String) -> Self {
+        Self { client, path, opened_text, events: None, last_id: None }
     }
 
     /// Ends the stream. The next one does not resume it.
@@ -84,7 +84,7 @@ impl Feed {
         loop {
             let error = match self.client.follow(&self.path, self.last_id.as_deref()).await {
                 Ok(events) => {
-                    warn("peer", &self.notice);
+                    warn("peer", &self.opened_text);
                     return Ok(events);
                 }
                 Err(error) => error,

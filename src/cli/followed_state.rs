@@ -34,8 +34,9 @@ pub(super) struct Streamed {
 /// The state as a command gets it.
 #[derive(PartialEq)]
 pub(super) struct State {
-    /// The part whose change calls for a run. None if there is no such key.
-    pub essence: Option<String>,
+    /// The part that is compared with the last run's: only its change calls for a run. None if the
+    /// key does not exist.
+    pub compared_part: Option<String>,
     /// The text that the command gets on stdin.
     pub input: String,
     /// The line for stderr, if the key has several values.
@@ -56,11 +57,12 @@ impl Streamed {
         self.last = event;
     }
 
-    /// Lists a member or removes it, as `GET /members` would.
+    /// Updates the local member list with one member from the stream of events. The list has to
+    /// equal the answer of `GET /members` with this `filter`.
     fn set(&mut self, filter: &Filter, mut member: Value) {
         let Ok(address) = text_of(&member, "address").parse::<SocketAddr>() else { return };
 
-        // Former members are listed only without a filter.
+        // A member without a status has no record. Former members are listed only without a filter.
         let is_listed = match text_of(&member, "status") {
             "" => false,
             "left" | "dead" => filter.tags.is_empty(),
@@ -80,8 +82,9 @@ impl Streamed {
 }
 
 impl Subject<'_> {
-    /// Reads the peer's stream, and applies to `streamed` each event that may have changed the
-    /// state. That wakes the handler. Returns only with an error that waiting will not end.
+    /// Follows the peer's events about the members or the key, for `on members` and `on key`. Each
+    /// relevant event updates `streamed`, which wakes the loop that runs the user's command.
+    /// Returns only with an error that a retry cannot mend.
     pub async fn follow(
         &self,
         client: Client,
@@ -93,15 +96,16 @@ impl Subject<'_> {
 
             // The kind `missed` reports a gap in the stream.
             match (self, kind.as_str()) {
-                // The whole list of members follows each gap.
+                // After a gap the peer sends the whole list of members, so nothing is lost.
                 (Self::Members(_), "missed") => {}
                 (Self::Members(filter), _) => {
                     streamed.send_modify(|state| state.apply(filter, event))
                 }
-                // Only the event `synced` of a new stream has metadata that covers the changes in
-                // the gap.
+                // A read of the key uses the causal metadata of the last event, which has to cover
+                // the missed changes. Only the event `synced` of a new stream has such metadata.
                 (Self::Key(_), "missed") => feed.begin_anew(),
-                // The stream also has the longer keys that begin with this one.
+                // An ordinary event has no kind. The stream selects by prefix, so it also has
+                // longer keys.
                 (Self::Key(key), "") if event["key"] != **key => {}
                 (Self::Key(_), _) => streamed.send_modify(|state| state.last = event),
             }
@@ -122,8 +126,10 @@ impl Subject<'_> {
         }
     }
 
-    /// Reads a state that is no older than the stream's. That needs care, because behind a balancer
-    /// the read may reach a peer that lags.
+    /// Reads the present members, or the value of the key, as the input for a handler's command.
+    ///
+    /// Behind a load balancer the read may reach a peer that lags behind the one whose events are
+    /// in `streamed`. The result is never older than those events.
     pub async fn read(
         &self,
         client: &mut Client,
@@ -136,11 +142,16 @@ impl Subject<'_> {
                 let answer = client.ask("GET", &path, &Value::Null).await?;
                 let mut list = answer.as_object().cloned().unwrap_or_default();
 
-                // The members come from the stream, and only their change calls for a run.
+                // The members come from the events. Only they are compared with the last run, so a
+                // new round trip does not run the command again.
                 let members: Value = streamed.borrow().members.values().cloned().collect();
-                let essence = Some(members.to_string());
+                let compared_part = Some(members.to_string());
                 list.insert("members".to_owned(), members);
-                Ok(State { essence, input: format!("{}\n", Value::from(list)), conflict: None })
+                Ok(State {
+                    compared_part,
+                    input: format!("{}\n", Value::from(list)),
+                    conflict: None,
+                })
             }
             Self::Key(key) => {
                 // With this metadata a peer answers only once it has the writes that the stream has
@@ -148,8 +159,9 @@ impl Subject<'_> {
                 client.learn(&streamed.borrow().last["causal-metadata"]);
                 let versions = versions_of(key, client).await;
 
-                // Writes that an earlier stream or answer has shown may be lost for good. So after
-                // a refusal the client stops demanding them.
+                // 503 means that the peer lacks writes which the client's metadata demands. Those
+                // of an earlier stream or answer may be lost for good, so the client drops its
+                // metadata before the caller's retry.
                 if versions.as_ref().is_err_and(|error| error.status() == Some(503)) {
                     client.forget();
                 }
@@ -170,12 +182,12 @@ async fn versions_of(key: &str, client: &mut Client) -> Result<Option<Value>, Cl
     client.versions(key).await
 }
 
-/// The state of a key with these versions. It takes the first version, as every reader does. That
-/// is the one that was written last.
+/// Builds the input for the command of `on key` from the key's `versions`. Concurrent writes leave
+/// several. Like every reader it takes the first, which was written last, and adds a warning.
 fn latest(key: &str, versions: &Value) -> State {
     let versions = versions.as_array().map_or(&[][..], Vec::as_slice);
     let Some(first) = versions.first() else {
-        return State { essence: None, input: String::new(), conflict: None };
+        return State { compared_part: None, input: String::new(), conflict: None };
     };
     let chosen = &first["value"];
 
@@ -193,7 +205,7 @@ fn latest(key: &str, versions: &Value) -> State {
 
     // The command gets a string as plain text, and any other value as JSON.
     let input = chosen.as_str().map_or_else(|| chosen.to_string(), str::to_owned);
-    State { essence: Some(input.clone()), input, conflict }
+    State { compared_part: Some(input.clone()), input, conflict }
 }
 
 #[cfg(test)]

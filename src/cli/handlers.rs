@@ -82,7 +82,8 @@ async fn until_stopped(
     let mut interrupt = SignalListener::unless_ignored(Signal::Interrupt)?;
     let mut terminate = SignalListener::new(Signal::Terminate)?;
 
-    // As process 1 of a container, a handler gets the orphans of its commands.
+    // As process 1 of a container, a handler becomes the parent of the processes that its commands
+    // leave behind. It has to reap them, or they would stay as zombies.
     let mut children = SignalListener::new(Signal::ChildEnded)?;
     let collect = async {
         while children.recv().await.is_some() {
@@ -138,7 +139,7 @@ async fn on_topic(client: Client, topic: &str, program: &Program) -> Result<(), 
     let mut feed = Feed::new(client, path, format!("following the topic {topic}"));
     let mut handled = Handled::default();
     loop {
-        // Only an event without a kind is a message.
+        // A message has no kind. The kind `missed` reports a gap in the stream.
         let FeedEvent { kind, data: message } = feed.next().await?;
         if kind == "missed" {
             warn_of_missed(&message);
@@ -147,7 +148,8 @@ async fn on_topic(client: Client, topic: &str, program: &Program) -> Result<(), 
             continue;
         }
 
-        // A peer that has restarted may fetch and send a message again.
+        // With `repeats=true` a stream that resumes after a restart of the peer misses no message,
+        // but may repeat some. Their ids show which.
         let is_new = handled.insert(text_of(&message, "id"));
         if is_new && let Err(error) = run_for_message(program, &message).await {
             warn("peer", &error.to_string());
@@ -194,14 +196,15 @@ async fn answer(client: Client, name: &str, program: &Program) -> Result<(), Exi
     let path = format!("/queries/{}", encoded(name));
     let mut feed = Feed::new(client.clone(), path, format!("answering the query {name}"));
     let mut running = Tasks::new();
-    let places = Arc::new(Semaphore::new(MAX_ANSWERING));
-    let refused = Arc::new(Notify::new());
+    let permits = Arc::new(Semaphore::new(MAX_ANSWERING));
+    let peer_changed = Arc::new(Notify::new());
     loop {
         let FeedEvent { kind, data: query } = tokio::select! {
             event = feed.next() => event?,
-            // The peer did not know the query of an answer. So a balancer has moved this client to
-            // another peer than that of its stream, and a new stream follows it there.
-            () = refused.notified() => {
+            // An answer has reached a peer that did not know its query. So a load balancer now
+            // routes this client to another peer than the one that streams the queries. A new
+            // stream takes the same route as the answers.
+            () = peer_changed.notified() => {
                 feed.begin_anew();
                 continue;
             }
@@ -215,10 +218,10 @@ async fn answer(client: Client, name: &str, program: &Program) -> Result<(), Exi
         let answerer = Answerer {
             program: program.clone(),
             query_name: name.to_owned(),
-            places: Arc::clone(&places),
+            permits: Arc::clone(&permits),
         };
         running.forget_ended();
-        running.spawn(answer_one(client.clone(), query, Arc::clone(&refused), answerer));
+        running.spawn(answer_one(client.clone(), query, Arc::clone(&peer_changed), answerer));
     }
 }
 
@@ -227,13 +230,13 @@ struct Answerer {
     program: Program,
     query_name: String,
     /// Has a permit for each command that may run at the same time.
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl Answerer {
-    /// Waits for a place, and runs the command with the text of the query. Returns its output.
+    /// Waits for a permit, and runs the command with the text of the query. Returns its output.
     async fn run(self, query: Value) -> std::io::Result<Vec<u8>> {
-        let _place = self.places.acquire().await;
+        let _permit = self.permits.acquire().await;
 
         let details = [
             ("QUERY", self.query_name.as_str()),
@@ -248,8 +251,14 @@ impl Answerer {
 /// Runs the command for one query, and sends its output or its error to the peer. A command that
 /// outlasts the query's time is killed, and nothing is sent.
 ///
-/// Notifies `refused` if the peer does not know the query although its time is not over.
-async fn answer_one(mut client: Client, query: Value, refused: Arc<Notify>, answerer: Answerer) {
+/// Notifies `peer_changed` if the answer has reached another peer than the query came from, as
+/// behind a load balancer. The caller then opens a new stream of queries.
+async fn answer_one(
+    mut client: Client,
+    query: Value,
+    peer_changed: Arc<Notify>,
+    answerer: Answerer,
+) {
     let time_left = Duration::from_millis(query["left_ms"].as_u64().unwrap_or_default());
     let began = Instant::now();
     let path = format!("/answers/{}", encoded(text_of(&query, "id")));
@@ -271,11 +280,11 @@ async fn answer_one(mut client: Client, query: Value, refused: Arc<Notify>, answ
     if let Err(error) = client.ask("PUT", &path, &body).await {
         warn("peer", &format!("an answer was not sent: {error}"));
 
-        // The query cannot have expired this early. So the answer has reached another peer than the
-        // query came from, as behind a balancer.
+        // A peer does not know a query that has expired, or that it never had. In the first half of
+        // the query's time it cannot have expired.
         let is_unknown = error.status() == Some(404);
         if is_unknown && began.elapsed() < time_left / 2 {
-            refused.notify_one();
+            peer_changed.notify_one();
         }
     }
 }

@@ -102,8 +102,8 @@ pub(super) fn arranged(mut command: Command, args: &[OsString]) -> Command {
         .map(|arg| arg.get_id().clone())
         .collect();
 
-    // clap shows the groups in the order of their first options, and `mut_arg` moves an option to
-    // the end.
+    // clap orders the headings by their first options. `mut_arg` moves an option to the end, so
+    // this pass also puts the headings in the order of `GROUPS`.
     for (place, id) in ids.into_iter().enumerate() {
         command = command.mut_arg(id, |arg| {
             let group = group_of(&arg);

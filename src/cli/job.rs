@@ -41,9 +41,12 @@ pub(super) struct Job {
 }
 
 impl Job {
-    /// Starts the command under a guard. With `captures` its output is read.
+    /// Starts a handler's command for one event. It runs under a *guard*: a second process of this
+    /// program, which ends the command if this one is killed. With `captures` the output is read,
+    /// as the answer to a query.
     pub fn start(program: &Program, event: &Event<'_>, captures: bool) -> io::Result<Self> {
-        // Captured output is of no use once the job is dropped, so such a job is killed at once.
+        // `grace` is the seconds between SIGTERM and SIGKILL when the job is dropped. Nobody would
+        // read an answer then, so its command gets none.
         let grace = if captures { 0 } else { GRACE.as_secs() };
         let mut command = guard_command()?;
         command.args([GUARD_FLAG, &std::process::id().to_string(), &grace.to_string()]);
@@ -59,7 +62,8 @@ impl Job {
             command.stdout(Stdio::piped());
         }
 
-        let guard = start_guard(&mut command, false).map_err(|error| {
+        let adopts_orphans = false;
+        let guard = start_guard(&mut command, adopts_orphans).map_err(|error| {
             io::Error::new(error.kind(), format!("cannot start the command: {error}"))
         })?;
         Ok(Self { guard, captures })
@@ -77,8 +81,9 @@ impl Job {
         let mut stdout = stdout.map(|pipe| pipe.take(limit as u64 + 1));
         let mut output = Vec::new();
 
-        // The input is written and the output is read while the command runs. The writing closes
-        // stdin when it is done, and never ends the wait.
+        // The input is written and the output is read while the command runs. Only the command's
+        // end, or a failure of the read, may end the `select!`. So the writer closes stdin and then
+        // waits for ever.
         let write = async {
             if let Some(mut stdin) = stdin {
                 // A command need not read its input.
@@ -156,8 +161,9 @@ pub(super) async fn run(program: &Program, event: &Event<'_>, input: &[u8]) -> i
     Job::start(program, event, false)?.finish(input, 0).await.map(drop)
 }
 
-/// Runs this process as the guard of a job. `args` follow [`GUARD_FLAG`]: the parent's process id,
-/// the seconds between SIGTERM and SIGKILL, and the command.
+/// Runs this process as a *guard*: it runs one command of a handler, and ends it with all its
+/// children if the handler stops or is killed. `args` follow [`GUARD_FLAG`]: the handler's process
+/// id, the seconds between SIGTERM and SIGKILL, and the command.
 pub(super) fn guard(args: &[OsString]) -> Result<(), ExitReason> {
     let number = |index: usize| args.get(index)?.to_str()?.parse::<i32>().ok();
     let misuse =
@@ -166,6 +172,7 @@ pub(super) fn guard(args: &[OsString]) -> Result<(), ExitReason> {
     let grace = number(1).ok_or_else(misuse)?;
     let words = args.get(2..).ok_or_else(misuse)?;
 
+    // A signal ends all processes. If the command ends by itself, its background processes go on.
     let rules = Rules {
         grace: Duration::from_secs(grace.unsigned_abs().into()),
         passes_signals: false,
@@ -174,7 +181,8 @@ pub(super) fn guard(args: &[OsString]) -> Result<(), ExitReason> {
     };
     exit_with(async {
         let mut guard = Guard::new(parent)?;
-        let end = guard.run(words, &[], &rules, &mut ()).await;
+        let no_permit = &mut ();
+        let end = guard.run(words, &[], &rules, no_permit).await;
         Ok(end.code)
     })
 }

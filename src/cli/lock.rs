@@ -91,8 +91,11 @@ pub(super) fn run(
     })
 }
 
-/// The part of the process that the user has started: starts the guard, passes SIGINT and SIGTERM
-/// on to it, and returns its exit code. `words` are the arguments of this process.
+/// Runs `lock` in the process that the user has started. A second process, the *guard*, takes the
+/// lock and runs the command, so that either can end the command if the other is killed.
+///
+/// This starts the guard, passes SIGINT and SIGTERM on to it, and returns its exit code. `words`
+/// are the arguments of this process.
 async fn wait_for_guard(words: &[OsString]) -> Result<u8, ExitReason> {
     let mut interrupts = Interrupts::new()?;
     let mut terminate = SignalListener::new(Signal::Terminate)?;
@@ -101,7 +104,8 @@ async fn wait_for_guard(words: &[OsString]) -> Result<u8, ExitReason> {
     // The guard is this program again, with the same arguments and `--guard-of`.
     let mut command = guard_command()?;
     command.arg(format!("--guard-of={}", std::process::id())).args(words.iter().skip(1));
-    let mut guard = start_guard(&mut command, true)?;
+    let adopts_orphans = true;
+    let mut guard = start_guard(&mut command, adopts_orphans)?;
 
     let mut is_interrupted = false;
     loop {
@@ -111,7 +115,8 @@ async fn wait_for_guard(words: &[OsString]) -> Result<u8, ExitReason> {
             // left, and waits until nothing runs.
             let has_leftovers = guard.was_killed && guard.signal_all(Signal::Kill);
             if !has_leftovers {
-                // A shell leaves its loop only if this process ends by SIGINT too.
+                // Ctrl-C stops a shell's loop around `lock` only if this process dies of SIGINT. An
+                // exit code is not enough.
                 if is_interrupted && code == INTERRUPTED {
                     interrupts.end_process();
                 }
@@ -132,8 +137,8 @@ async fn wait_for_guard(words: &[OsString]) -> Result<u8, ExitReason> {
     }
 }
 
-/// The part of the guard: takes the lock, runs the command, and gives the lock up. Returns the
-/// command's exit code.
+/// Runs `lock` in the *guard*, the child of the process that the user has started: takes the lock,
+/// runs the command, and gives the lock up. Returns the command's exit code.
 ///
 /// # Errors
 ///
@@ -157,13 +162,17 @@ async fn run_as_guard(
         code = guard.cancelled() => return Ok(code),
     };
 
-    // Each of these checks releases the lock if it fails.
+    // The command must not run with a handler's outdated input, without data that it requires, or
+    // after a surrounding lock has ended. Each check releases the lock if it fails.
     lock.check_input_and_data().await?;
     lock.check_outer_locks(&mut outer).await?;
 
-    // A fenced command can use the store only while its grant lasts. A lock inside a fenced one is
-    // fenced too.
+    // A *fenced* command can use the store only while its grant lasts. A lock inside a fenced one
+    // is fenced too.
     let is_fenced = args.fenced || !outer.is_empty();
+
+    // The peer may lack writes of the last holders. A command with `--unordered` does not use the
+    // store.
     if lock.grant.is_incomplete && !args.unordered {
         lock.accept_incomplete_grant(is_fenced).await;
     }
@@ -224,14 +233,15 @@ impl<'a> HeldLock<'a> {
         let granted = request_grant(args, path, client).await;
         let (events, socket) = granted.map_err(|error| refusal(args, &error))?;
 
-        // The first event has the fencing token.
+        // The fencing token is 0 until the first event has arrived.
         let mut grant = GrantStream::new(events, args.lease());
         while grant.token == 0 && grant.loss.is_none() {
             grant.follow().await;
         }
 
-        // If a handler has started this process, its state may have changed during the wait. The
-        // grant's events are read while the handler checks that.
+        // If `on members` or `on key` has started this process, the command's input may have become
+        // outdated during the wait, so that handler is asked. The lease's events are read
+        // meanwhile.
         let mut check = pin!(input_check::is_outdated());
         let is_input_outdated = loop {
             tokio::select! {
@@ -240,8 +250,8 @@ impl<'a> HeldLock<'a> {
             }
         };
 
-        // This process may have been stopped while the grant waited in its socket. So the peer has
-        // to confirm that the grant is still the present one.
+        // This process may have been suspended while the grant lay unread in its socket, and the
+        // lock may have passed on since. So the peer has to confirm the grant.
         if grant.loss.is_none() {
             let holder = client.ask("GET", path, &Value::Null).await;
             if holder.map_err(|error| refusal(args, &error))?["token"] == grant.token {
@@ -274,15 +284,17 @@ impl<'a> HeldLock<'a> {
         )))
     }
 
-    /// Tries the store under the `outer` locks, inside whose commands this process runs. Releases
-    /// this lock and fails if one of their grants is over.
+    /// Checks that the `outer` locks, inside whose commands this `lock` runs, are still held. It
+    /// sends one request to the store with their grants, which the peer refuses with 412 if one is
+    /// over. Then this releases its own lock, and fails.
     async fn check_outer_locks(&mut self, outer: &mut [OuterLock]) -> Result<(), ExitReason> {
         if outer.is_empty() {
             return Ok(());
         }
 
         match self.try_store(outer).await {
-            // A peer of release 0.1.6 knows no lock that keeps children, so that flag is dropped.
+            // A peer of release 0.1.6 cannot parse an outer lock with `--keep-children`. The flag
+            // is dropped, so that the command's requests do not fail in the same way.
             Some(400) => {
                 for lock in outer {
                     lock.keeps_children = false;
@@ -302,7 +314,8 @@ impl<'a> HeldLock<'a> {
         }
     }
 
-    /// Prepares a run although the peer may lack writes of the last holders, and warns of that.
+    /// Warns that the command will run although the peer may lack writes of the lock's last
+    /// holders. With `is_fenced` the store refuses the command's requests while they are missing.
     async fn accept_incomplete_grant(&mut self, is_fenced: bool) {
         let name = &self.args.name;
         let lacks = "the peer may lack what the last holders of";
@@ -316,9 +329,9 @@ impl<'a> HeldLock<'a> {
             &format!("{lacks} {name:?} wrote; {consequence}; --require-data runs nothing then"),
         );
 
-        // The store has to refuse one request first. Otherwise a fenced command that ends before
-        // its first request would give the missing writes up. The request counts once it has
-        // arrived.
+        // A holder that ends without any fenced request *gives up* the lost writes: later holders
+        // go on without them. A fenced command must not do that by accident, so one request is sent
+        // for it. It only has to reach the peer, so its answer is ignored.
         if is_fenced {
             self.try_store(&[]).await;
         }
@@ -347,8 +360,9 @@ impl<'a> HeldLock<'a> {
         None
     }
 
-    /// The environment variables that describe the grant to the command. `check_variable` is the
-    /// name of the one with a handler's address.
+    /// The environment variables that describe the grant to the command, and to each
+    /// `peer --attach` inside it. `outer` are the locks around this one. With `is_fenced`, the
+    /// command's requests to the store work only while the grant lasts.
     fn command_variables<'name>(
         &self,
         outer: &[OuterLock],
@@ -362,13 +376,14 @@ impl<'a> HeldLock<'a> {
             (CLAIM_OUTER, text_of(outer)),
             (CLAIM_LAST_HOLDER, self.grant.last_holder.clone()),
             (CLAIM_INCOMPLETE, self.grant.is_incomplete.to_string()),
-            // A lock inside the command is a part of a run that has begun, so it does not check the
-            // handler's state again.
+            // This variable has the address at which `lock` asks a surrounding handler whether its
+            // input is outdated. It is cleared, because a nested `lock` is part of work that has
+            // begun.
             (check_variable, String::new()),
         ];
 
-        // A program of release 0.1.6 warns of this variable. So it is set only if it is needed, or
-        // to replace the value of an outer lock.
+        // A `peer` of release 0.1.6 inside the command would warn of this unknown variable. So it
+        // is set only if it is needed, or to replace the value of an outer lock.
         let is_needed = is_fenced && self.args.keep_children;
         if is_needed || std::env::var_os(CLAIM_KEEPS_CHILDREN).is_some() {
             variables.push((CLAIM_KEEPS_CHILDREN, self.args.keep_children.to_string()));
@@ -376,16 +391,17 @@ impl<'a> HeldLock<'a> {
         variables
     }
 
-    /// Releases the lock after the command has ended. If a part of `--at-least` is left, the peer
-    /// keeps the lock for that time instead.
+    /// Releases the lock after the command has ended. `--at-least` is the shortest time for which
+    /// the lock stays taken after its grant. If some of that time is left, the peer gets it as a
+    /// time to live instead, unless the command never began.
     async fn release_or_keep(&mut self, guard: &mut Guard, work: Work) {
         let at_least = if work == Work::NotBegun { Duration::ZERO } else { self.args.at_least };
         let kept_until = self.grant.since + at_least;
         let clock = self.grant.clock;
         let time_left = || kept_until.since(clock.now());
 
-        // A time to live keeps the lock without this process, but only for as long as the longest
-        // lease. This process holds the lock until the rest is that short, or until a signal.
+        // A time to live keeps the lock without this process, but is at most `LONGEST_LEASE`. So
+        // this process holds the lock until the rest is that short, or until a signal.
         while time_left() > LONGEST_LEASE && self.grant.loss.is_none() {
             tokio::select! {
                 () = self.grant.follow() => {}
@@ -393,6 +409,7 @@ impl<'a> HeldLock<'a> {
             }
         }
 
+        // A lost lock with time left gets no request, so its lease runs out by itself.
         if self.grant.loss.is_none() && !time_left().is_zero() {
             // The time to live is rounded up to whole milliseconds.
             let ttl = time_left().clamp(SHORTEST_LEASE, LONGEST_LEASE).as_millis() + 1;
@@ -415,9 +432,9 @@ impl<'a> HeldLock<'a> {
     /// Sends a request about the grant: a release (`DELETE`) or a time to live (`PUT`). `query` is
     /// empty, or has further parameters and a final `&`.
     ///
-    /// The request includes the state of the `work`, from which the next holder learns whether this
-    /// one has released or lost the lock. Older peers refuse parameters that they do not know, so
-    /// the forms are tried from the newest to the oldest.
+    /// The request reports whether the command has finished its `work`. The next holder sees that
+    /// as its `last_holder`: `released` or `lost`. Older peers refuse parameters that they do not
+    /// know, so the forms are tried from the newest to the oldest.
     async fn report_work(
         &mut self,
         method: &str,
@@ -426,7 +443,8 @@ impl<'a> HeldLock<'a> {
     ) -> Result<Value, ClientError> {
         let path = format!("{}?{query}token={}", self.path, self.grant.token);
 
-        // With `used=false` the next holder learns of the last holder what this one has learnt.
+        // With `used=false` this grant does not count, so the next holder gets the same
+        // `last_holder` as this one.
         if work == Work::NotBegun {
             let answer = self.client.ask(method, &format!("{path}&used=false"), &Value::Null).await;
             if !answer.as_ref().is_err_and(is_unknown_parameter) {
@@ -434,7 +452,8 @@ impl<'a> HeldLock<'a> {
             }
         }
 
-        // Release 0.1.3 knows only `finished`. Work that has not begun passes a loss on.
+        // Release 0.1.3 knows only `finished`. If the command never began, this repeats the outcome
+        // of the holder before, so that the next one still learns of unfinished work.
         let is_finished = match work {
             Work::Finished => true,
             Work::Unfinished => false,
@@ -554,8 +573,9 @@ fn data_parameters(args: &LockArgs) -> String {
     parameters
 }
 
-/// Sends the claim, in a form that the peer knows. Returns the events of the grant, and a second
-/// handle of their socket.
+/// Requests the lock, and falls back to older forms of the request if the peer refuses the newest.
+/// Returns the stream of events about the grant, and a second handle of its socket for the command
+/// to inherit.
 async fn request_grant(
     args: &LockArgs,
     path: &str,
@@ -565,14 +585,16 @@ async fn request_grant(
     let lease = args.lease().as_millis();
     let request = |hold| format!("{path}?hold={hold}&wait={wait}ms&lease={lease}ms");
 
-    // With `hold=lease` the lock outlasts a closed connection, because a proxy closes connections
-    // too. A peer of an earlier release does not know the parameters about data.
+    // With `hold=lease` the lock outlasts a closed connection, because a proxy may close it while
+    // the command still runs. An older peer does not know the parameters about waiting for the last
+    // holders' writes.
     let mut granted = client.put_for_events(&(request("lease") + &data_parameters(args))).await;
     if granted.as_ref().is_err_and(is_unknown_parameter) {
         granted = client.put_for_events(&request("lease")).await;
     }
 
-    // A peer of an earlier release frees the lock when the connection closes.
+    // A still older peer knows only `hold=connection`, which frees the lock when the connection
+    // closes.
     if granted.as_ref().is_err_and(|error| error.to_string() == "hold can only be connection") {
         granted = client.put_for_events(&request("connection")).await;
     }
@@ -584,7 +606,8 @@ async fn request_grant(
 fn refusal(args: &LockArgs, error: &ClientError) -> ExitReason {
     let Failure { text, is_mistake } = Failure::from(error);
 
-    // The peer has stopped waiting for the writes of the last holders, and names what is missing.
+    // The peer has waited in vain for the writes of the lock's last holders. Its error names what
+    // is missing after a colon.
     if let Some(rest) = text.strip_prefix(LACKS_DATA)
         && let Some((_, missing)) = rest.split_once(": ")
     {
@@ -595,7 +618,8 @@ fn refusal(args: &LockArgs, error: &ClientError) -> ExitReason {
         ));
     }
 
-    // The status 409 also refuses a claim in a network without seeds.
+    // 409 means that another claim holds the lock, or that the network has no seeds and so no
+    // locks.
     let is_held = error.status() == Some(409) && !text.contains("no seeds");
     let advice = if is_held && args.wait.is_zero() { "; --wait waits for it" } else { "" };
     let text = format!("cannot lock {:?}: {text}{advice}", args.name);
@@ -668,8 +692,8 @@ impl GrantStream {
         }
     }
 
-    /// Takes the new end of the lease from an event. The first event also describes the grant. An
-    /// event without a token and times is ignored.
+    /// Updates the end of the lease from one of the peer's events about the held lock. The first
+    /// event also describes the grant. An event without a token and times is ignored.
     fn apply(&mut self, event: &Event) {
         let data: Value = serde_json::from_str(&event.data).unwrap_or_default();
         let Some(token) = data["token"].as_u64() else { return };
@@ -684,7 +708,8 @@ impl GrantStream {
             self.is_incomplete = data["incomplete"] == true;
         }
 
-        // The time that is left counts from the sending of the event, and not from its arrival.
+        // `left` counts from the sending of the event, which may have waited in a buffer. `held`,
+        // the peer's time since the grant, reveals such a delay.
         let sent = self.latest_sending_time(now, held);
         self.last_event = Some(EventTimes { sent, held });
         self.valid_until = sent + left;

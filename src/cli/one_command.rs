@@ -193,8 +193,8 @@ async fn warn_if_alone(client: &mut Client) {
     }
 }
 
-/// Checks the peer's neighbours in rounds, until one has the write or the message. Fails after
-/// `wait`.
+/// Implements `--wait`: polls the peer's neighbours until one has the write or the message, so that
+/// it no longer depends on one peer. Fails after `wait`.
 async fn wait_until_elsewhere(
     client: &mut Client,
     sent: &Sent,
@@ -202,7 +202,8 @@ async fn wait_until_elsewhere(
 ) -> Result<(), Failure> {
     let confirmed = async {
         loop {
-            // A round that takes too long counts as one without a confirmation.
+            // A silent neighbour could hold a round up, so each has a time limit. The next round
+            // lists the neighbours again.
             let round = timeout(ROUND, is_elsewhere(client, sent)).await;
             if round.unwrap_or(Ok(false))? {
                 return Ok(());
@@ -245,7 +246,8 @@ async fn is_elsewhere(client: &mut Client, sent: &Sent) -> Result<bool, Failure>
     Ok(false)
 }
 
-/// Whether one neighbour has the write or the message. The peer passes the request on to it.
+/// Whether one neighbour has the write or the message, for `--wait`. The attached peer passes the
+/// request on to that neighbour.
 async fn neighbour_has(
     mut client: Client,
     neighbour: String,
@@ -256,6 +258,7 @@ async fn neighbour_has(
         Sent::Message(id) => {
             let path = format!("/gossip/{id}/spread?member={neighbour}");
             let spread = client.ask("GET", &path, &Value::Null).await?;
+            // `arrivals` lists those of the requested members that have received the message.
             Ok(spread["arrivals"].get(0).is_some())
         }
         Sent::Write(metadata) => {
@@ -271,7 +274,8 @@ async fn neighbour_has(
 
 /// The number of writes that a neighbour's `metadata` has of the replica in the entry `name`.
 fn count_in(metadata: &Value, name: &str) -> Option<u64> {
-    // A name may end with the mark of a single write or of a floor.
+    // A name may have a suffix: `#` for a single write, or `^` for the writes that a replica needs
+    // to serve the client.
     let replica = name.split(['#', '^']).next()?;
     metadata[replica].as_u64()
 }

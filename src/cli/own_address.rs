@@ -77,12 +77,15 @@ pub(super) async fn find(
                 None => no_route_reason(listen, contacts),
             },
             Host::Name(name) => {
-                // A seed that CONFIG lists by this name is dialled by that name. So it waits for
-                // the name without a limit.
+                // If this node is a seed that CONFIG lists by this name, the others resolve the
+                // name themselves. Then it waits for the name without a limit, and does not warn of
+                // loopback.
                 let is_listed =
                     Addr::named(name, port).is_ok_and(|named| contacts.contains(&named));
                 let error = match of_name(name, listen.ip()).await {
                     Ok(ip) => {
+                        // A listener on all addresses is meant for other machines, which cannot
+                        // reach loopback.
                         if ip.is_loopback() && listen.ip().is_unspecified() && !is_listed {
                             warn_of_loopback(name, ip, startup);
                         }
@@ -214,15 +217,16 @@ async fn of_routes(listen: IpAddr, port: u16, contacts: &[Addr]) -> Option<IpAdd
     };
     let _ = timeout(LOOKUP_TIMEOUT, resolve).await;
 
-    // A contact that is this process itself has the address to use, so it comes first.
+    // If this process is among the contacts, the others know it by that address, so that is
+    // preferred. Next come the local addresses of the routes to the other contacts.
     let (itself, others): (Vec<_>, Vec<_>) =
         targets.into_iter().partition(|to| to.port() == port && interfaces::is_own(*to));
     let routed: Vec<_> = others.iter().filter_map(|to| source_for(*to)).collect();
     let routes = Routes {
         reaches_all: unresolved == 0 && routed.len() == others.len(),
         sources: itself.iter().map(SocketAddr::ip).chain(routed).collect(),
-        own: interfaces::addresses(),
-        default: source_for(ANYWHERE),
+        of_interfaces: interfaces::addresses(),
+        of_default_route: source_for(ANYWHERE),
     };
     let chosen = routes.choose(listen)?;
 
@@ -262,16 +266,16 @@ struct Routes {
     /// Whether each listed node has an address and a route.
     reaches_all: bool,
     /// The addresses of the interfaces.
-    own: Vec<IpAddr>,
+    of_interfaces: Vec<IpAddr>,
     /// The source address of the default route.
-    default: Option<IpAddr>,
+    of_default_route: Option<IpAddr>,
 }
 
 impl Routes {
     /// Chooses the address to advertise. None means that the caller has to wait for a route.
     fn choose(mut self, listen: IpAddr) -> Option<IpAddr> {
         self.sources.retain(|ip| is_usable(*ip, listen));
-        self.own.retain(|ip| is_usable(*ip, listen));
+        self.of_interfaces.retain(|ip| is_usable(*ip, listen));
 
         // The route to another machine is the best choice.
         if let Some(source) = self.sources.iter().find(|ip| !ip.is_loopback()) {
@@ -279,14 +283,15 @@ impl Routes {
         }
 
         // If each listed node has a route, no better one will come. Loopback is the last resort.
-        let only_address = if self.own.len() == 1 { self.own.first().copied() } else { None };
+        let only_address =
+            if self.of_interfaces.len() == 1 { self.of_interfaces.first().copied() } else { None };
         if self.reaches_all {
-            return self.default.or(only_address).or(self.sources.first().copied());
+            return self.of_default_route.or(only_address).or(self.sources.first().copied());
         }
 
         // A route may still come, as during a boot with only the bridge of Docker up. So no address
         // is chosen, unless the machine has a default route and no second address.
-        if self.default.is_some() { only_address } else { None }
+        if self.of_default_route.is_some() { only_address } else { None }
     }
 }
 
@@ -328,8 +333,8 @@ mod tests {
             let routes = Routes {
                 sources: ips(sources),
                 reaches_all,
-                own: ips(own),
-                default: default.parse().ok(),
+                of_interfaces: ips(own),
+                of_default_route: default.parse().ok(),
             };
             assert_eq!(
                 routes.choose(listen.parse().unwrap()),

@@ -84,7 +84,8 @@ impl<R: Read> Lines<R> {
 /// Publishes these lines, and adds their number to `published`.
 ///
 /// Lines that the peer is known not to have are sent again, until it has accepted none for
-/// [`PATIENCE`]. No other line is sent twice, so a request without an answer is an error.
+/// [`PATIENCE`]. A request without an answer is an error: the peer may have published its lines,
+/// and a retry would duplicate them.
 async fn publish(
     client: &mut Client,
     path: &str,
@@ -141,8 +142,8 @@ pub(super) async fn run(
 
     let mut published = 0;
     loop {
-        // The HTTP connection has to notice its end while the input is quiet, so this thread must
-        // not block. Another thread takes the reader, and returns it with the batch.
+        // This thread also drives the HTTP connection, and has to notice if the peer closes it
+        // while stdin is quiet. So another thread takes the reader, and returns it with the batch.
         let read = task::spawn_blocking(move || {
             let mut batch = Vec::new();
             let has_more = lines.fill(&mut batch);

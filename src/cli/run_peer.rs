@@ -64,7 +64,8 @@ pub(super) async fn run(
             Outcome::AddressChanged(new_address) => new_address,
         };
 
-        // An old address that is still on an interface has only been deprecated.
+        // The peer restarts at the new address. If the old one is still on an interface, it is a
+        // deprecated IPv6 address, over which the peer can usually still announce its leave.
         let old_address = process.config.me;
         let is_deprecated = own_address::is_on_interface(old_address.ip());
         port = process.startup.begin_move(new_address, reason_for_move(is_deprecated))?;
@@ -105,7 +106,8 @@ enum Outcome {
 }
 
 impl<'a> PeerProcess<'a> {
-    /// Binds the peer's port, and begins to serve HTTP. Also returns the port for the first peer.
+    /// Binds the peer's port, and begins to serve HTTP before the peer has started. `gate` has the
+    /// access rules for HTTP. Also returns the port, which the peer takes when it starts.
     async fn open_ports(
         options: &'a PeerOptions,
         config: PeerConfig,
@@ -196,7 +198,8 @@ impl<'a> PeerProcess<'a> {
         Ok(())
     }
 
-    /// Loads a peer, and starts it at `port`. Without a data directory it begins with
+    /// Loads a peer, and starts it at `port`: the first one, or its successor after the machine's
+    /// address has changed. Without a data directory it begins with its predecessor's
     /// `carried_state`.
     async fn start_peer(
         &mut self,
@@ -204,6 +207,7 @@ impl<'a> PeerProcess<'a> {
         carried_state: CarriedState,
     ) -> Result<node::Peer, ExitReason> {
         let launch = Launch {
+            // Only the first peer needs the keys. The port keeps them for its successors.
             keys: self.keys.take(),
             dir: self.dir.as_deref().map(Directory::from),
             ..Launch::default()
@@ -212,6 +216,7 @@ impl<'a> PeerProcess<'a> {
             launch.peer(port, self.config.clone(), carried_state).await.map_err(not_started)?;
 
         self.signals.reread_keys_for(&prepared.port, &self.options.args.common, &self.startup.log);
+        // If the address may change, the port has to stay bound for a successor.
         if self.may_move {
             self.startup.keep_port(&prepared.port)?;
         }
@@ -230,6 +235,7 @@ impl<'a> PeerProcess<'a> {
             self.signals.reread_config_for(path, &peer.handle());
         }
 
+        // There is an event log only with `--http` or a console, and only those need routes.
         let event_log = self.startup.sinks.followed.clone();
         let routes = event_log.map(|event_log| http::peer_routes(peer.handle(), event_log));
         self.startup.attach_node(peer.handle(), routes, service_status::of_peer);
@@ -242,8 +248,8 @@ impl<'a> PeerProcess<'a> {
         Ok(())
     }
 
-    /// Waits until the peer has to stop or to move, or has ended. Meanwhile it serves the signals
-    /// that reread files or reopen the log.
+    /// Waits until the peer has to stop, has to restart at another address of this machine, or has
+    /// ended. Meanwhile it serves the signals that reread files or reopen the log.
     async fn wait_while_running(
         &mut self,
         peer: &mut node::Peer,

@@ -42,7 +42,8 @@ pub(super) async fn run(
     let Some(found) = process.wait_for_entry(stored_entry, &port).await? else { return Ok(()) };
     process.adopt_entry(found)?;
 
-    // Each round runs one seed. A further round follows only if DNS corrects the seed's name.
+    // Each round runs one seed. A stale DNS answer may have given it the wrong one of the listed
+    // host names. If DNS corrects that, a further round starts it under the right name.
     loop {
         let mut seed = process.start_seed(port).await?;
         let handle = seed.handle();
@@ -111,7 +112,8 @@ enum Outcome {
 }
 
 impl<'a> SeedProcess<'a> {
-    /// Binds the seed's port, and begins to serve HTTP. Also returns the port for the first seed.
+    /// Binds the seed's port, and begins to serve HTTP before the seed has started. `gate` has the
+    /// access rules for HTTP. Also returns the port, which the seed takes when it starts.
     async fn open_ports(
         options: &'a SeedOptions,
         config: SeedConfig,
@@ -131,6 +133,8 @@ impl<'a> SeedProcess<'a> {
             Starting { role: Role::Seed, me: config.me, seeds: seeds.len(), has_console: false };
         let (startup, port) = Startup::begin(common, listener, starting, gate, &log).await?;
 
+        // `adopt_entry` sets `has_key`, `dir` and `looked_up`, once the seed has found itself in
+        // the seed list.
         let process = Self {
             startup,
             log,
@@ -146,8 +150,9 @@ impl<'a> SeedProcess<'a> {
         Ok((process, port))
     }
 
-    /// Waits until this seed's entry in the seed list is known, which may need DNS or a route.
-    /// Returns `None` if a signal stops the process first.
+    /// Waits until this seed knows its *entry*: the IP address or host name under which the seed
+    /// list has it. That may need DNS or a route. Returns `None` if a signal stops the process
+    /// first.
     async fn wait_for_entry(
         &mut self,
         stored_entry: &StoredEntry,
@@ -228,6 +233,7 @@ impl<'a> SeedProcess<'a> {
     fn attach(&mut self, seed: &Seed) {
         self.signals.reread_config_for(&self.options.args.config, &seed.handle());
 
+        // There is an event log only with `--http`, and only that needs routes.
         let event_log = self.startup.sinks.followed.clone();
         let routes = event_log.map(|event_log| http::seed_routes(seed.handle(), event_log));
         self.startup.attach_node(seed.handle(), routes, service_status::of_seed);
@@ -263,8 +269,8 @@ impl<'a> SeedProcess<'a> {
     }
 }
 
-/// Finds this seed's entry in the seed list. Waits while the seed has no address to advertise, or
-/// no listed name leads to that address.
+/// Finds this seed's *entry*: the IP address or host name under which the seed list has it. Waits
+/// while the seed has no address to advertise, or no listed name leads to that address.
 async fn find_entry(
     options: &SeedOptions,
     config: &SeedConfig,
@@ -285,7 +291,8 @@ async fn find_entry(
     let me = own_address::find(advertise, listen, network.seeds(), startup).await?;
     check_listed(options, config, stored_entry, me)?;
 
-    // If CONFIG has no entry for this seed, its entry in the last list on its disk serves.
+    // A seed that CONFIG has dropped uses its entry in the last list on its disk, because the
+    // others need its vote for the new list. `--force-new-network` does not use that last list.
     let former = if config.forces_new_network { None } else { stored_entry.former_entry(me) };
     let transport = &port.platform.transport;
     let show_wait = |why: &str| startup.show_wait(why);
@@ -293,6 +300,8 @@ async fn find_entry(
         own_entry::find_myself(transport, me, network, former, &startup.log, show_wait).await;
     let entry = listed.map_err(|error| ExitReason::usage(in_file(&error, &options.args.config)))?;
 
+    // A name that only DNS links to this seed may be wrong. The caller needs `me` to check it again
+    // later.
     let is_new_name = entry != me && Some(entry) != former;
     Ok(FoundEntry { entry, looked_up: is_new_name.then_some(me) })
 }

@@ -213,8 +213,9 @@ impl Signals {
 
     /// Awaits `stop`, which stops the node cleanly after a first request to stop.
     ///
-    /// A second signal aborts the wait, unless it arrives within `SAME_SIGNAL` of the first. Then
-    /// `log_undone_work` runs for a moment, and the result is an error.
+    /// A second signal aborts the stop: `log_undone_work` gets a moment to log what the node leaves
+    /// unfinished, and the result is an error. A signal within `SAME_SIGNAL` of the first does not
+    /// count.
     pub async fn wait_for_stop(
         &mut self,
         log: &LogHandle,
@@ -225,7 +226,7 @@ impl Signals {
         // systemd shows the service as stopping from now on.
         notify(&["STOPPING=1"]);
 
-        // A terminal that closes now is no second request to stop.
+        // The terminal is no longer watched, so that its closing does not count as a second signal.
         self.terminal = Terminal::default();
 
         let first_request = tokio::time::Instant::now();
@@ -234,7 +235,8 @@ impl Signals {
             tokio::select! {
                 ended = &mut stop => return ended.map_err(ExitReason::running),
                 () = self.stop_requested(log, node_log) => {
-                    // `timeout` and terminals signal both a process and its group.
+                    // The program `timeout` and terminals signal both a process and its group, so
+                    // one request may arrive twice.
                     let is_duplicate = first_request.elapsed() < SAME_SIGNAL;
                     if !is_duplicate {
                         let _ = tokio::time::timeout(LAST_LOG_TIME, log_undone_work).await;

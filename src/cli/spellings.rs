@@ -54,15 +54,17 @@ pub(super) fn split_address(args: &mut Vec<OsString>, command: &Command) {
     }
 }
 
-/// Replaces `--peers A B` by `--peers A,B`.
+/// Replaces `--peers A B` by `--peers A,B`, which is the form that the parser takes.
 ///
-/// If no other argument is the peer's own address, the last address after `--peers` is. It then
-/// stays an argument of its own.
+/// In `peer --peers A B C` no other argument is the peer's own address, so `C` is. It then stays an
+/// argument of its own.
 pub(super) fn join_peers(args: &mut Vec<OsString>, command: &Command) {
     let Some(option) = args.iter().position(|arg| arg == "--peers") else { return };
     let first = option + 1;
     let mut further = args.iter().skip(first + 1).take_while(|arg| is_peer_address(arg)).count();
 
+    // `further` counts the addresses after the first. The last one is not joined if the command
+    // line has no own address without them.
     if further > 0 {
         let mut other_args = args.clone();
         other_args.drain(first + 1..=first + further);

@@ -59,12 +59,13 @@ pub(super) struct Startup {
     /// Tasks that do the node's work while no node runs. They end when this is dropped.
     tasks: Tasks<()>,
     /// Keeps the port bound for the next node.
-    spare: Option<Port>,
+    spare_port: Option<Port>,
 }
 
 impl Startup {
-    /// Binds the HTTP port, and begins to serve it and to report to systemd, although no node runs
-    /// yet. `listener` is the port for links, which is returned for the node.
+    /// Binds the HTTP port, and begins to serve it and to report to systemd before the node runs,
+    /// so that no supervisor kills a process that starts slowly. `gate` has the access rules for
+    /// HTTP. `listener` is the port for links, which is returned for the node.
     pub async fn begin(
         common: &Common,
         listener: TcpListener,
@@ -74,13 +75,16 @@ impl Startup {
     ) -> Result<(Self, Port), ExitReason> {
         let Starting { role, me, seeds, has_console } = starting;
 
-        // Only the console and HTTP clients can follow the log's events.
+        // Only the console and HTTP clients follow the log's events live, so only they need an
+        // `EventLog`.
         let is_followed = has_console || common.http.is_some();
         let followed = is_followed.then(|| EventLog::new(common.log_level.into()));
         let sinks = Log {
             followed,
             sink: Arc::new(log_handle.clone()),
             is_of_program: true,
+            // Adding a message's origin to its line takes time, so it is skipped if the level hides
+            // that line.
             names_origins: Severity::Info <= common.log_level.into(),
             ..Log::default()
         };
@@ -89,7 +93,8 @@ impl Startup {
         let (mut port, http, source) = match common.http {
             None => (Port::from(listener), None, None),
             Some(at) if common.shares_port() => {
-                // Until the node runs, a task passes the HTTP connections of the shared port on.
+                // Links and HTTP use one port. Until the node accepts connections there, a task
+                // does, and passes those of HTTP to the server.
                 let (port, streams) = Port::shared(listener);
                 tasks.spawn(port.pass_on_others()?);
                 (port, Some(at), Some(Source::Shared(streams)))
@@ -110,7 +115,7 @@ impl Startup {
         let log = NodeLog::new(sinks.clone(), role, me);
         let status = watch::Sender::default();
         let mut startup =
-            Self { log, sinks, role, me, http, stages, api, status, tasks, spare: None };
+            Self { log, sinks, role, me, http, stages, api, status, tasks, spare_port: None };
         startup.report_status();
         startup.log_http();
         Ok((startup, port))
@@ -180,7 +185,7 @@ impl Startup {
 
     /// Keeps the port bound beyond the end of the node that gets it.
     pub fn keep_port(&mut self, port: &Port) -> io::Result<()> {
-        self.spare = Some(port.try_clone()?);
+        self.spare_port = Some(port.try_clone()?);
         Ok(())
     }
 
@@ -193,7 +198,7 @@ impl Startup {
         self.stages.hold_requests();
         self.report_status();
 
-        self.spare.take().ok_or_else(|| io::ErrorKind::NotConnected.into())
+        self.spare_port.take().ok_or_else(|| io::ErrorKind::NotConnected.into())
     }
 
     /// Drops the spare port, so that the port is free once the node has ended. Returns the parts
@@ -222,12 +227,13 @@ struct Server {
 }
 
 impl Api {
-    /// Starts the threads and the task that serve the connections from `source`. Without a source
-    /// there is no API.
+    /// Starts the threads and the task that serve HTTP connections from `source`. `stages` supplies
+    /// the routes, which change as the node starts and stops. Without a source there is no API.
     fn start(source: Option<Source>, stages: &Stages) -> Result<Self, ExitReason> {
         let Some(source) = source else { return Ok(Self(None)) };
 
-        // Each lane (a class of requests) has a runtime of its own.
+        // Each *lane* has a runtime of its own, so that it does not wait for the others: new
+        // connections and health probes, requests about locks, and all other requests.
         let threads = [
             Threads::start("http-front", 1)?,
             Threads::start("http-claims", 1)?,
@@ -244,13 +250,13 @@ impl Api {
         let (report_stopped, stopped) = oneshot::channel();
 
         let task = task::spawn_on(threads[0].handle(), async move {
-            let shared =
+            let shared_port =
                 http::serve_stages(source, current_routes, lanes.clone(), stop_requested).await;
             let _ = report_stopped.send(());
 
             // A port that is shared with links is open until the node has ended. Its requests get
             // 503 meanwhile.
-            if let Some(source) = shared {
+            if let Some(source) = shared_port {
                 http::serve_stages(source, refusing_routes, lanes, close_requested).await;
             }
         });

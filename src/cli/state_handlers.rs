@@ -38,9 +38,10 @@ pub(super) async fn follow(
     }
 }
 
-/// Runs the command whenever the state differs from that of the last run, and repeats a failed run
-/// after a growing pause. `changes` wakes this loop at each event of the stream. Returns only with
-/// an error that waiting will not end.
+/// The main loop of `on members` and `on key`: runs the user's command whenever the members or the
+/// value differ from those of the last run. A failed run is repeated after a growing pause.
+/// `changes` wakes this loop at each event of the peer. Returns only with an error that a retry
+/// cannot mend.
 async fn converge(
     mut client: Client,
     subject: &Subject<'_>,
@@ -51,8 +52,8 @@ async fn converge(
     let mut retry_at: Option<Instant> = None;
     let mut repeats = 0;
     loop {
-        // Wait for a change, or for the repetition of a failed run. The first run needs no quiet
-        // period.
+        // Wait for a change, or for the repetition of a failed run. With `--quiet-period` a burst
+        // of changes has to end first, except before the first run.
         tokio::select! {
             _ = changes.changed() => if let Some(period) = run.quiet_period && last_state.is_some() {
                 wait_for_quiet(&mut changes, period).await;
@@ -61,15 +62,17 @@ async fn converge(
         }
 
         let state = read_state(&mut client, subject, &mut changes).await?;
+        // Concurrent values of the key cause one warning for each new state.
         if let Some(conflict) = state.conflict.as_ref()
             && last_state.as_ref() != Some(&state)
         {
             warn("peer", conflict);
         }
 
-        // The same state needs no run, unless the last run has failed and its pause is over. A
-        // failed run may have done half of its work, so an earlier success does not count after it.
-        let is_same = last_state.as_ref().is_some_and(|last| last.essence == state.essence);
+        // The same state needs no run, unless its last run has failed and the pause is over. Only
+        // the last run is compared: a failed one may have half undone an earlier success.
+        let is_same =
+            last_state.as_ref().is_some_and(|last| last.compared_part == state.compared_part);
         let state = last_state.insert(state);
         let is_retry_due = retry_at.is_some_and(|at| at <= Instant::now());
         if is_same && !is_retry_due {
@@ -112,7 +115,7 @@ async fn read_state(
     }
 }
 
-/// Runs the command once, with `state` on its stdin.
+/// Runs the command of `on members` or `on key` once, with `state` on its stdin.
 ///
 /// A `lock` inside the command may wait for a long time. Once it has its grant, it checks with this
 /// handler whether `state` is still the present one (`input_check`). If it is not, the run counts
@@ -126,9 +129,10 @@ async fn run_once(
 ) -> std::io::Result<()> {
     // The command's environment gets the kind of the event, and the member or the key.
     let change = changes.borrow().last.clone();
+    let key_exists = state.compared_part.is_some();
     let kind = match subject {
         Subject::Members(_) => change["change"].as_str().unwrap_or("list"),
-        Subject::Key(_) if state.essence.is_some() => "value",
+        Subject::Key(_) if key_exists => "value",
         Subject::Key(_) => "absent",
     };
     let detail = match subject {
@@ -137,7 +141,8 @@ async fn run_once(
     };
     let input = state.input.as_bytes();
 
-    // On a machine without loopback the command runs without the check.
+    // `lock` asks over a loopback port, whose address it gets in a variable. Without loopback the
+    // command runs without the check.
     let Some(check) = InputCheck::start().await else {
         return job::run(&run.program, &Event { kind, details: &[detail] }, input).await;
     };
@@ -150,7 +155,7 @@ async fn run_once(
             // A state that cannot be read counts as changed.
             let is_outdated = async {
                 let present = subject.read(client, changes).await;
-                !present.is_ok_and(|present| present.essence == state.essence)
+                !present.is_ok_and(|present| present.compared_part == state.compared_part)
             };
             match check.answer(is_outdated).await {
                 Ok(is_outdated) => was_outdated |= is_outdated,
@@ -163,7 +168,7 @@ async fn run_once(
         () = answer_checks => {}
     }
 
-    // The command may have succeeded all the same, because a shell around `lock` may hide its exit
-    // code.
+    // `lock` refuses to run with an outdated input, but a script around it may hide that and
+    // succeed. So the handler reports the failure itself.
     if was_outdated { Err(std::io::Error::other("its input was outdated")) } else { Ok(()) }
 }

@@ -131,8 +131,9 @@ impl Guard {
     }
 
     /// Runs a command to its end. `words` are its program and arguments, and `variables` are added
-    /// to its environment. The command is ended with all its processes if the permit runs out, or
-    /// if the parent is killed.
+    /// to its environment. `permit` is the condition for it to go on, such as a held lock. If that
+    /// runs out, or the parent of this process is killed, the command is ended with all its
+    /// processes.
     pub async fn run(
         &mut self,
         words: &[OsString],
@@ -140,6 +141,7 @@ impl Guard {
         rules: &Rules,
         permit: &mut impl Permit,
     ) -> End {
+        // Nothing is started if the parent has already ended.
         let (program, arguments) = match words.split_first() {
             Some(command) if !self.parent.has_ended() => command,
             _ => return End { code: HUNG_UP, was_revoked: false, work: Work::NotBegun },
@@ -147,10 +149,11 @@ impl Guard {
         let mut command = Command::new(program);
         command.args(arguments).envs(variables.iter().cloned());
 
-        // Only a terminal needs the command in the parent's process group. Elsewhere the end of the
-        // command could orphan that group, and the system would send it SIGHUP if one of its
-        // processes is stopped.
-        match self.parent.spawn(&mut command, has_terminal()) {
+        // The command joins the parent's process group only at a terminal, where it needs that
+        // group to use the terminal. Under cron or `setsid` its end would orphan the group, and the
+        // system sends SIGHUP to a newly orphaned group that has a stopped process.
+        let joins_parent_group = has_terminal();
+        match self.parent.spawn(&mut command, joins_parent_group) {
             Ok(processes) => self.supervise(Run::new(processes), rules, permit).await,
             Err(error) => {
                 warn("peer", &format!("cannot run {}: {error}", program.display()));
@@ -161,22 +164,26 @@ impl Guard {
         }
     }
 
-    /// Watches a running command until it and its processes have ended, or until the rules let the
-    /// remaining processes go on.
+    /// Watches a running command until it and its child processes have ended, or until the rules
+    /// let those children go on without it.
     ///
-    /// Ending the processes has two steps: SIGTERM, and SIGKILL after the grace time. The permit
-    /// can demand SIGKILL earlier.
+    /// It ends them all after a request to stop, after the end of the parent, or if the `permit`
+    /// (such as a held lock) runs out. They get SIGTERM, and SIGKILL after `rules.grace`. The
+    /// permit can demand SIGKILL earlier.
     async fn supervise(&mut self, mut run: Run, rules: &Rules, permit: &mut impl Permit) -> End {
         let clock = Clock::start();
         while run.processes.reap() {
             let now = clock.now();
-            let due_signal = permit.check();
+            let permit_signal = permit.check();
+            let is_permit_over = permit_signal.is_some();
+            // Once the command has ended, its children get the time `rules.linger` to end by
+            // themselves.
             let has_lingered = run.has_lingered(now, rules.linger);
-            let must_end = run.is_stop_requested || due_signal.is_some() || self.parent.has_ended();
+            let must_end = run.is_stop_requested || is_permit_over || self.parent.has_ended();
 
             let is_ending = run.kill_at.is_some();
             if !is_ending && (must_end || has_lingered) {
-                // The command has ended by itself, and has left processes behind.
+                // The command has exited, and not by a signal, but some of its children still run.
                 let has_only_leftovers = !must_end && !run.processes.was_killed;
                 if has_only_leftovers && !rules.ends_leftovers {
                     break;
@@ -185,13 +192,13 @@ impl Guard {
                     warn("peer", LEFTOVERS_ENDED);
                 }
 
-                run.was_revoked = due_signal.is_some() && run.is_command_running();
+                run.was_revoked = is_permit_over && run.is_command_running();
                 run.kill_at = Some(now + rules.grace);
                 run.terminate_all();
             }
 
             let is_grace_over = run.kill_at.is_some_and(|at| at <= now);
-            if is_grace_over || due_signal == Some(Signal::Kill) {
+            if is_grace_over || permit_signal == Some(Signal::Kill) {
                 run.processes.signal_all(Signal::Kill);
             }
 
