@@ -203,6 +203,8 @@ impl Setup {
         }
 
         let contacts = self.listed_contacts()?;
+        // An earlier node with the same data directory or address may still be starting or
+        // stopping.
         let (place, guard) = self.wait_for_place().await;
         let (port, me, network) = self.open_port(Role::Peer, place).await?;
 
@@ -234,6 +236,7 @@ impl Setup {
     pub async fn seed(mut self) -> Result<Seed, StartError> {
         #[cfg(feature = "durable")]
         let has_disk = self.data_dir.is_some();
+        // Without that feature, only the simulated machine of a test counts as having a disk.
         #[cfg(not(feature = "durable"))]
         let has_disk = self.platform.place().is_some();
         if self.has_keys() && !has_disk {
@@ -242,11 +245,14 @@ impl Setup {
             );
         }
 
+        // An earlier node with the same data directory or address may still be starting or
+        // stopping.
         let (place, guard) = self.wait_for_place().await;
         let (port, me, network) = self.open_port(Role::Seed, place).await?;
         let launch = self.launch(guard)?;
 
-        // The seed list may have this seed under a host name. A name that is new is kept on disk.
+        // The seed list may have this seed under a host name in place of `me`. A name that the disk
+        // does not have yet is stored, so that the next start does not depend on DNS.
         let stored_entry = self.read_stored_entry().await?;
         let entry = own_entry(&port, me, &network, &stored_entry).await?;
         let is_new_name = entry != me && stored_entry.former_entry(me) != Some(entry);
@@ -313,15 +319,19 @@ impl Setup {
 
     /// Binds the node's port. Returns the port, the address to which others connect, and the
     /// network.
+    ///
+    /// The port carries two things to the node: `place`, the lock that orders the starts and stops
+    /// with one data directory or address, and the file in which `set_seeds` keeps its list.
     async fn open_port(
         &mut self,
         role: Role,
         place: Place,
     ) -> Result<(Port, Addr, Network), StartError> {
-        // A mistake in the settings must not reach the disk, so they are checked first.
+        // `recall_seeds` may store the settings, so they are checked first.
         self.named_network()?;
 
-        // The disk may have a newer list of seeds, from which the network is then built.
+        // `set_seeds` may have left a newer list on the disk, which then replaces that of the
+        // settings.
         #[cfg(feature = "durable")]
         let given_seeds = self.recall_seeds().await?;
         let network = self.named_network()?;
@@ -365,8 +375,8 @@ impl Setup {
     }
 }
 
-/// Finds the entry that the seed at `me` has in the seed list: its address, the name on its disk,
-/// or the name that leads to its address. Waits until DNS has such a name.
+/// Finds the *entry* under which the seed list has the seed at `me`: that address, the host name on
+/// its disk, or a listed name that resolves to that address. Waits until DNS has such a name.
 async fn own_entry(
     port: &Port,
     me: Addr,
@@ -380,7 +390,7 @@ async fn own_entry(
     }
 
     // A seed that the settings no longer list may start if the last list on its disk has it. The
-    // other seeds need it to agree on a list without it.
+    // other seeds need its vote for the list that removes it.
     let former = stored_entry.former_entry(me);
     if former.is_none() && !network.may_list(me) {
         return Err(InvalidConfig::NotASeed(me).into());

@@ -147,13 +147,15 @@ impl TestNetwork {
         #[cfg(feature = "durable")]
         {
             setup.test_disk = Some(machine.disk.clone());
-            // In a strict network only the application's own `data_dir` turns the disk on.
+            // In a network from `strict`, only the application's own `data_dir` turns the disk on.
+            // Otherwise it is always on, and as it is in memory, any path will do.
             if !self.is_strict {
                 setup = setup.data_dir("");
             }
         }
 
-        // With this flag a peer with keys fails to start, because it could never join those seeds.
+        // *Plain* seeds have no keys, so a peer with keys could never join them. With this flag it
+        // fails to start instead.
         setup.has_plain_seeds = self.is_strict && self.has_plain_seeds.load(Ordering::Relaxed);
 
         match self.seeds {

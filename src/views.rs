@@ -123,8 +123,9 @@ pub(crate) struct MarkedMessage {
     pub incomplete: Option<Incomplete>,
 }
 
-/// The last messages in the order of their delivery, at most `most`, each with its flag
-/// `incomplete`. With a `filter`, only its messages count.
+/// Copies the last `most` messages that match `filter`, in the order of their delivery. Each has
+/// its flag `incomplete`, which is set if it was delivered although earlier writes or messages may
+/// be missing.
 pub(crate) fn marked_messages(
     machine: &PeerMachine,
     filter: Option<&TopicFilter>,

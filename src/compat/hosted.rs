@@ -24,17 +24,20 @@ use crate::proto::peer::PeerMachine;
 use crate::proto::seed::SeedMachine;
 
 impl From<PeerCommand> for ToPeerMachine {
-    /// Converts a command of the released interface to the one that the machine takes now.
+    /// Converts a command of the public API of earlier releases to the one that the machine takes
+    /// now.
     ///
-    /// Claims, direct requests and the leave have gained options since the release. A released
-    /// command cannot set them, so they get fixed values here. All other commands pass unchanged.
+    /// Claims, direct requests and the leave have gained options since. An old command cannot set
+    /// them, so they get fixed values here. All other commands pass unchanged.
     fn from(command: PeerCommand) -> Self {
         match command {
-            // The `token` of a released command is the number that its reply repeats. Only that of
+            // The `token` of an old command is the request id that its reply repeats. Only that of
             // `Release` is a fencing token.
             PeerCommand::Claim { token, request: claim } => Self::from(ClaimCommand::Claim {
                 request: RequestId(token),
                 claim,
+                // The claim ends when the peer leaves, and waits for the last holders' writes in
+                // the default way.
                 term: ClaimTerm::Program,
                 data: Some(DataWait::default()),
             }),
@@ -49,7 +52,8 @@ impl From<PeerCommand> for ToPeerMachine {
             }
 
             PeerCommand::Call { token, to, payload } => {
-                // The released command has no kind, so a mark in its payload shows a query.
+                // The old command has no field for the kind, so a query has a special prefix in its
+                // payload.
                 let (kind, payload) = version_10::read_request(payload);
                 Self::from(CallCommand::Call {
                     request: RequestId(token),
@@ -63,6 +67,7 @@ impl From<PeerCommand> for ToPeerMachine {
             PeerCommand::TakeCalls => CallCommand::Serve.into(),
             PeerCommand::Reply { to, payload } => CallCommand::Reply { to, payload }.into(),
 
+            // `posted` counts the program's messages that are still to be published.
             PeerCommand::Leave => Self::Leave { posted: 0 },
             command => Self::Base(command),
         }
@@ -85,10 +90,11 @@ fn failure_of(error: OpenError) -> OpenFailure {
     OpenFailure::check(response).err().unwrap_or(error.into())
 }
 
-/// Converts an input of the released interface to the one that the machines take now. `sender`
-/// finds the process at the other end of a connection.
+/// Converts an input of the public API of earlier releases to the one that the machines take now.
+/// `sender` finds the process at the other end of a connection, because the meaning of one message
+/// depends on its sender.
 ///
-/// The released types are those of protocol version 10. So each connection gets that version, and
+/// The old types are those of protocol version 10. So each connection gets that version, and
 /// its hellos and messages are read with the meanings that they have there.
 fn input_of<C, D: From<C>>(
     input: Input<C>,
@@ -123,9 +129,9 @@ fn released_change(write: SeedWrite) -> Option<SeedChange> {
     }
 }
 
-/// Converts an effect of a machine for a host that uses the released interface, whose hellos,
-/// answers and messages are those of protocol version 10. `released_change` converts one change for
-/// the disk, and leaves it out by returning None.
+/// Converts an effect of a machine for a host that uses the *released* interface, the public API of
+/// earlier releases. Its hellos, answers and messages are those of protocol version 10.
+/// `released_change` converts one change for the disk, and drops it by returning None.
 ///
 /// Returns None for a message that version 10 has no form for, so that it is not sent. It also
 /// returns None for a reply, which the caller has to convert.
@@ -159,8 +165,8 @@ fn released_effect<R, S, K, L>(
     })
 }
 
-/// Runs one turn of a peer for a host that uses the released interface: handles one input, and adds
-/// its effects to `effects` in their released form.
+/// Lets a peer handle one input for a host that uses the *released* interface, the public API of
+/// earlier releases. Adds the effects to `effects` in the types of that interface.
 fn peer_turn(
     peer: &mut PeerMachine,
     now: Time,
@@ -188,7 +194,8 @@ fn peer_turn(
         }
     }
 
-    // With seeds, the joins and removals of the whole turn were collected for one last reply.
+    // With seeds, the released interface reports all joins and removals of one input in one reply.
+    // `convert` has held them back for that.
     let me = peer.address();
     effects.extend(replies.end(me).map(Effect::Reply));
 

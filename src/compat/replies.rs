@@ -115,8 +115,9 @@ impl TurnReplies {
     }
 }
 
-/// Converts a reply of the peer's machine for a host that uses the released interface. None if that
-/// interface has no form for it, so that the reply is left out.
+/// Converts a reply of the peer's machine for a host that uses the *released* interface, the public
+/// API of earlier releases. None if that interface has no such reply, so that the host does not get
+/// it.
 fn single_reply(reply: ToHost) -> Option<PeerReply> {
     Some(match reply {
         ToHost::Published { token, result } => PeerReply::Published { token, result },
@@ -126,8 +127,9 @@ fn single_reply(reply: ToHost) -> Option<PeerReply> {
         ToHost::Registered => PeerReply::Member(MemberEvent::Registered),
         ToHost::Neighbour { peer, is_up } => PeerReply::Member(MemberEvent::of_link(peer, is_up)),
 
-        // The released interface delivers each message once. So only its delivery to the
-        // subscribers that want all messages is passed on.
+        // The machine may deliver a message several times, to different subscribers. The released
+        // interface delivers it once, so `in_turn` picks the one delivery to those that want all
+        // messages.
         ToHost::Delivered(delivered) => PeerReply::Deliver(delivered.in_turn()?.clone()),
 
         // Released replies have plain numbers in place of request ids and fencing tokens.
@@ -141,7 +143,8 @@ fn single_reply(reply: ToHost) -> Option<PeerReply> {
             PeerReply::Claims { token: request.0, claims }
         }
 
-        // A failed direct request has only a text there, and a mark in the payload shows a query.
+        // The released error of a direct request is a plain text. A released request has no field
+        // for its kind, so a query gets a special prefix in its payload.
         ToHost::Call(CallReply::Ended { request, result, .. }) => {
             PeerReply::Replied { token: request.0, result: result.map_err(reason_of) }
         }

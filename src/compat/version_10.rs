@@ -97,11 +97,13 @@ const OFFER: u64 = SIGNAL | 3;
 const ANSWER: u64 = SIGNAL | 4;
 const FETCHING: u64 = SIGNAL | 5;
 
-/// Reads the signal of flow control that an announcement (`Have`) of protocol version 10 carries.
-/// None if it is a real announcement, or if the signal is too short or of an unknown kind.
+/// Reads a *signal*, a message that controls the flow of gossip over a link, from a node of
+/// protocol version 10. That version has no such message, so a signal is disguised as an
+/// announcement (`Have`). None for a real announcement, and for a signal that is too short or of an
+/// unknown kind.
 ///
-/// Version 10 has no message for signals. So the origin tag of each entry is one *word* of eight
-/// bytes: first the kind of the signal, then its fields in order.
+/// Each entry of an announcement has eight bytes that normally name a publisher. In a signal they
+/// are one 64-bit *word*: first the kind of the signal, then its fields in order.
 fn read_signal(have: &[(Tag, Runs)]) -> Option<Signal> {
     // A real announcement names messages, and a signal names none.
     let (_, first_runs) = have.first()?;
@@ -156,8 +158,9 @@ fn words_of(runs: &Runs) -> Vec<u64> {
     [runs.len() as u64].into_iter().chain(pairs).collect()
 }
 
-/// Writes a signal of flow control as an announcement (`Have`), because protocol version 10 has no
-/// message for signals. None for a signal that has no form in that version.
+/// Writes a *signal*, a message that controls the flow of gossip over a link, for a node of
+/// protocol version 10. That version has no such message, so it is disguised as an announcement
+/// (`Have`). None for a signal that has no form in that version.
 fn write_signal(signal: &Signal) -> Option<Broadcast> {
     // A signal is a list of 64-bit words: first its kind, then its fields in order.
     let word = u64::from_be_bytes;
@@ -178,8 +181,8 @@ fn write_signal(signal: &Signal) -> Option<Broadcast> {
         _ => return None,
     };
 
-    // Each word takes the place of an origin tag. Its entry announces no messages, so a node that
-    // knows no signals ignores it.
+    // Each word takes the place of the eight bytes that name a publisher. Its entry announces no
+    // messages, so a node that knows no signals ignores it.
     let entries = words.into_iter().map(|word| (word.to_be_bytes(), Runs::new()));
     Some(Broadcast::Have(entries.collect()))
 }
@@ -271,13 +274,13 @@ fn sent_of_wait(ticket: Ticket) -> u64 {
     ticket << 1 | 1
 }
 
-/// The meaning of a message about claims (locks) of protocol version 10, between a peer and a seed.
-/// None for a request whose lease is out of range. None also for a table between seeds, which has
-/// the same form in all versions.
+/// Converts a message about claims (locks) of protocol version 10, between a peer and a seed, to
+/// its present form. None leaves the message as it is: a request whose lease is out of range, or a
+/// table between seeds, which has the same form in all versions.
 ///
-/// Version 10 has no messages for the line of waiters. A peer reads a lock, or enters its line,
-/// with a request for `NO_TOKEN`. Its `sent` is then no time, but the number of the read or the
-/// ticket, shifted left by one bit.
+/// Version 10 has no messages with which a peer reads a lock (`Read`), or enters or leaves the
+/// queue of its waiters (`Wait`). Both are sent as a vote request for `NO_TOKEN`. Its `sent` is
+/// then no time, but the number of the read or the waiter's ticket, shifted left by one bit.
 fn read_claims(message: Claims) -> Option<Envelope> {
     Some(match message {
         Claims::Request { name, token, lease, list, sent, waits, holds } => {
@@ -286,7 +289,8 @@ fn read_claims(message: Claims) -> Option<Envelope> {
                 return None;
             }
 
-            // Without a token, `holds` shows which of the two questions is meant.
+            // Without a token, `holds` distinguishes a `Read` from a `Wait`, and `waits` carries
+            // the flag of either.
             let message = if token != NO_TOKEN {
                 let token = FencingToken(token);
                 let sent = Time::from_micros(sent);
@@ -299,7 +303,7 @@ fn read_claims(message: Claims) -> Option<Envelope> {
             Envelope::ToVoter { list, message }
         }
 
-        // These two messages of a peer do not carry the number of its seed list.
+        // In version 10 these two lack the number of the peer's seed list, so 0 stands in.
         Claims::Release { name, token, held } => {
             let message = ToVoter::Release { name, token: FencingToken(token), held };
             Envelope::ToVoter { list: 0, message }
@@ -313,8 +317,9 @@ fn read_claims(message: Claims) -> Option<Envelope> {
             read_seed_answer(name, token, sent, vote).into()
         }
         Claims::Free { name, place } => ToClaimant::Free { name, place }.into(),
-        Claims::Table { request, floor, rows } => {
-            ToClaimant::Report(read_report(request?, floor, rows)).into()
+        // A seed's report is disguised as a table, whose field `floor` carries the last ticket.
+        Claims::Table { request, floor: last_ticket, rows } => {
+            ToClaimant::Report(read_report(request?, last_ticket, rows)).into()
         }
     })
 }
@@ -331,15 +336,16 @@ fn read_seed_answer(name: Arc<str>, token: u64, sent: u64, vote: ClaimVote) -> T
         return ToClaimant::Vote { name, token, sent: Time::from_micros(sent), vote };
     }
 
-    // Otherwise `sent` is no time. If its last bit is set, the other bits are the ticket with which
-    // the peer waits in line.
+    // Otherwise `sent` is no time. If its last bit is set, the peer has asked to wait in the lock's
+    // queue (its *line*), and the other bits are its ticket there.
     let answers_wait = sent & 1 == 1;
     if answers_wait {
         return ToClaimant::Line { name, ticket: sent >> 1, state: read_line_state(vote) };
     }
 
-    // It answers a `Read`, and comes from a seed that keeps no lines. Such a seed refuses the
-    // missing token, and its reason shows whether the lock is free.
+    // The peer has asked who holds the lock (`Read`). Only an old seed without queues answers that
+    // here: it takes the question for a vote request, and refuses it. `Held` names the holder.
+    // `Low` objects only to the token 0, so no other peer has the lock.
     let number = sent >> 1;
     match vote {
         ClaimVote::Held { by, token } => {
@@ -396,9 +402,10 @@ fn write_line_state(state: LineState) -> ClaimVote {
 /// number of the peer's seed list. None if that version has no form for the message.
 fn write_to_voter(message: ToVoter, list: u64) -> Option<Claims> {
     Some(match message {
-        // Version 10 has no messages for the line of waiters. So these two are requests for
-        // `NO_TOKEN`, which win no vote. `holds` shows which one is meant. The answer repeats
-        // `sent`, so that field carries the number or the ticket.
+        // Version 10 has no messages to read a lock, or to enter or leave (`stands`) the queue of
+        // its waiters. So both are sent as vote requests for `NO_TOKEN`, which win no vote, and
+        // `holds` shows which is meant. The answer repeats `sent`, so that field carries the read's
+        // number or the waiter's ticket.
         ToVoter::Read { name, number, watches } => Claims::Request {
             name,
             token: NO_TOKEN,
@@ -432,6 +439,7 @@ fn write_to_voter(message: ToVoter, list: u64) -> Option<Claims> {
         }
         ToVoter::Release { name, token, held } => Claims::Release { name, token: token.0, held },
 
+        // Later versions have added these.
         ToVoter::Try(_)
         | ToVoter::ReleaseAfter { .. }
         | ToVoter::ReleaseWith { .. }
@@ -451,19 +459,22 @@ fn write_to_claimant(message: ToClaimant) -> Option<Claims> {
             Claims::Answer { name, token: token.0, sent: sent.micros(), vote }
         }
 
-        // Version 10 has no answer to a release. So this is a vote with a time at which no request
-        // is sent.
+        // Version 10 has no answer to a release. So it is disguised as a vote whose `sent` no real
+        // request has.
         ToClaimant::Released { name, token } => {
             Claims::Answer { name, token: token.0, sent: RELEASED, vote: ClaimVote::Unready }
         }
 
-        // A peer waits in line, or reads a lock, with a request for `NO_TOKEN`. The answer repeats
-        // the `sent` of that request, and its vote stands for the state of the lock.
+        // In version 10 a peer enters the queue of waiters (the *line*), or reads a lock, with a
+        // vote request for `NO_TOKEN`. The answer repeats the `sent` of that request, and its vote
+        // encodes the state of the lock.
         ToClaimant::Line { name, ticket, state } => {
             let vote = write_line_state(state);
             Claims::Answer { name, token: NO_TOKEN, sent: sent_of_wait(ticket), vote }
         }
         ToClaimant::NoRival { name, number } => {
+            // "The least valid token is 1" objects only to the token, so no other peer has the
+            // lock.
             let vote = ClaimVote::Low(1);
             Claims::Answer { name, token: NO_TOKEN, sent: sent_of_read(number), vote }
         }
@@ -472,6 +483,7 @@ fn write_to_claimant(message: ToClaimant) -> Option<Claims> {
             Claims::Answer { name, token: NO_TOKEN, sent: sent_of_read(number), vote }
         }
 
+        // Later versions have added these.
         ToClaimant::NotFree { .. }
         | ToClaimant::VoteAfter { .. }
         | ToClaimant::VoteWith { .. }

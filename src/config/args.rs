@@ -262,7 +262,8 @@ impl Common {
     }
 
     /// Refuses options that would leave a port open to other hosts by accident, or that advertise
-    /// an address which nobody can reach.
+    /// an address which nobody can reach. `self.advertise` is only an IP address given with
+    /// `--advertise`. The parameter is what the node advertises in effect.
     fn check(&self, advertise: &Advertise) -> Result<(), ArgsError> {
         // Beyond loopback, links need a key and HTTP needs a token, unless `--insecure` is given.
         let may_expose_links = self.insecure || self.key_file.is_some();
@@ -518,9 +519,9 @@ impl PeerArgs {
         }
     }
 
-    /// Checks the arguments, reads CONFIG, and returns the peer's settings with the address that
-    /// `advertise` describes. If the IP address has to be looked up, the caller replaces and checks
-    /// `me`.
+    /// Checks the arguments, reads the seed list file (CONFIG), and returns the peer's settings.
+    /// Their own address `me` follows from `advertise`. If that is a name or `auto`, `me` is
+    /// provisional, and the caller replaces and checks it after the lookup.
     pub(crate) fn resolve_with(&self, advertise: &Advertise) -> Result<PeerConfig, ArgsError> {
         if self.max_links < self.links {
             return Err(ArgsError::Links { links: self.links, max_links: self.max_links });

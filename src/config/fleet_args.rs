@@ -306,8 +306,10 @@ pub(crate) enum AttachSyntax {
 }
 
 impl AttachSyntax {
-    /// Chooses the definition before clap runs. The command decides, which is the first word that
-    /// is neither an option nor the value of one.
+    /// Chooses which of three clap definitions parses the arguments of `peer --attach`: that of the
+    /// console's plain commands, that of `lock`, or that of the other commands with options of
+    /// their own (`Fleet`). The command decides, which is the first word that is neither an option
+    /// nor the value of one.
     pub fn of(args: &[OsString]) -> Self {
         // The words after `--` belong to the user's program or text.
         let words: Vec<Cow<'_, str>> = args
@@ -318,8 +320,8 @@ impl AttachSyntax {
             .collect();
         let Some(command) = command_word(&words) else { return Self::Console };
 
-        // `members` and `publish` are also plain commands of the console. Only some options need
-        // the other definition.
+        // `members` and `publish` are also plain commands of the console. They need `Fleet` only
+        // with an option that the console lacks.
         let has_tag = words.iter().any(|word| word == "--tag" || word.starts_with("--tag="));
         let has_publish_option = words.iter().any(|word| {
             ["--topic", "--unordered", "--lines"].contains(&&**word) || word.starts_with("--topic=")
@@ -336,9 +338,11 @@ impl AttachSyntax {
     }
 }
 
-/// The first of the words of `peer --attach` that is neither a long option nor the value of one.
+/// Finds the command among the arguments of `peer --attach`, so that the caller can choose its
+/// parser. It is the first word that is neither a long option nor the value of one.
 fn command_word<'a>(words: &'a [Cow<'_, str>]) -> Option<&'a str> {
-    // The options whose value is the next word.
+    // The options whose value is the next word. Those that neither definition has are added by
+    // name.
     let commands = [AttachArgs::command(), LockArgs::command()];
     let mut with_value: Vec<&str> = commands
         .iter()

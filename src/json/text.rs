@@ -142,8 +142,9 @@ pub(crate) struct Structure {
 }
 
 impl Structure {
-    /// Measures a JSON text without parsing it. A tree takes much more memory than its text, so the
-    /// caller checks these measures before it builds one.
+    /// Counts the objects and the structural bytes of a JSON text, without parsing it. A tree takes
+    /// many times the memory of those bytes, so the caller checks them against its limits before it
+    /// builds one.
     pub fn of(mut json: &[u8]) -> Self {
         let mut structure = Self::default();
         let mut is_in_word = false;
@@ -154,8 +155,8 @@ impl Structure {
                 structure.objects += 1;
             }
 
-            // A string counts as its two quotes. A *word*, which is a number or a literal such as
-            // `true`, counts as one byte.
+            // Content does not count, because it adds no nodes to the tree. So a string counts as
+            // its two quotes, and a *word* (a number, or a literal such as `true`) as one byte.
             let is_word = first.is_ascii_alphanumeric() || matches!(first, b'+' | b'-' | b'.');
             let continues_word = is_word && is_in_word;
             if *first == b'"' {
@@ -196,7 +197,7 @@ fn check_number(text: &str) -> Result<(), NotExactly> {
         return Ok(());
     }
 
-    // A double may be rounded, but not to 0.
+    // A double may be rounded. An underflow to 0, as of `1e-999`, would lose the whole value.
     let is_double = text.contains(['.', 'e', 'E']);
     let was_zero = before.as_ref().is_some_and(Decimal::is_zero);
     let is_zero = after.as_ref().is_some_and(Decimal::is_zero);

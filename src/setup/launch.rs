@@ -58,11 +58,11 @@ impl Launch {
     ) -> Result<Prepared<PeerMachine>, StartError> {
         #[cfg(feature = "durable")]
         if let Some(dir) = self.dir.clone() {
-            let load = move |launch: &Self, platform: &Platform, earlier| {
-                // Opening the data locks the directory, so that no other node creates an identity
-                // there.
+            let load = move |launch: &Self, platform: &Platform, earlier_security| {
+                // The data is opened first, because that locks the directory. So no other node
+                // creates an identity there while `security` reads or creates this one's.
                 let disk = Disk::open_replica(&dir)?;
-                let security = launch.security(earlier, &config.network)?;
+                let security = launch.security(earlier_security, &config.network)?;
                 Ok((Peer::load(config, platform, security.as_ref(), disk)?, security))
             };
             return self.on_other_thread(port, load).await;
@@ -88,11 +88,11 @@ impl Launch {
     ) -> Result<Prepared<SeedMachine>, StartError> {
         #[cfg(feature = "durable")]
         if let Some(dir) = self.dir.clone() {
-            let load = move |launch: &Self, platform: &Platform, earlier| {
-                // Opening the data locks the directory, so that no other node creates an identity
-                // there.
+            let load = move |launch: &Self, platform: &Platform, earlier_security| {
+                // The data is opened first, because that locks the directory. So no other node
+                // creates an identity there while `security` reads or creates this one's.
                 let disk = Disk::open_registry(&dir)?;
-                let security = launch.security(earlier, &config.network)?;
+                let security = launch.security(earlier_security, &config.network)?;
                 if is_new_name {
                     keep_own_name(&dir, config.me)?;
                 }
@@ -116,8 +116,9 @@ impl Launch {
         Ok(Prepared { port, start, _launch: self })
     }
 
-    /// Runs `load` on a thread that may block. `load` gets the port's earlier security, and returns
-    /// the loaded node with its own security.
+    /// Runs `load`, which reads a node from its disk, on a thread that may block. A `Security` is
+    /// the keys and the identity for the links. `load` gets the one that an earlier node of this
+    /// process has left in the port, and returns the one to use now.
     #[cfg(feature = "durable")]
     async fn on_other_thread<M: Hosted>(
         self,
@@ -133,9 +134,9 @@ impl Launch {
         let platform = port.platform.clone();
         let earlier = port.security.take();
 
-        // The thread holds this `Launch`, whose guard keeps the next start waiting even if the
-        // caller gives up. It comes last in the result, so that an abandoned result closes the disk
-        // first.
+        // This `Launch` holds the lock that keeps the next start with this directory waiting. It
+        // moves to the thread, so the lock lasts even if this future is dropped. A tuple drops its
+        // fields in order, so an unused result closes the disk before it frees the lock.
         let loading = port.platform.unblock(move || (load(&self, &platform, earlier), self));
         let (loaded, launch) = loading.await.map_err(not_read)?;
 

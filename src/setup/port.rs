@@ -42,6 +42,7 @@ impl Setup {
             clock: self.platform.clock(),
             ..Log::default()
         };
+        // A seed's own host name may appear in DNS only after its start.
         if role == Role::Seed {
             self.wait_for_listed_names(network, &log).await;
         }
