@@ -66,11 +66,12 @@ pub fn run(options: Options, rng_seed: u64, least: Severity) -> io::Result<()> {
     send_remaining_gossip(&mut node, &clock, batch_time, least)
 }
 
-/// Called when stdin has ended. Sends the gossip that is still batched or held back by the rate
-/// limit, as it becomes due.
+/// Called when stdin has ended, so that the node does not exit with gossip unsent. Runs its timers
+/// until two kinds of gossip are sent:
 ///
-/// A batch is awaited for at most `batch_time`. Payloads that are held back were acknowledged to
-/// clients, so the node waits for all of them.
+/// - A batch, which the machine still collects. The node waits for it for at most `batch_time`.
+/// - Payloads that the rate limit holds back. Clients already have an acknowledgement for them, so
+///   the node waits for all of them.
 fn send_remaining_gossip(
     node: &mut Node,
     clock: &Clock,
@@ -80,6 +81,7 @@ fn send_remaining_gossip(
     let mut out = Vec::new();
     let mut deadline = clock.now() + batch_time;
     loop {
+        // `end` sends all queued frames, and returns false while a batch is being collected.
         let is_batching = !node.end(clock.now(), &mut out);
         let awaits_batch = is_batching && clock.now() < deadline;
         if !awaits_batch && !node.has_unsaid() {
@@ -89,7 +91,7 @@ fn send_remaining_gossip(
         write(node, &mut out, least)?;
         std::thread::sleep(time_until_wake(node, clock).min(deadline.since(clock.now())));
 
-        // A payload that was held back may start a new batch in this tick.
+        // A payload that was held back may start a new batch in this tick, which gets its own time.
         let had_held_back = node.has_unsaid();
         node.tick(clock.now(), &mut out);
         if had_held_back {
@@ -97,6 +99,7 @@ fn send_remaining_gossip(
         }
     }
 
+    // Before the exit, send what has become due meanwhile, and all frames that are still queued.
     node.tick(clock.now(), &mut out);
     node.end(clock.now(), &mut out);
     write(node, &mut out, least)
@@ -106,8 +109,9 @@ fn time_until_wake(node: &Node, clock: &Clock) -> Duration {
     node.wake_at().map_or(IDLE, |at| at.since(clock.now()))
 }
 
-/// Starts the thread that reads stdin, and returns the queue of its lines. The queue closes at the
-/// end of the input, or after a read error.
+/// Starts the thread that reads stdin, so that the node can wait for a line with a timeout. Returns
+/// the queue of its lines, which closes at the end of the input, or after a read error. A line
+/// beyond `MAX_LINE` arrives in several parts.
 fn read_lines() -> io::Result<mpsc::Receiver<io::Result<String>>> {
     let (sender, lines) = mpsc::sync_channel(WAITING);
     std::thread::Builder::new().name("stdin".to_owned()).spawn(move || {

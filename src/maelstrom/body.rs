@@ -5,7 +5,7 @@ use std::fmt::Display;
 
 use serde_json::{Map, Value};
 
-use super::delivery::DeliveryMark;
+use super::delivery::DeliveryHeader;
 use super::workload::Workload;
 
 type Body = Map<String, Value>;
@@ -68,7 +68,7 @@ pub(super) enum Call {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Frames {
     pub frames: Vec<Value>,
-    pub mark: Option<DeliveryMark>,
+    pub header: Option<DeliveryHeader>,
     /// Whether the sender requests an acknowledgement even if nothing is lost.
     pub requests_ack: bool,
     /// For each node, in address order, the number of its newest message that the sender received
@@ -148,8 +148,8 @@ impl Call {
             return Ok(Call::Answer);
         }
 
-        // An invalid `msg_id` is reported before any other field. The fields of an unsupported type
-        // do not matter.
+        // Of several errors the sender gets one, in this order: an unsupported type, an invalid
+        // `msg_id`, any other field.
         let call = Fields { kind, body }.read(workload);
         let is_unsupported = call.as_ref().is_err_and(|error| error.code == UNSUPPORTED);
         let has_invalid_id = body.get("msg_id").is_some_and(|id| !id.is_u64());
@@ -198,15 +198,16 @@ impl Fields<'_> {
     fn frames(&self) -> Result<Frames, MaelstromError> {
         Ok(Frames {
             frames: self.list("frames")?,
-            mark: self.body.get("mark").and_then(DeliveryMark::read),
+            header: self.body.get("mark").and_then(DeliveryHeader::read),
             requests_ack: self.body.get("asks").and_then(Value::as_bool).unwrap_or_default(),
             held: self.numbers("held"),
             clocks: self.numbers("clocks"),
         })
     }
 
-    /// Parses the fields that the body's type needs. The last three types are those that nodes send
-    /// to each other for their machines.
+    /// Parses the fields that the body's type needs (docs/reference/maelstrom.md lists them).
+    /// `frames`, `relay` and `relayed` come from other nodes, and carry the traffic of the peers'
+    /// protocol.
     fn read(&self, workload: Option<Workload>) -> Result<Call, MaelstromError> {
         Ok(match self.kind {
             "init" => self.init()?,
@@ -220,6 +221,7 @@ impl Fields<'_> {
             }
             "add" => self.add(workload)?,
             "generate" => Call::Generate,
+            // No workload of this node has keys.
             "read" if self.body.contains_key("key") => {
                 return Err(MaelstromError::unsupported("reads of a key"));
             }

@@ -34,8 +34,8 @@ const REORDER_WINDOW: Duration = Duration::from_millis(400);
 /// A body counts as lost if the other node's messages still do not ack it after this
 /// time.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
-/// Round trip for which the time limits here are made, with its variation. On a slower network a
-/// *slack* is added to them.
+/// Round trip for which the time limits here are made, with its variation. On a slower network
+/// extra time, the *slack*, is added to them.
 const USUAL_ROUND_TRIP: Duration = Duration::from_millis(400);
 /// The slack until a round trip is measured.
 const FIRST_SLACK: Duration = Duration::from_secs(2);
@@ -68,7 +68,7 @@ const MAX_OUT_OF_ORDER: usize = 256;
 
 /// The delivery header of a body: its sequence number and the sender's acks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct DeliveryMark {
+pub(super) struct DeliveryHeader {
     /// Identifies the sender's run. Sequence numbers restart with each run.
     run_id: u64,
     /// The sequence number, from 1. 0 marks a bare ack, which is not itself acknowledged.
@@ -82,9 +82,9 @@ pub(super) struct DeliveryMark {
     beyond: SortedSet<u64>,
 }
 
-impl DeliveryMark {
-    /// Parses the mark of a body, a list of numbers in the order of the fields. `None` if it is
-    /// missing or malformed.
+impl DeliveryHeader {
+    /// Parses the field `mark` of a body, a list of numbers in the order of this struct's fields.
+    /// `None` if it is missing or malformed.
     pub fn read(json: &Value) -> Option<Self> {
         let numbers: Vec<u64> =
             json.as_array()?.iter().map(Value::as_u64).collect::<Option<_>>()?;
@@ -172,7 +172,7 @@ struct Route {
     /// The sent bodies that wait for their ack, by sequence number.
     unacked: SortedMap<u64, UnackedBody>,
     /// The acks for the other node's bodies. Each body to that node carries them.
-    received: DeliveryMark,
+    received: DeliveryHeader,
     gap: Option<Gap>,
     /// When recovery mode ends.
     recovery_until: Time,
@@ -180,8 +180,8 @@ struct Route {
     recovery_ack_at: Option<Time>,
     /// When to send an ack that the other node explicitly requested.
     requested_ack_at: Option<Time>,
-    /// Whether the other node is older, and so may be the hub.
-    is_older: bool,
+    /// Whether the other node is older than this one. The hub is the oldest node.
+    other_may_be_hub: bool,
     /// When the last message arrived directly.
     last_direct: Time,
     /// The relay node to use while no message arrives directly.
@@ -193,9 +193,9 @@ struct Route {
     /// Load as a leaky bucket: the time at which it will be empty. Each frame adds
     /// [`LOAD_PER_FRAME`].
     load: Time,
-    clock: Option<RemoteClock>,
+    remote_clock: Option<RemoteClock>,
     /// Time by which an answer may be later than on a usual network.
-    slack: Duration,
+    timeout_slack: Duration,
 }
 
 /// Bodies to send directly to node `to`, and also through each of the `relays`.
@@ -209,22 +209,25 @@ pub(super) struct Parcel {
 impl Route {
     /// Whether nothing has arrived directly for a while.
     fn is_silent(&self, now: Time) -> bool {
-        now.since(self.last_direct) >= ACK_TIMEOUT + self.slack
+        now.since(self.last_direct) >= ACK_TIMEOUT + self.timeout_slack
     }
 
-    /// Records the path over which a body has arrived: directly, or through a `relay`. Bodies to
-    /// that node then take the same path.
+    /// Called for each message body from the other node. If the body has come through a third node,
+    /// the `relay`, then bodies to that node also use this relay from now on (the *detour*). If it
+    /// has come directly, the detour ends.
     fn record_path(&mut self, now: Time, relay: Option<&str>) {
         if let Some(relay) = relay {
-            // If the direct path worked a moment ago, do not switch to the relay.
+            // A relayed body is also sent directly, so it proves no partition. If the direct path
+            // has worked a moment ago, no detour is needed.
             if now.since(self.last_direct) >= REORDER_WINDOW {
                 self.use_detour(now, relay);
             }
             return;
         }
 
-        // If a partition has healed, retransmit now, because the next scheduled attempt may be
-        // seconds away. The newest bodies may still be on their way.
+        // The first direct body after a silence with losses shows that a partition has healed.
+        // Retransmit now, because the next scheduled attempt may be seconds away. Bodies that were
+        // sent a moment ago are exempt, since they may still arrive.
         let has_healed = self.is_silent(now) && self.is_recovering(now);
         if has_healed {
             for body in self.unacked.values_mut() {
@@ -259,7 +262,7 @@ impl Route {
     /// Schedules the ack for a new body, if it requests one.
     fn schedule_ack(&mut self, now: Time, requests_ack: bool) {
         let deadline = requests_ack.then_some(now + REQUESTED_ACK_DELAY);
-        if self.is_older {
+        if self.other_may_be_hub {
             // Each body from the hub restarts the timer, so only the last of a burst is acked.
             self.requested_ack_at = deadline;
         } else {
@@ -274,13 +277,13 @@ impl Route {
     fn overdue_at(&self) -> Option<Time> {
         // This mirrors `schedule_ack`. The hub acks in time for the first request, and another node
         // only for the last body.
-        let awaited = if self.is_older {
+        let awaited = if self.other_may_be_hub {
             self.unacked.values().find(|body| body.requests_ack)
         } else {
             self.unacked.values().next_back().filter(|body| body.requests_ack)
         };
 
-        let deadline = awaited?.sent_at + ACK_TIMEOUT + self.slack;
+        let deadline = awaited?.sent_at + ACK_TIMEOUT + self.timeout_slack;
         (deadline >= self.recovery_until).then_some(deadline)
     }
 
@@ -292,7 +295,7 @@ impl Route {
     /// body may have arrived while its ack is still pending.
     fn enter_recovery(&mut self, now: Time) {
         if !self.is_recovering(now) {
-            self.retransmit_all_at(now + RETRANSMIT_BACKOFF.first + self.slack);
+            self.retransmit_all_at(now + RETRANSMIT_BACKOFF.first + self.timeout_slack);
         }
         self.recovery_until = now + RECOVERY_TIME;
     }
@@ -313,33 +316,37 @@ impl Route {
         self.recovery_ack_at = Some(self.recovery_ack_at.map_or(deadline, |at| at.min(deadline)));
     }
 
-    /// Records the sequence number of a received body, and schedules the ack that a loss or a gap
-    /// needs. Returns whether the body is new: false for a duplicate or a bare ack.
-    fn record_received(&mut self, now: Time, mark: &DeliveryMark) -> bool {
-        // Sequence numbers restart with each run of the other node.
-        if self.received.receiver_run_id != mark.run_id {
+    /// Records the sequence number of a received message body, so that later bodies acknowledge it.
+    /// Acks normally travel with other traffic, so this schedules a separate one only on a sign of
+    /// loss. Returns true for new frames, and false for a duplicate or a *bare ack*, which has no
+    /// frames.
+    fn record_received(&mut self, now: Time, header: &DeliveryHeader) -> bool {
+        // Sequence numbers restart when the other node restarts, so the acks of its earlier run are
+        // void.
+        if self.received.receiver_run_id != header.run_id {
             self.received =
-                DeliveryMark { receiver_run_id: mark.run_id, ..DeliveryMark::default() };
+                DeliveryHeader { receiver_run_id: header.run_id, ..DeliveryHeader::default() };
         }
 
-        let is_bare_ack = mark.number == 0;
+        let is_bare_ack = header.number == 0;
         if is_bare_ack {
             return false;
         }
 
-        // A duplicate means that the other node did not get the ack.
+        // A duplicate means that the other node did not get the ack. That loss starts recovery
+        // mode, in which every body is acked soon and unacked ones are retransmitted.
         let is_duplicate =
-            mark.number <= self.received.up_to || self.received.beyond.contains(&mark.number);
+            header.number <= self.received.up_to || self.received.beyond.contains(&header.number);
         if is_duplicate {
             self.enter_recovery(now);
             self.ack_by(now + RECOVERY_ACK_DELAY);
             return false;
         }
 
-        self.add_to_acks(now, mark.number);
+        self.add_to_acks(now, header.number);
 
-        // In recovery mode every body is acked. Outside it, a gap is reported only if it lasts,
-        // because bodies may overtake each other.
+        // Outside recovery mode, a gap in the numbers is reported only if it lasts, because bodies
+        // may overtake each other. Once the gap is filled, its report is cancelled.
         if self.is_recovering(now) {
             self.ack_by(now + RECOVERY_ACK_DELAY);
         } else if self.gap.is_some() {
@@ -350,11 +357,13 @@ impl Route {
         true
     }
 
-    /// Adds a new sequence number to the acks, and notes whether a gap remains before it.
+    /// Adds the sequence number of a newly received body to the acks for the other node: all
+    /// numbers `up_to` one, and single numbers `beyond` it. While a number in between is missing,
+    /// `self.gap` records since when, so that the loss can be reported and finally given up.
     fn add_to_acks(&mut self, now: Time, number: u64) {
-        let DeliveryMark { up_to, beyond, .. } = &mut self.received;
+        let DeliveryHeader { up_to, beyond, .. } = &mut self.received;
 
-        // Numbers that follow the cumulative ack without a gap become part of it.
+        // Numbers that directly follow `up_to` become part of it.
         beyond.insert(number);
         while beyond.remove(&up_to.saturating_add(1)) {
             *up_to += 1;
@@ -362,7 +371,8 @@ impl Route {
             self.gap = None;
         }
 
-        // If there are too many selective acks, give up on the oldest missing bodies.
+        // Every body carries `beyond`, so its size is limited. The oldest missing bodies are given
+        // up.
         while beyond.len() > MAX_OUT_OF_ORDER {
             *up_to = beyond.pop_first().unwrap_or(*up_to);
         }
@@ -395,10 +405,10 @@ impl Route {
 
     /// Handles the other node's acks. Removes the bodies that it has received, and starts recovery
     /// if one of the remaining ones is lost.
-    fn handle_acks(&mut self, now: Time, mark: &DeliveryMark) {
-        self.unacked.retain(|number, _| *number > mark.up_to && !mark.beyond.contains(number));
+    fn handle_acks(&mut self, now: Time, header: &DeliveryHeader) {
+        self.unacked.retain(|number, _| *number > header.up_to && !header.beyond.contains(number));
 
-        let highest_acked = mark.beyond.last().copied().unwrap_or(mark.up_to);
+        let highest_acked = header.beyond.last().copied().unwrap_or(header.up_to);
         if !self.is_recovering(now) && self.has_lost_body(now, highest_acked) {
             self.enter_recovery(now);
             self.retransmit_all_at(now);
@@ -409,7 +419,7 @@ impl Route {
     /// takes less time if a later body was acked.
     fn has_lost_body(&self, now: Time, highest_acked: u64) -> bool {
         self.unacked.iter().any(|(number, body)| {
-            let waited = now.since(body.sent_at + self.slack);
+            let waited = now.since(body.sent_at + self.timeout_slack);
             let is_overtaken = *number < highest_acked;
             waited >= ACK_TIMEOUT || (is_overtaken && waited >= REORDER_WINDOW)
         })
@@ -425,11 +435,12 @@ impl Route {
         times.into_iter().flatten().min()
     }
 
-    /// Runs the due timers of the route to node `to`. Returns the retransmissions or the bare ack
-    /// to send, if there are any.
+    /// Runs the due timers for the traffic with node `to`. Returns the message bodies to send, if
+    /// any: retransmissions, or a *bare ack*, which has no frames. Bodies are retransmitted only in
+    /// *recovery mode*, which lasts for a while after each detected loss.
     ///
-    /// `run_id` identifies this node's run. `others` lists all other nodes, which may serve as
-    /// relays around a partition.
+    /// `run_id` identifies this node's process. `others` lists all other nodes. During a partition
+    /// one of them may relay the bodies, and is then the *detour*.
     fn run_timers(
         &mut self,
         now: Time,
@@ -439,8 +450,8 @@ impl Route {
     ) -> Option<Parcel> {
         self.drop_expired(now);
 
-        // A missing ack or a silent node may mean a partition. Then retransmissions also search for
-        // a detour.
+        // An overdue ack or a silent node may mean a partition. Then retransmissions also search
+        // for a detour.
         let is_overdue = self.overdue_at().is_some_and(|at| at <= now);
         let may_search = self.detour.is_none() && self.next_search <= now;
         let searches_detour = may_search && (is_overdue || self.is_silent(now));
@@ -452,16 +463,18 @@ impl Route {
             self.retransmit_all_at(now);
         }
 
+        // An ack is due if the other node has requested one, or after a sign of loss. The latter
+        // ack reports any gap in the received numbers, and is repeated while that gap lasts.
         let is_requested_ack_due = self.requested_ack_at.take_if(|at| *at <= now).is_some();
         let is_recovery_ack_due = self.recovery_ack_at.take_if(|at| *at <= now).is_some();
         if is_recovery_ack_due {
             self.note_gap_report(now);
         }
 
-        // If a retransmission was in vain and the relay is silent, the detour does not work any
-        // more.
+        // If a body needs a second retransmission and the relay is silent, the detour does not work
+        // any more.
         let Retransmission { mut bodies, is_repeated } = self.take_due_retransmissions(now);
-        if is_repeated && now.since(self.last_relayed) >= ACK_TIMEOUT + self.slack {
+        if is_repeated && now.since(self.last_relayed) >= ACK_TIMEOUT + self.timeout_slack {
             self.detour = None;
         }
 
@@ -489,8 +502,10 @@ impl Route {
         self.unacked.values().any(|body| body.is_due(now, self.recovery_until))
     }
 
-    /// Returns the bodies that are due for retransmission, oldest first, and schedules their next
-    /// attempts with a growing backoff.
+    /// Returns the unacknowledged message bodies that are due for retransmission, oldest first, and
+    /// schedules their next attempts with a growing backoff. The result also shows whether an
+    /// earlier retransmission was in vain, so that the caller can give up a relay that does not
+    /// work.
     fn take_due_retransmissions(&mut self, now: Time) -> Retransmission {
         let mut retransmission = Retransmission::default();
         for (number, body) in &mut self.unacked {
@@ -505,7 +520,8 @@ impl Route {
             }
 
             body.retransmissions += 1;
-            body.retransmit_at = now + RETRANSMIT_BACKOFF.after(body.retransmissions) + self.slack;
+            body.retransmit_at =
+                now + RETRANSMIT_BACKOFF.after(body.retransmissions) + self.timeout_slack;
 
             retransmission.is_repeated |= body.retransmissions > 1;
             retransmission.bodies.push(OutgoingBody {
@@ -517,22 +533,25 @@ impl Route {
         retransmission
     }
 
-    /// Builds the JSON of a body that is sent now. It gets the present acks, and the clocks from
-    /// which the other node measures the round trip.
+    /// Builds the JSON of a message body that is sent now. Besides its frames, it gets the acks for
+    /// all bodies received so far, and the clocks from which the other node measures the round
+    /// trip.
     fn encode(&mut self, now: Time, run_id: u64, body: OutgoingBody) -> Value {
-        // This body carries an ack, so no bare ack is needed. If there is a gap, keep the timer,
-        // because the missing bodies may never arrive.
+        // This body carries the acks, so the timers for a separate ack are cancelled. But while the
+        // received numbers have a gap, that timer has to report it again, and finally to give it
+        // up.
         if self.gap.is_none() {
             self.recovery_ack_at = None;
         }
         self.requested_ack_at = None;
 
-        let mark = DeliveryMark { run_id, number: body.number, ..self.received.clone() };
-        let mut json = json!({"type": "frames", "frames": body.frames, "mark": mark.json()});
+        let header = DeliveryHeader { run_id, number: body.number, ..self.received.clone() };
+        let mut json = json!({"type": "frames", "frames": body.frames, "mark": header.json()});
 
-        // The echo of the other node's clock is advanced by the time for which this node has kept
-        // it. So that time does not count as part of the round trip.
-        let echo = self.clock.map(|clock| {
+        // The other node subtracts the echo of its clock from its present time. The echo is
+        // advanced by the time for which this node has kept it, so that only the time on the
+        // network remains.
+        let echo = self.remote_clock.map(|clock| {
             let kept_for = now.millis() - clock.arrived_at.millis();
             clock.millis.saturating_add(kept_for)
         });
@@ -569,11 +588,11 @@ impl Deliveries {
 
     /// Returns the route to a node, which is created at its first use.
     fn route(&mut self, to: &str) -> &mut Route {
-        let is_older = self.others.iter().take(self.older).any(|other| other == to);
+        let other_may_be_hub = self.others.iter().take(self.older).any(|other| other == to);
         let slack = self.slack();
         self.routes.entry(to.to_owned()).or_insert_with(|| Route {
-            is_older,
-            slack,
+            other_may_be_hub,
+            timeout_slack: slack,
             ..Route::default()
         })
     }
@@ -588,7 +607,7 @@ impl Deliveries {
     /// the sender's clock in milliseconds, and the second is its echo of this node's clock.
     pub fn measure(&mut self, now: Time, from: &str, clocks: &[u64]) {
         // The next bodies to the sender echo its clock.
-        self.route(from).clock =
+        self.route(from).remote_clock =
             clocks.first().map(|&millis| RemoteClock { millis, arrived_at: now });
 
         // The estimate rises at once, and falls by an eighth of the difference.
@@ -601,20 +620,21 @@ impl Deliveries {
 
         let slack = self.slack();
         for route in self.routes.values_mut() {
-            route.slack = slack;
+            route.timeout_slack = slack;
         }
     }
 
-    /// Wraps frames for node `to` in a numbered body, and keeps them until they are acknowledged.
-    /// `wants_ack` requests an ack even outside recovery mode.
+    /// Wraps frames for node `to` in a numbered message body, and keeps a copy for retransmission
+    /// until it is acknowledged. Acks normally wait for other traffic; `wants_ack` requests a
+    /// timely one.
     pub fn send(&mut self, now: Time, to: &str, frames: Vec<Value>, wants_ack: bool) -> Parcel {
         let run_id = self.run_id;
         let route = self.route(to);
 
-        // The hub, which sends to younger nodes, requests no acks on a busy route. That saves
-        // messages.
+        // The hub, which forwards all gossip, saves messages by requesting no acks on a busy route.
+        // A receiver of steady traffic detects a partition anyway, when that traffic stops.
         let mut requests_ack = wants_ack;
-        if wants_ack && !route.is_older {
+        if wants_ack && !route.other_may_be_hub {
             let is_busy = route.add_load(now, frames.len());
             requests_ack = !is_busy;
         }
@@ -631,36 +651,40 @@ impl Deliveries {
             frames: frames.clone(),
             requests_ack,
             sent_at: now,
-            retransmit_at: now + RETRANSMIT_BACKOFF.first + route.slack,
+            retransmit_at: now + RETRANSMIT_BACKOFF.first + route.timeout_slack,
             retransmissions: 0,
         };
         route.unacked.insert(number, unacked);
 
         let body = route.encode(now, run_id, OutgoingBody { number, frames, requests_ack });
+        // During a partition the body also goes through a third node, the detour.
         let relays = route.detour.clone().into_iter().collect();
         Parcel { to: to.to_owned(), bodies: vec![body], relays }
     }
 
-    /// Processes the delivery header of a body from node `from`, received directly or through a
-    /// `relay`. Returns whether its frames are new, so that the machine should get them.
+    /// Processes the header of a message body from node `from`: its acks for this node's bodies,
+    /// and its own sequence number. The body has arrived directly, or through a third node, the
+    /// `relay`. Returns false if it has no new frames, so that no duplicate reaches the peer's
+    /// machine.
     pub fn receive(
         &mut self,
         now: Time,
         from: &str,
         relay: Option<&str>,
-        mark: &DeliveryMark,
+        header: &DeliveryHeader,
         requests_ack: bool,
     ) -> bool {
         let run_id = self.run_id;
         let route = self.route(from);
         route.record_path(now, relay);
 
-        // Acks for another run of this node do not refer to the present sequence numbers.
-        if mark.receiver_run_id == run_id {
-            route.handle_acks(now, mark);
+        // If this node has restarted, the acks may still be for the sequence numbers of its earlier
+        // run.
+        if header.receiver_run_id == run_id {
+            route.handle_acks(now, header);
         }
 
-        let is_new = route.record_received(now, mark);
+        let is_new = route.record_received(now, header);
         if is_new {
             route.schedule_ack(now, requests_ack);
         }
@@ -724,11 +748,11 @@ mod tests {
     }
 
     fn hear(to: &mut Deliveries, now: Time, from: &str, body: &Value) -> bool {
-        to.receive(now, from, None, &mark(body), body["asks"] == true)
+        to.receive(now, from, None, &header(body), body["asks"] == true)
     }
 
-    fn mark(body: &Value) -> DeliveryMark {
-        DeliveryMark::read(&body["mark"]).unwrap()
+    fn header(body: &Value) -> DeliveryHeader {
+        DeliveryHeader::read(&body["mark"]).unwrap()
     }
 
     fn frames(number: u64) -> Vec<Value> {
@@ -852,14 +876,20 @@ mod tests {
         assert_eq!((again.bodies.len(), again.relays), (1, vec!["a".to_owned(), "b".to_owned()]));
         // It arrives over `b`, and so does the answer.
         let now = START + ACK_TIMEOUT * 2;
-        assert!(hub.receive(now, "c", Some("b"), &mark(&again.bodies[0]), true));
+        assert!(hub.receive(now, "c", Some("b"), &header(&again.bodies[0]), true));
         let answer = hub.due(now + REQUESTED_ACK_DELAY).remove(0);
         assert_eq!((answer.to.as_str(), answer.relays), ("c", vec!["b".to_owned()]));
-        node.receive(now + REQUESTED_ACK_DELAY, "hub", Some("b"), &mark(&answer.bodies[0]), false);
+        node.receive(
+            now + REQUESTED_ACK_DELAY,
+            "hub",
+            Some("b"),
+            &header(&answer.bodies[0]),
+            false,
+        );
         let next = node.send(now + REQUESTED_ACK_DELAY, "hub", frames(2), true);
         assert_eq!(next.relays, ["b"]);
         // Once something arrives directly, the partition has healed.
-        node.receive(now + ACK_TIMEOUT, "hub", None, &mark(&answer.bodies[0]), false);
+        node.receive(now + ACK_TIMEOUT, "hub", None, &header(&answer.bodies[0]), false);
         assert!(node.send(now + ACK_TIMEOUT, "hub", frames(3), true).relays.is_empty());
     }
 }

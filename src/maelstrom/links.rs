@@ -69,8 +69,9 @@ pub(super) struct NodeLinks {
     hub_delay: Duration,
     delivery: Deliveries,
     /// Detects lost gossip in a full mesh. `None` if there is a hub.
-    sightings: Option<Sightings>,
-    /// The sender of the last frames, if they arrived directly.
+    mesh_sightings: Option<Sightings>,
+    /// The sender of the last frames, if they arrived directly. `note_delivery` compares it with a
+    /// message's origin.
     direct_sender: Option<Addr>,
 }
 
@@ -94,11 +95,11 @@ pub(super) struct ReceivedFrames<C> {
 
 impl NodeLinks {
     /// Creates the connection table of the node at `me`. `all` has the name and the address of each
-    /// node.
+    /// node. `run_id` distinguishes this process from all others, and from its own restarts.
     ///
-    /// `run_id` has to be globally unique. `hub_delay` is how long gossip to an older node
-    /// (one with a lower address) is held for batching. `has_hub` is true if one node forwards all
-    /// gossip, and false in a full mesh.
+    /// With `has_hub`, the oldest node (the one with the lowest address) forwards all gossip, and
+    /// gossip on its way there is held for `hub_delay` to form batches. Without it the nodes form a
+    /// full mesh, in which each sends directly to all others.
     pub fn new(
         me: Addr,
         run_id: u64,
@@ -113,7 +114,7 @@ impl NodeLinks {
         // `names` is sorted by address, so the oldest node comes first.
         let others = names.iter().filter(|(addr, _)| **addr != me);
         let others = others.map(|(_, name)| name.clone()).collect();
-        let older = names.range(..me).count();
+        let older_count = names.range(..me).count();
 
         Self {
             me,
@@ -122,11 +123,14 @@ impl NodeLinks {
             conn_names: SortedMap::new(),
             conns: SortedMap::new(),
             opening: SortedMap::new(),
+            // Incoming connections get odd numbers.
             last_incoming: 1,
             queues: SortedMap::new(),
             hub_delay,
-            delivery: Deliveries::new(run_id, others, older),
-            sightings: (!has_hub).then(Sightings::default),
+            delivery: Deliveries::new(run_id, others, older_count),
+            // A full mesh requests no acks, and detects lost gossip by other nodes' reports
+            // instead.
+            mesh_sightings: (!has_hub).then(Sightings::default),
             direct_sender: None,
         }
     }
@@ -135,7 +139,7 @@ impl NodeLinks {
     pub fn wake_at(&self) -> Option<Time> {
         let next_queue = self.queues.values().map(|queue| queue.due).min();
         let next_open_timeout = self.opening.values().copied().min();
-        let next_loss = self.sightings.as_ref().and_then(Sightings::wake_at);
+        let next_loss = self.mesh_sightings.as_ref().and_then(Sightings::wake_at);
         [next_queue, next_open_timeout, self.delivery.wake_at(), next_loss]
             .into_iter()
             .flatten()
@@ -155,12 +159,16 @@ impl NodeLinks {
         failures
     }
 
-    /// Returns the bodies to send now: queued frames that are due, acks and retransmissions. If
-    /// `flush_all` is set, every queue is flushed regardless of its deadline.
+    /// Returns the message bodies to send now, by receiver: queued frames that are due, acks and
+    /// retransmissions. With `flush_all`, every queue is sent regardless of its deadline.
+    ///
+    /// Nodes detect lost gossip in one of two ways. If a hub forwards all gossip, they request
+    /// acks. In a full mesh, acks would double the cost of a broadcast. There each node reports
+    /// which gossip it has, and `mesh_sightings` collects those reports.
     pub fn due(&mut self, now: Time, flush_all: bool) -> Vec<Parcel> {
-        // Gossip that another node has received, and that is still missing here, may need a detour
-        // through that node.
-        if let Some(sightings) = &mut self.sightings {
+        // If the node `holder` has gossip that has not arrived here in time, this node may be cut
+        // off from the origin. Then `holder` can relay between the two.
+        if let Some(sightings) = &mut self.mesh_sightings {
             for LostGossip { origin, holder } in sightings.take_lost(now) {
                 if let Some(origin) = self.names.get(&origin) {
                     self.delivery.report_missing(now, origin, &holder);
@@ -173,16 +181,15 @@ impl NodeLinks {
         let mut parcels = Vec::new();
         for name in receivers {
             let Some(queue) = self.queues.remove(&name) else { continue };
-            // In a full mesh, acks would double the cost of a broadcast. Sightings detect a loss
-            // there.
-            let wants_ack = queue.needs_ack && self.sightings.is_none();
+            // Acks are requested only outside a full mesh.
+            let wants_ack = queue.needs_ack && self.mesh_sightings.is_none();
             parcels.push(self.delivery.send(now, &name, queue.frames, wants_ack));
         }
         parcels.extend(self.delivery.due(now));
 
-        // In a full mesh, each body lists the newest message that came directly from each origin.
-        // Its receiver detects its own losses by that list.
-        if let Some(sightings) = &self.sightings {
+        // This node's own report: the number of the newest message that came directly from each
+        // origin.
+        if let Some(sightings) = &self.mesh_sightings {
             let held: Value =
                 self.names.keys().map(|origin| sightings.newest_direct(origin)).collect();
             for body in parcels.iter_mut().flat_map(|parcel| &mut parcel.bodies) {
@@ -194,7 +201,7 @@ impl NodeLinks {
 
     /// Records that the machine delivered a gossip message from the most recently received frames.
     pub fn note_delivery(&mut self, origin: Addr, number: u64) {
-        if let Some(sightings) = &mut self.sightings {
+        if let Some(sightings) = &mut self.mesh_sightings {
             let is_direct = self.direct_sender == Some(origin);
             sightings.note_arrival(origin, number, is_direct);
         }
@@ -209,8 +216,9 @@ impl NodeLinks {
         text
     }
 
-    /// Carries out an effect of the machine on its connections, by queueing the frame that stands
-    /// for it. Returns an input for the machine if the effect fails immediately.
+    /// Carries out an effect of the peer's machine on a connection. Maelstrom has no connections,
+    /// so each effect becomes a frame in the queue for the other node. Returns an input for the
+    /// machine if the effect fails immediately.
     pub fn perform<C, R, K>(&mut self, now: Time, effect: Effect<R, K>) -> Option<Input<C>> {
         match effect {
             Effect::Open { conn, to, hello, within, .. } => {
@@ -220,7 +228,8 @@ impl NodeLinks {
                     return Some(Input::OpenFailed { conn, error: OpenError::Unreachable.into() });
                 };
 
-                // The answer gets more time if the network is slow or loses messages.
+                // `overdue` fails the connection unless its answer arrives in time. That time is
+                // longer if the network is slow or loses messages.
                 let within = self.delivery.reply_timeout(now, &node, within);
                 self.remember(conn, ConnName { node, number: conn, is_opened_here: true });
                 self.opening.insert(conn, now + within);
@@ -240,6 +249,7 @@ impl NodeLinks {
             Effect::Send { conn, message } => self.send(now, &[conn], &message),
             Effect::SendMany { conns, message } => self.send(now, &conns, &message),
             Effect::Close { conn } => {
+                // A close is not urgent, so it may wait to share a message with other frames.
                 self.queue(now, conn, "close", &[], BATCH_DELAY);
                 self.forget(conn);
             }
@@ -248,11 +258,12 @@ impl NodeLinks {
         None
     }
 
-    /// Encodes a message of the machine once, and queues it for each of these connections.
+    /// Encodes a message of the peer's machine once, and queues it for each of these connections.
     fn send(&mut self, now: Time, conns: &[Conn], message: &Envelope) {
-        // Maelstrom counts messages, so two kinds are left out. `Flow` is needless, because its
-        // links have no limit, and without such a signal no offer is made. `Custody` is needless,
-        // because its nodes never leave.
+        // Maelstrom rates a node by its number of messages, so two needless kinds are dropped.
+        // `Flow` is flow control, but Maelstrom's links have no limit, and a machine that gets no
+        // `Flow` simply pushes its payloads. `Custody` lets a leaving peer pass on its data, but
+        // Maelstrom's nodes never leave.
         if matches!(message, Envelope::Flow(_) | Envelope::Custody(_)) {
             return;
         }
@@ -262,7 +273,8 @@ impl NodeLinks {
             return;
         }
 
-        // The loss of gossip or of a digest must be detected quickly.
+        // Gossip and anti-entropy digests request an ack, so that their loss is detected quickly.
+        // The loss of other frames shows only when later traffic does not acknowledge them.
         let needs_ack = matches!(
             message,
             Envelope::Base(
@@ -271,8 +283,8 @@ impl NodeLinks {
             )
         );
         for conn in conns {
-            let wait = self.wait(*conn, message);
-            self.queue(now, *conn, "say", &bytes, wait);
+            let delay = self.batching_delay(*conn, message);
+            self.queue(now, *conn, "say", &bytes, delay);
             if needs_ack
                 && let Some(name) = self.conn_names.get(conn)
                 && let Some(queue) = self.queues.get_mut(&name.node)
@@ -283,7 +295,7 @@ impl NodeLinks {
     }
 
     /// Returns how long a message may be held for batching with others to the same node.
-    fn wait(&self, conn: Conn, message: &Envelope) -> Duration {
+    fn batching_delay(&self, conn: Conn, message: &Envelope) -> Duration {
         let Envelope::Base(message) = message else { return BATCH_DELAY };
         match message {
             Message::Broadcast(Broadcast::Gossip(_)) => {
@@ -335,8 +347,8 @@ impl NodeLinks {
         }
     }
 
-    /// Turns the frames of a body from node `src` into machine inputs. The body has arrived
-    /// directly, or through a `relay`.
+    /// Turns the frames in a message body from node `src` into inputs for the peer's machine. The
+    /// body has arrived directly, or through a third node, the `relay`.
     ///
     /// A duplicate body is ignored. Malformed frames are skipped, and the error for the last one is
     /// returned.
@@ -354,8 +366,9 @@ impl NodeLinks {
             return received;
         };
 
-        // Only a direct body shows the round trip. Sightings also count only from a directly
-        // reachable sender, since it may have to act as a relay.
+        // Only a direct body measures the round trip to `src`. Its list of the gossip that `src`
+        // has (`held`) also counts only then: this node may use `src` as a relay for gossip that it
+        // lacks, and so has to reach `src` directly.
         if relay.is_none() {
             self.direct_sender = Some(from);
             self.note_sightings(now, src, from, &body.held);
@@ -365,8 +378,8 @@ impl NodeLinks {
         }
 
         // Retransmissions and relays cause duplicates, which the machine must not get.
-        if let Some(mark) = &body.mark {
-            let is_new = self.delivery.receive(now, src, relay, mark, body.requests_ack);
+        if let Some(header) = &body.header {
+            let is_new = self.delivery.receive(now, src, relay, header, body.requests_ack);
             if !is_new {
                 return received;
             }
@@ -386,7 +399,7 @@ impl NodeLinks {
     /// Notes which messages of third nodes the node `src`, at the address `from`, has received.
     /// `held` has the number of its newest message from each node, in address order.
     fn note_sightings(&mut self, now: Time, src: &str, from: Addr, held: &[u64]) {
-        let Some(sightings) = &mut self.sightings else { return };
+        let Some(sightings) = &mut self.mesh_sightings else { return };
         for (&origin, &number) in self.names.keys().zip(held) {
             if origin != self.me && origin != from {
                 sightings.note_sighting(now, origin, number, src);
@@ -394,8 +407,9 @@ impl NodeLinks {
         }
     }
 
-    /// Handles one frame from the node `src`, which has the address `from`. A frame opens a
-    /// connection, answers an open request, carries a message (`say`), or closes a connection.
+    /// Turns one frame from the node `src`, which has the address `from`, into an event of a
+    /// connection. Maelstrom has no connections, so frames emulate them: a frame opens one, answers
+    /// an open request, carries a message (`say`), or closes one.
     ///
     /// Returns the input for the machine, if there is one, or the reason for which the frame is
     /// skipped.
@@ -406,6 +420,7 @@ impl NodeLinks {
         frame: &Value,
     ) -> Result<Option<Input<C>>, String> {
         let Frame { number, is_from_opener, kind, bytes } = Frame::parse(frame)?;
+        // Each side numbers the connections that it opens, so a number alone is ambiguous.
         let is_opened_here = !is_from_opener;
         let name = ConnName { node: src.to_owned(), number, is_opened_here };
         let conn = self.conns.get(&name).copied();
@@ -421,8 +436,8 @@ impl NodeLinks {
                 Ok(Some(Input::Received { conn, message }))
             }
             ("close", Some(conn)) => Ok(Some(self.closed_by_other(conn))),
-            // The connection is closed here, but the other node still uses it. Send `close` again,
-            // with a deadline that has passed already.
+            // The connection is closed here, but the other node would use it for ever. So `close`
+            // is sent again, at once: `Time::default()` is a deadline in the past.
             ("say" | "answer", None) => {
                 let close = json!([number, is_opened_here, "close", ""]);
                 self.queue_for_node(src.to_owned(), close, Time::default());

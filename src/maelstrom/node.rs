@@ -210,23 +210,24 @@ impl Node {
         self.started.as_ref().is_some_and(|node| !node.outbox.is_empty())
     }
 
-    /// Handles a message from `src`, which is a client or another node, and sends the reply or the
-    /// error if one is due.
+    /// Parses and serves a message from `src`, which is a client or another node, and sends the
+    /// reply or the error if one is due. Maelstrom's `init` message gives this node its name, so
+    /// any message before it has to wait.
     fn handle_message(&mut self, now: Time, src: &str, body: &Map<String, Value>) {
         let is_init = body.get("type").and_then(Value::as_str) == Some("init");
         if !is_init {
-            // This node answers nothing before `init` has named it.
             if self.started.is_none() {
                 self.hold_until_init(src, body);
                 return;
             }
 
-            // Maelstrom adds its nodes one after another. Only another message than `init` shows
-            // that all of them exist, so that the machine may send to them.
+            // Maelstrom adds its nodes one after another, and ignores a node that sends to one not
+            // yet added. So the peer's machine starts only now: a message other than `init` shows
+            // that all nodes exist.
             self.start_machine(now);
         }
 
-        let workload = self.started.as_ref().and_then(|node| node.elements.kind());
+        let workload = self.started.as_ref().and_then(|node| node.elements.workload());
         let reply = match Call::read(body, workload) {
             Ok(Call::Answer) => return,
             Ok(Call::Init { name, all }) => self.init(name, all).map(Some),
@@ -275,8 +276,9 @@ impl Node {
         }
     }
 
-    /// Handles `init`, which gives this node its `name` and lists `all` nodes. Creates the machine
-    /// and its links, but does not start the machine yet. Returns the reply.
+    /// Serves Maelstrom's `init`, which gives this node its `name` and lists `all` nodes. Creates
+    /// the peer's machine and its links, and returns the reply. The machine does not start yet,
+    /// because the other nodes may not exist.
     fn init(&mut self, name: String, mut all: Vec<String>) -> Result<Value, MaelstromError> {
         // A repeated `init` changes nothing.
         if let Some(node) = &self.started {
@@ -287,7 +289,7 @@ impl Node {
         }
 
         // The machine knows only addresses, so each node gets one by its place in the sorted list.
-        // A lower address counts as older. Shorter names come first, so that n2 is older than n10.
+        // All nodes sort alike, by length first, so that n2 comes before n10.
         all.push(name.clone());
         sort_by(&mut all, |one, other| (one.len(), one).cmp(&(other.len(), other)));
         all.dedup();
@@ -297,8 +299,9 @@ impl Node {
         };
         let config = self.config_of(me, &addresses);
 
-        // A batching delay above the default trades latency for fewer messages. In that case, also
-        // delay gossip to the hub, by a quarter of the excess.
+        // With batching, the first node is the hub, which forwards all gossip. A batching delay
+        // above the default asks for fewer messages at the cost of latency. Then gossip on its way
+        // to the hub is batched too, for a quarter of the excess.
         let hub_delay = self.options.batch.saturating_sub(DEFAULT_BATCH) / 4;
         let has_hub = !self.options.batch.is_zero();
         let run_id = self.rng.random();
@@ -307,7 +310,7 @@ impl Node {
 
         let mut elements = Elements::default();
         if let Some(workload) = self.options.workload {
-            elements.hint(workload);
+            elements.set_workload_if_unknown(workload);
         }
 
         let others = all.into_iter().filter(|other| *other != name).collect();
@@ -346,8 +349,9 @@ impl Node {
             .max_links(max_links)
     }
 
-    /// Carries out a request from `src` after `init`, and returns the body of its reply. The
-    /// traffic between the machines of two nodes gets no reply.
+    /// Carries out a request from `src` after `init`, and returns the body of its reply. Most
+    /// requests are those of Maelstrom's clients (docs/reference/maelstrom.md). `Frames`, `Relay`
+    /// and `Relayed` carry the traffic between the peer machines of two nodes, and get no reply.
     fn serve(
         &mut self,
         now: Time,
@@ -359,9 +363,10 @@ impl Node {
         };
 
         let reply = match request {
-            // The machine chooses its own overlay. The request only shows the workload.
+            // The proposed topology is ignored, because the machine chooses its own links. But the
+            // request shows which workload runs, and that decides the form of the reply to `read`.
             Call::Topology => {
-                node.elements.hint(Workload::Broadcast);
+                node.elements.set_workload_if_unknown(Workload::Broadcast);
                 json!({"type": "topology_ok"})
             }
             Call::Echo(echo) => json!({"type": "echo_ok", "echo": echo}),
@@ -395,7 +400,7 @@ impl Node {
                 self.receive_frames(now, src, None, &body);
                 return Ok(None);
             }
-            // `src` may be cut off from `to`, and uses this node as a detour.
+            // `src` may be cut off from `to`, so this node forwards its bodies.
             Call::Relay { to, bodies } => {
                 if node.others.contains(&to) {
                     self.send(&to, json!({"type": "relayed", "from": src, "bodies": bodies}));
@@ -414,8 +419,8 @@ impl Node {
         Ok(Some(reply))
     }
 
-    /// Serves `gossip_round`: sends all elements to a few random nodes, as many as the fanout.
-    /// Returns the reply.
+    /// Serves `gossip_round`, with which a client triggers one round of gossip by hand: this node
+    /// sends its whole set to as many random nodes as the fanout. Returns the reply.
     fn round(&mut self) -> Value {
         let Some(node) = &mut self.started else { return Value::Null };
         node.stats.rounds += 1;
@@ -427,7 +432,8 @@ impl Node {
             chosen.push(candidates.swap_remove(index));
         }
 
-        // An empty set is not sent. The reply counts the chosen nodes all the same.
+        // An empty set is not sent. `peers_contacted` is documented to count the chosen nodes even
+        // then.
         let elements = node.elements.all();
         if !elements.is_empty() {
             for other in &chosen {
@@ -473,9 +479,9 @@ impl Node {
         }
     }
 
-    /// Feeds the machine all queued inputs, including those that its effects produce, and carries
-    /// out those effects. When no input is left, the machine publishes the payloads of the outbox,
-    /// until its rate limit refuses one.
+    /// Feeds the peer's machine all queued inputs, including those that its effects produce, and
+    /// carries out those effects. When no input is left, the machine publishes the clients'
+    /// payloads that wait in the outbox, until its rate limit refuses one.
     fn run_machine(&mut self, now: Time) {
         let Some(node) = &mut self.started else { return };
         while let Some(input) = node.inputs.pop_front().or_else(|| node.outbox.next(now)) {
@@ -486,7 +492,7 @@ impl Node {
                     Effect::Reply(ToHost::Delivered(delivered)) => {
                         node.receive(&delivered.message.gossip)
                     }
-                    // Events about a limit are throttled to one an hour.
+                    // `counted` lets only one event an hour through for each exceeded limit.
                     Effect::Log(event) => {
                         self.out.extend(event.counted(now, &mut node.drops).map(Out::Event));
                     }
@@ -494,6 +500,7 @@ impl Node {
                     Effect::Persist { batch, .. } => {
                         node.inputs.push_back(Input::Persisted { batch });
                     }
+                    // The outbox removes the payload, or pauses if the rate limit has refused it.
                     Effect::Reply(ToHost::Published { result, .. }) => {
                         node.outbox.answered(now, result.err());
                     }
@@ -568,7 +575,7 @@ impl Node {
 impl RunningNode {
     /// Answers a read: all elements, or the sum of the counter.
     fn read(&self) -> Result<Value, MaelstromError> {
-        Ok(match self.elements.kind() {
+        Ok(match self.elements.workload() {
             Some(Workload::GSet) => json!({"type": "read_ok", "value": self.elements.all()}),
             Some(Workload::GCounter | Workload::PnCounter) => {
                 json!({"type": "read_ok", "value": self.sum()?})
@@ -581,7 +588,7 @@ impl RunningNode {
 
     /// Creates a unique identifier.
     fn generate(&mut self) -> Value {
-        self.elements.hint(Workload::UniqueIds);
+        self.elements.set_workload_if_unknown(Workload::UniqueIds);
         self.generated += 1;
         let id = format!("{}-{:016x}-{}", self.name, self.run_id, self.generated);
         json!({"type": "generate_ok", "id": id})
@@ -599,7 +606,7 @@ impl RunningNode {
 
     /// Adds the elements of another node. Returns how many were new.
     fn add_all(&mut self, elements: Vec<Value>) -> usize {
-        let kind = self.elements.kind();
+        let kind = self.elements.workload();
         let mut new_count = 0;
         for element in elements {
             if self.add(kind, element) {
@@ -611,7 +618,7 @@ impl RunningNode {
 
     /// Adds to the counter, and gossips this node's new total.
     fn count(&mut self, delta: i64) -> Result<(), MaelstromError> {
-        self.elements.hint(Workload::PnCounter);
+        self.elements.set_workload_if_unknown(Workload::PnCounter);
         if delta == 0 {
             return Ok(());
         }
@@ -634,18 +641,20 @@ impl RunningNode {
 
         let is_total = self.counter.receive(gossip);
         if is_total {
-            self.elements.hint(Workload::PnCounter);
+            self.elements.set_workload_if_unknown(Workload::PnCounter);
         } else {
             self.elements.receive(&gossip.payload);
         }
     }
 
-    /// Serves `digest_sync`: compares another node's `digest` with that of this node's set. If they
-    /// differ, merges that node's `messages`. Returns the reply.
+    /// Serves `digest_sync`, with which a client runs one round of anti-entropy by hand. `digest`
+    /// is the hash of another node's set, and `messages` are its elements. If this node's hash
+    /// differs, it adds those elements to its set. Returns the reply.
     fn digest_sync(&mut self, digest: &str, messages: Option<Vec<Value>>) -> Value {
         self.stats.rounds += 1;
 
-        // Equal digests save the transfer of the whole list, at the cost of the digest.
+        // With equal digests the list need not be sent. `stats` reports that saving, less the size
+        // of the digest.
         if digest.eq_ignore_ascii_case(&self.elements.digest()) {
             let list_bytes = Value::Array(self.elements.all()).to_string().len() as u64;
             self.stats.matched += 1;

@@ -60,19 +60,19 @@ pub(super) struct Elements {
 }
 
 impl Elements {
-    /// Notes the workload. Only the first hint counts.
-    pub fn hint(&mut self, kind: Workload) {
+    /// Sets the workload. The option `--workload` or the first request that shows one decides.
+    pub fn set_workload_if_unknown(&mut self, kind: Workload) {
         self.kind.get_or_insert(kind);
     }
 
-    pub fn kind(&self) -> Option<Workload> {
+    pub fn workload(&self) -> Option<Workload> {
         self.kind
     }
 
     /// Adds an element. Returns false if it was there before.
     pub fn insert(&mut self, kind: Option<Workload>, element: Value) -> bool {
         if let Some(kind) = kind {
-            self.hint(kind);
+            self.set_workload_if_unknown(kind);
         }
         self.all.insert(SortKey::of(&element), element).is_none()
     }
