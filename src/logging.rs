@@ -91,8 +91,8 @@ struct Node {
     address: Addr,
 }
 
-/// Passes a line to a logger, behind the role and the address of its node. Formats nothing if the
-/// logger ignores such records.
+/// Passes a line to a logger of the `log` crate, prefixed with the role and the address of its
+/// node. Formats nothing if the logger ignores such records.
 fn record(
     logger: &dyn log::Log,
     node: Node,

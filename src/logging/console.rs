@@ -120,8 +120,9 @@ impl ConsoleOutput {
                 continue;
             }
 
-            // The write may never return, so it must not hold the lock. The queue gets this
-            // thread's empty buffer meanwhile.
+            // The write may never return, so it must not hold the lock. Meanwhile the queue fills
+            // this thread's empty buffer. The buffer is reused, but does not keep the memory of a
+            // burst.
             std::mem::swap(&mut state.lines, &mut lines);
             state.writing = true;
             drop(state);

@@ -32,13 +32,16 @@ struct OpenFile<W> {
     /// is reported.
     failed: bool,
     /// Whether the file ends with a partial line. Then the next record starts with a newline.
-    torn: bool,
+    ends_in_partial_line: bool,
 }
 
 impl LogFile {
     pub(super) fn open(path: PathBuf) -> Result<Self, LogError> {
         let to = append(&path)?;
-        Ok(Self { path, open: Mutex::new(OpenFile { to, failed: false, torn: false }) })
+        Ok(Self {
+            path,
+            open: Mutex::new(OpenFile { to, failed: false, ends_in_partial_line: false }),
+        })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -52,7 +55,7 @@ impl LogFile {
 
     pub(super) fn reopen(&self) -> Result<(), LogError> {
         let to = append(&self.path)?;
-        *self.lock() = OpenFile { to, failed: false, torn: false };
+        *self.lock() = OpenFile { to, failed: false, ends_in_partial_line: false };
         Ok(())
     }
 }
@@ -60,14 +63,14 @@ impl LogFile {
 /// A writer that can undo a partially written line.
 pub(super) trait LineWriter: Write {
     /// Undoes the partial line in the last `bytes` bytes written. Returns false on failure.
-    fn take_back(&mut self, path: &Path, bytes: usize) -> bool;
+    fn undo_partial_line(&mut self, path: &Path, bytes: usize) -> bool;
 
     /// Blanks a line that a killed process has left unfinished before the last `bytes` bytes
     /// written.
-    fn mend_before(&mut self, _path: &Path, _bytes: usize) {}
+    fn blank_partial_line_before(&mut self, _path: &Path, _bytes: usize) {}
 
     /// Creates the file anew if it was deleted.
-    fn revive(&mut self, _path: &Path) {}
+    fn recreate_if_deleted(&mut self, _path: &Path) {}
 
     /// Reports a failed write, which cannot be logged.
     fn report(&mut self, failure: &str);
@@ -79,7 +82,7 @@ impl LineWriter for File {
     /// the check and the truncation, but the disk is full for it too.
     ///
     /// If another process has already appended, the partial line is blanked.
-    fn take_back(&mut self, path: &Path, bytes: usize) -> bool {
+    fn undo_partial_line(&mut self, path: &Path, bytes: usize) -> bool {
         let written = last_written(self, bytes);
         let metadata = self.metadata();
         let Some(written) = written else { return false };
@@ -98,7 +101,7 @@ impl LineWriter for File {
         let _ = writeln!(io::stderr(), "{failure}");
     }
 
-    fn revive(&mut self, path: &Path) {
+    fn recreate_if_deleted(&mut self, path: &Path) {
         if self.metadata().is_ok_and(|metadata| os::is_deleted(&metadata))
             && let Ok(new) = append(path)
         {
@@ -108,7 +111,7 @@ impl LineWriter for File {
 
     /// This runs after a write, when the earlier bytes are final. Before a write, the check would
     /// race with the writes of other processes.
-    fn mend_before(&mut self, path: &Path, bytes: usize) {
+    fn blank_partial_line_before(&mut self, path: &Path, bytes: usize) {
         let Some(Range { start, .. }) = last_written(self, bytes) else { return };
 
         // The write of a killed process can stop only at the end of a page.
@@ -180,8 +183,8 @@ impl<W: LineWriter> LogFile<W> {
         line_format::line(record, FILE_LINE_LIMIT - 1, lines);
     }
 
-    /// Appends whole lines to the file, normally in one `write`. Returns the number of lines that
-    /// are lost.
+    /// Appends whole lines to the log file, which other processes share, normally in one `write`.
+    /// Returns the number of lines that are lost.
     ///
     /// A failure does not stop the node, which continues without its log. The first failure is
     /// reported on stderr; further ones only after the file is reopened.
@@ -189,7 +192,7 @@ impl<W: LineWriter> LogFile<W> {
         let mut open = self.lock();
         let mut lines = lines.as_bytes();
         if !lines.is_empty() {
-            open.to.revive(&self.path);
+            open.to.recreate_if_deleted(&self.path);
         }
 
         let mut lost = 0;
@@ -211,8 +214,9 @@ impl<W: LineWriter> LogFile<W> {
             open.report_first_failure(&self.path, &io::ErrorKind::StorageFull.into());
             lines = rest;
 
-            // Skip the rest of a partial line, because another process may have appended since. If
-            // nothing was written, skip the first line, so that this loop ends.
+            // If the write has ended within a line, that line is lost: another process may have
+            // appended since, so its end could not be joined to its start. If nothing was written,
+            // the first line is skipped, so that this loop ends.
             if !written.ends_with(b"\n") {
                 lines = after_a_line(rest);
                 lost += 1;
@@ -223,12 +227,13 @@ impl<W: LineWriter> LogFile<W> {
 }
 
 impl<W: LineWriter> OpenFile<W> {
-    /// Makes one `write`, and undoes a partial line at its end. Returns how many bytes of `lines`
-    /// the write has taken, including those of that partial line.
+    /// Makes one `write` to the shared log file. If a full disk cuts it short within a line, that
+    /// partial line is undone, because the next line of any process would merge with it. Returns
+    /// how many bytes of `lines` the write has taken, including those of that partial line.
     fn write_some(&mut self, path: &Path, lines: &[u8]) -> io::Result<usize> {
-        // A partial line that could not be undone is terminated by a newline in the same write.
-        let added_newlines = usize::from(self.torn);
-        let length = if self.torn {
+        // An earlier partial line that could not be undone gets its newline in the same write.
+        let added_newlines = usize::from(self.ends_in_partial_line);
+        let length = if self.ends_in_partial_line {
             write_once(&mut self.to, &[b"\n", lines].concat())?
         } else {
             write_once(&mut self.to, lines)?
@@ -238,17 +243,16 @@ impl<W: LineWriter> OpenFile<W> {
         }
 
         // A killed process may have left a partial line in front of these bytes.
-        self.to.mend_before(path, length);
+        self.to.blank_partial_line_before(path, length);
 
-        // If this write has ended within a line, undo only that line. Keep any newline that
-        // terminated an earlier one.
+        // Only the bytes after the last newline are undone. The added newline is not among them.
         let written = lines.get(..length - added_newlines).unwrap_or(lines);
         let partial = written.iter().rev().take_while(|byte| **byte != b'\n').count();
         if partial > 0 {
-            let is_undone = self.to.take_back(path, partial);
-            self.torn = !is_undone;
+            let is_undone = self.to.undo_partial_line(path, partial);
+            self.ends_in_partial_line = !is_undone;
         } else {
-            self.torn = false;
+            self.ends_in_partial_line = false;
         }
         Ok(written.len())
     }
@@ -314,14 +318,14 @@ mod tests {
     fn file(to: Writes) -> LogFile<Writes> {
         LogFile {
             path: "test".into(),
-            open: Mutex::new(OpenFile { to, failed: false, torn: false }),
+            open: Mutex::new(OpenFile { to, failed: false, ends_in_partial_line: false }),
         }
     }
 
     impl LineWriter for Writes {
         fn report(&mut self, _: &str) {}
 
-        fn take_back(&mut self, _: &Path, _: usize) -> bool {
+        fn undo_partial_line(&mut self, _: &Path, _: usize) -> bool {
             false
         }
     }
@@ -346,8 +350,8 @@ mod tests {
     impl LineWriter for Full {
         fn report(&mut self, _: &str) {}
 
-        fn take_back(&mut self, path: &Path, bytes: usize) -> bool {
-            self.0.take_back(path, bytes)
+        fn undo_partial_line(&mut self, path: &Path, bytes: usize) -> bool {
+            self.0.undo_partial_line(path, bytes)
         }
     }
 
@@ -357,7 +361,7 @@ mod tests {
         for room in 0..=17 {
             let path = dir.path().join(room.to_string());
             let to = Full(append(&path).unwrap(), room);
-            let open = Mutex::new(OpenFile { to, failed: false, torn: false });
+            let open = Mutex::new(OpenFile { to, failed: false, ends_in_partial_line: false });
             let file = LogFile { path: path.clone(), open };
             file.write("first\nsecond\n");
             file.write("third\n");
@@ -378,7 +382,7 @@ mod tests {
         let mut mine = append(&path).unwrap();
         mine.write_all(b"whole\nhalf").unwrap();
         append(&path).unwrap().write_all(b"another\n").unwrap();
-        assert!(mine.take_back(&path, 4));
+        assert!(mine.undo_partial_line(&path, 4));
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "whole\n   \nanother\n");
     }
 

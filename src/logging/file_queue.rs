@@ -18,11 +18,11 @@ use crate::proto::base::mutex::lock;
 /// Maximum bytes of the lines that wait for the file.
 pub(super) const MAX_QUEUED: usize = 4 << 20;
 /// Longest time for which a node waits for the file. It is well below the shortest lease. Each wait
-/// uses some of it up, and it comes back in four times that time. So a slow volume costs the node
-/// at most a quarter of its time.
-const PATIENCE: Duration = Duration::from_millis(200);
-/// Time that a usual write takes. A wait of this length uses no patience, and is always allowed.
-const USUAL: Duration = Duration::from_millis(2);
+/// uses some of this budget up, and it comes back in four times that time. So a slow volume costs
+/// the node at most a quarter of its time.
+const MAX_WAIT_BUDGET: Duration = Duration::from_millis(200);
+/// Time that a usual write takes. A wait of this length uses no budget, and is always allowed.
+const USUAL_WRITE_TIME: Duration = Duration::from_millis(2);
 /// Maximum free bytes that the log leaves to the data, a quarter of a small volume. Warnings and
 /// errors may use half of them. Both are more than the store needs to accept writes.
 const MAX_LEFT_TO_DATA: u64 = 256 << 20;
@@ -54,41 +54,42 @@ struct State {
     added: u64,
     /// Number of batches that the thread has finished.
     written: u64,
-    patience: Patience,
+    wait_budget: WaitBudget,
     /// The number of the batch that a caller has waited for in vain. Until it is written, no caller
     /// waits.
-    overdue: u64,
+    overdue_batch: u64,
     /// Number of lines dropped.
     dropped: u64,
     /// The directory for whose data the log leaves room.
     data_dir: Option<PathBuf>,
 }
 
-/// The time that callers may still spend waiting for the file. See [`PATIENCE`].
+/// The time that callers may still spend waiting for the file. See [`MAX_WAIT_BUDGET`].
 #[derive(Clone, Copy, Debug)]
-struct Patience {
+struct WaitBudget {
     left: Duration,
     /// The moment at which that much was left.
     at: Instant,
 }
 
-impl Patience {
-    /// The patience that is left now. A quarter of the time that has passed has come back.
+impl WaitBudget {
+    /// The budget that is left now. A quarter of the time that has passed has come back.
     fn left_at(self, now: Instant) -> Duration {
-        (self.left + now.duration_since(self.at) / 4).min(PATIENCE)
+        (self.left + now.duration_since(self.at) / 4).min(MAX_WAIT_BUDGET)
     }
 }
 
 impl FileQueue {
-    /// Creates an empty queue, and starts the thread that writes its lines to `file`.
+    /// Creates an empty queue, and starts the thread that writes its lines to `file`. So a frozen
+    /// volume blocks only that thread, and not the node.
     pub fn start(file: LogFile) -> io::Result<Arc<Self>> {
         let state = Mutex::new(State {
             queued: VecDeque::new(),
             bytes: 0,
             added: 0,
             written: 0,
-            patience: Patience { left: PATIENCE, at: Instant::now() },
-            overdue: 0,
+            wait_budget: WaitBudget { left: MAX_WAIT_BUDGET, at: Instant::now() },
+            overdue_batch: 0,
             dropped: 0,
             data_dir: None,
         });
@@ -145,28 +146,29 @@ impl FileQueue {
         drop(self.wait_briefly(self.lock()));
     }
 
-    /// Waits until the batches so far are written, but only for the patience that is left. So a
-    /// slow or frozen volume cannot stop the node.
+    /// Waits until the batches of lines queued so far are in the log file, so that a reader finds
+    /// them there as soon as their events have effects. A slow or frozen volume must not stop the
+    /// node, so all waits share a budget of time, which refills slowly.
     fn wait_briefly<'a>(&self, state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
         let is_all_written = state.written == state.added;
-        let has_overdue_batch = state.written < state.overdue;
+        let has_overdue_batch = state.written < state.overdue_batch;
         if is_all_written || has_overdue_batch {
             return state;
         }
 
         let began = Instant::now();
         let last_batch = state.added;
-        let patience = state.patience.left_at(began);
-        let mut state = self.wait_for_all(state, patience.max(USUAL));
+        let budget = state.wait_budget.left_at(began);
+        let mut state = self.wait_for_all(state, budget.max(USUAL_WRITE_TIME));
 
-        // If this wait was in vain, further callers do not wait until that batch is written.
+        // After a timeout the volume seems stuck, so no caller waits until that batch is written.
         if state.written < last_batch {
-            state.overdue = last_batch;
+            state.overdue_batch = last_batch;
         }
 
-        // Only the time beyond that of a usual write uses up patience.
-        let used = began.elapsed().saturating_sub(USUAL);
-        state.patience = Patience { left: patience.saturating_sub(used), at: began };
+        // Only the time beyond that of a usual write uses up the budget.
+        let used = began.elapsed().saturating_sub(USUAL_WRITE_TIME);
+        state.wait_budget = WaitBudget { left: budget.saturating_sub(used), at: began };
         state
     }
 
@@ -189,21 +191,22 @@ impl FileQueue {
         state.written == state.added
     }
 
-    /// The main loop of the thread: writes one batch after another to the file, and wakes the
-    /// callers that wait for it.
+    /// The main loop of the thread: writes one batch of lines after another to the log file, and
+    /// wakes the callers that wait for it. If the log shares a nearly full volume with the node's
+    /// data, lines are dropped to leave the remaining space to the data.
     fn write_all(&self) {
         let mut space = Space::default();
         loop {
             let state = self.added.wait_while(self.lock(), |state| state.queued.is_empty());
             let mut state = state.unwrap_or_else(PoisonError::into_inner);
             let Some(lines) = state.queued.pop_front() else { continue };
-            // `give_way_to` names the data directory only after this thread has started.
+            // The data directory is set only after this thread has started.
             if space.data_dir.is_none() {
                 space.data_dir.clone_from(&state.data_dir);
             }
             drop(state);
 
-            // The volume may be frozen, so it is used without the lock.
+            // The volume may be frozen, so it is measured and written without the lock.
             let admits = space.admits(&self.file, lines.len());
             let dropped = self.write_admitted(&lines, admits);
 
@@ -270,9 +273,11 @@ struct Space {
 }
 
 impl Space {
-    /// Returns which lines of a batch with that many bytes may be written. Measures the volume
-    /// again if that is due.
+    /// Returns which lines of the next batch, of `bytes` bytes, may be written: all, only warnings,
+    /// or none. The log must not take the last free space from the node's data. That space is
+    /// measured only after some time or some bytes, and in between the last result holds.
     fn admits(&mut self, file: &LogFile, bytes: usize) -> Admits {
+        // Without a data directory there is nothing to protect.
         let Some(data_dir) = &self.data_dir else { return Admits::All };
 
         self.bytes_since += bytes;

@@ -12,7 +12,8 @@ struct Cut {
     omitted: usize,
 }
 
-/// Appends the record to `to` as one line of at most `limit` bytes, newline included.
+/// Appends a log record to `to` as one line of at most `limit` bytes, newline included. A longer
+/// record is truncated, and ends with `...(+N more)`.
 ///
 /// A list (`key=a,b,c`) is truncated between elements, and N counts the omitted elements. Other
 /// text is truncated between characters, and N counts the omitted bytes.
@@ -25,20 +26,20 @@ pub(super) fn line(record: &str, limit: usize, to: &mut String) {
         return;
     }
 
-    // Reserve room for the longest mark. N is never more than the length of the record.
-    let longest_mark = mark(record.len()).len();
-    let at = floor_char_boundary(&record, room.saturating_sub(longest_mark));
+    // N is not known yet, but never exceeds the record's length. So reserve room for that suffix.
+    let longest_suffix = omission_suffix(record.len()).len();
+    let at = floor_char_boundary(&record, room.saturating_sub(longest_suffix));
     let cut = match list_around(&record, at) {
         Some(start) => between_elements(&record, start, at),
         None => Cut { at, omitted: record.len() - at },
     };
 
     to.push_str(record.get(..cut.at).unwrap_or_default());
-    to.push_str(&mark(cut.omitted));
+    to.push_str(&omission_suffix(cut.omitted));
     to.push('\n');
 }
 
-fn mark(more: usize) -> String {
+fn omission_suffix(more: usize) -> String {
     format!("...(+{more} more)")
 }
 
@@ -70,8 +71,8 @@ fn list_around(record: &str, at: usize) -> Option<usize> {
     (is_in_value && is_list).then_some(value_start)
 }
 
-/// Returns the byte range of the word around offset `at`. A space in quotes does not end a
-/// word. None if `at` is the space between two words.
+/// Returns the byte range of the word of a log record around offset `at`, such as `key="a b"`. A
+/// space in quotes does not end a word. None if `at` is the space between two words.
 fn word_around(record: &str, at: usize) -> Option<Range<usize>> {
     let mut start = 0;
     let mut quoted = false;

@@ -287,9 +287,9 @@ impl Sinks {
         self.console.line(record, &mut waiting.console);
     }
 
-    /// Returns the warning about the lines that were dropped since the last one, and notes it as
-    /// given. None if no line was dropped, if the last warning is more recent than `pause`, or if
-    /// the log has no room for it yet.
+    /// Returns a warning that counts the log lines dropped since the last such warning. The caller
+    /// must log it, because those lines now count as reported. None if no line was dropped, if the
+    /// last warning is more recent than `pause`, or if the log has no room for it yet.
     fn warning_of_drops(&self, pause: Duration) -> Option<Event> {
         let dropped = self.dropped();
         let mut waiting = self.waiting();
@@ -308,7 +308,8 @@ impl Sinks {
         }
         waiting.last_warning = Some(DropWarning { dropped, at: Instant::now() });
 
-        // If the file has lost nothing, the lines were lost by a console that is the only log.
+        // Lines that the console drops count only if the log file is a device or a pipe. So if the
+        // file has dropped nothing, that is the case here.
         let reason = match self.file.dropped() {
             0 => "the reader of this output is too slow, and --log-file names no file",
             _ => "the volume of --log-file is frozen, slow or nearly full",
