@@ -108,11 +108,15 @@ impl Client {
     }
 
     /// Streams an export from `input` into the store of the current server, without failover.
-    /// Returns the answer, which has `error` and `refused` if lines were left out.
+    /// Returns the answer, whose field `written` counts the keys. The server skips lines that are
+    /// invalid or do not fit its store, and then the answer also has `error`, and lists those lines
+    /// in `refused`.
     pub(crate) async fn import(
         &mut self,
         input: impl Read + Send + 'static,
     ) -> Result<Value, ClientError> {
+        // A fenced client may write only while it holds its lock. The server cannot check that for
+        // an import.
         if self.fence.is_some() {
             let reason =
                 "an import cannot depend on a claim; run it under lock without --fenced".to_owned();
@@ -129,7 +133,8 @@ impl Client {
         let answer = upload(address, head, input).await;
         let answer = answer.map_err(|error| error_of(&server, method, error))?;
 
-        // An import that has left out lines also reports how many keys it has written.
+        // An import with skipped lines has an error status, but has written the others. So
+        // `written`, and not the status, shows whether it has run.
         let answer = self.read(answer).await?;
         if answer.body.get("written").is_none() {
             return Err(answer.refused());

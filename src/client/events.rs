@@ -91,7 +91,7 @@ impl Events {
     ) -> Poll<Result<Option<Event>, String>> {
         loop {
             if let Some(event) = self.reader.events.pop_front() {
-                self.note_id(&event);
+                self.remember_resume_id(&event);
                 return Poll::Ready(Ok(Some(event)));
             }
 
@@ -113,7 +113,7 @@ impl Events {
 
     /// Remembers the id of an event that the caller takes, so that a new stream can resume after
     /// it.
-    fn note_id(&mut self, event: &Event) {
+    fn remember_resume_id(&mut self, event: &Event) {
         // Release 0.1.1 begins a resumed stream with a new id, and reports a gap only after it. If
         // the connection broke between the two, resuming from that id would hide the gap.
         let is_early_id = self.is_resuming && event.data.is_empty();

@@ -1,4 +1,4 @@
-//! A stream of events over a socket that the caller can keep open. The server ends a claim when
+//! A stream of events over a socket that the caller can keep open. The server may free a lock when
 //! that socket closes.
 
 use std::{io, net};
@@ -13,11 +13,12 @@ use super::servers::{ApiRequest, error_of};
 use super::store::Client;
 
 impl Client {
-    /// Sends a PUT to the current server, and waits for its answer without a time limit. Returns
-    /// the events of the answer, and a second handle of their socket.
+    /// Requests a lock with a PUT to the current server. The answer has no time limit, because it
+    /// comes only when the lock is granted or refused. Returns the events that follow the grant,
+    /// and a second handle of their socket.
     ///
-    /// This requests a lock. The server ends the claim when the socket closes, and the second
-    /// handle lets the caller keep the socket open.
+    /// With `hold=connection` in `path`, the server frees the lock when the socket closes. With the
+    /// second handle the caller keeps the socket open, or passes it to another process.
     pub(crate) async fn put_for_events(
         &mut self,
         path: &str,

@@ -17,8 +17,10 @@ pub(crate) enum Unpublished {
 }
 
 impl Client {
-    /// Sends one `POST /gossip` with these payloads. After a failure, the error shows which
-    /// payloads the caller may send again without publishing any of them twice.
+    /// Sends one `POST /gossip` with these payloads. After a failure, `Unpublished::Rest` means
+    /// that only the first `accepted` ones were published, so the caller may send the others again
+    /// without duplicates. After `Unpublished::Failed` it must not: the refusal is final, or the
+    /// outcome unknown.
     pub(crate) async fn publish_all(
         &mut self,
         path: &str,
@@ -34,6 +36,7 @@ impl Client {
             error => Unpublished::Failed(error),
         })?;
 
+        // A temporary refusal (503) has published nothing.
         let status = answer.status();
         let may_be_repeated = is_refused_for_now(method, &answer);
         let answer = self.read(answer).await.map_err(Unpublished::Failed)?;
@@ -44,7 +47,7 @@ impl Client {
             return Err(Unpublished::Rest { accepted: 0, error: answer.refused() });
         }
 
-        // A peer's own 504 reports how many of the first payloads it has published.
+        // A peer that has published only the first payloads answers 504, with their number.
         let accepted = answer.body["accepted"].as_u64().and_then(|count| count.try_into().ok());
         if status == StatusCode::GATEWAY_TIMEOUT
             && let Some(accepted) = accepted

@@ -46,7 +46,7 @@ pub(super) struct Servers {
     connection: Option<HttpConnection>,
     /// Time of the first request that the current replica has not answered. Dropping a request does
     /// not reset it.
-    unanswered: Option<Instant>,
+    unanswered_since: Option<Instant>,
     token: Option<HeaderValue>,
     /// How long a request is retried.
     pub retry_time: Duration,
@@ -61,7 +61,7 @@ impl Clone for Servers {
             all: self.all.clone(),
             current: self.current,
             connection: None,
-            unanswered: None,
+            unanswered_since: None,
             token: self.token.clone(),
             retry_time: self.retry_time,
             answer_time: self.answer_time,
@@ -81,7 +81,7 @@ impl Servers {
             all,
             current: 0,
             connection: None,
-            unanswered: None,
+            unanswered_since: None,
             token: None,
             retry_time: DEFAULT_RETRY_TIME,
             answer_time: ANSWER_TIMEOUT,
@@ -112,7 +112,7 @@ impl Servers {
 
     /// Switches to the next replica.
     fn switch(&mut self) {
-        self.unanswered = None;
+        self.unanswered_since = None;
         if self.all.len() > 1 {
             self.current = (self.current + 1) % self.all.len();
             self.connection = None;
@@ -130,18 +130,20 @@ impl Servers {
         let begun = Instant::now();
         let mut pause = FIRST_PAUSE;
 
-        // A caller may cancel each request before its timeout. A hung replica is left all the same.
-        if self.unanswered.is_some_and(|since| since.elapsed() >= ANSWER_TIMEOUT) {
+        // If the caller cancels each request early, none reaches its timeout. So the time without
+        // an answer adds up over requests, and the client still switches away from a hung replica.
+        if self.unanswered_since.is_some_and(|since| since.elapsed() >= ANSWER_TIMEOUT) {
             self.switch();
         }
 
         loop {
             let mut last = Err(ClientError::Nonsense("no address is given".to_owned()));
             for _ in 0..self.all.len() {
-                // If the caller drops this future during the exchange, `unanswered` stays set.
-                self.unanswered.get_or_insert_with(Instant::now);
+                // If the caller drops this future during the exchange, `unanswered_since` stays
+                // set.
+                self.unanswered_since.get_or_insert_with(Instant::now);
                 last = self.exchange(request).await;
-                self.unanswered = None;
+                self.unanswered_since = None;
 
                 match &last {
                     // The replica lags behind or is stopping. Another one may be ahead.
@@ -279,11 +281,11 @@ mod tests {
         let asked = ApiRequest { method: &Method::GET, path: "/", body: "", header: None };
         let drop_a_request = async |servers: &mut Servers| {
             assert!(timeout(Duration::from_millis(5), servers.ask(asked)).await.is_err());
-            (servers.current, servers.unanswered.unwrap())
+            (servers.current, servers.unanswered_since.unwrap())
         };
         let first = drop_a_request(&mut servers).await;
         assert_eq!(drop_a_request(&mut servers).await, first);
-        servers.unanswered = first.1.checked_sub(ANSWER_TIMEOUT);
+        servers.unanswered_since = first.1.checked_sub(ANSWER_TIMEOUT);
         let (current, since) = drop_a_request(&mut servers).await;
         assert!(current == 1 && since > first.1, "the next one has its own time");
     }

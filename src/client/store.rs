@@ -1,7 +1,7 @@
 //! The client: a session that keeps the metadata of its last answer.
 //!
 //! The causal metadata of each response is sent with the next request. Among error responses, only
-//! 404 and 412 update the metadata.
+//! 404, 412 and 504 update the metadata.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -20,7 +20,7 @@ use super::events::Events;
 use super::servers::{ApiRequest, ExtraHeader, Servers};
 
 /// Maximum number of single writes that changes add to the metadata between two requests.
-const MAX_LEARNT: usize = 256;
+const MAX_ADDED_SINGLE_WRITES: usize = 256;
 
 /// Number of keys in one page.
 const PAGE: usize = 10_000;
@@ -158,7 +158,7 @@ pub struct Client {
     seen: Value,
     /// The names of the single writes that [`Client::learn`] has added to `seen` since that answer,
     /// oldest first.
-    learnt: VecDeque<String>,
+    added_single_writes: VecDeque<String>,
     /// Set by [`Client::copies`].
     copies: Option<Copies>,
     /// Whether errors include the server's advice. Off by default, because programs match on the
@@ -176,7 +176,7 @@ impl Client {
         Self {
             servers: Servers::new(servers.collect()),
             seen: Value::Null,
-            learnt: VecDeque::new(),
+            added_single_writes: VecDeque::new(),
             copies: None,
             explains: false,
             fence: None,
@@ -446,8 +446,9 @@ impl Client {
         Ok(Events::new(answer.into_body()).after(last))
     }
 
-    /// Reads the versions of a key, with this client's causal metadata. None if there is no such
-    /// key.
+    /// Reads the versions of a key: each concurrent value with the record of its write. None if
+    /// there is no such key. The request carries this client's causal metadata, which names the
+    /// writes that it has seen, so the answer is not older than those.
     #[cfg(feature = "programs")]
     pub(crate) async fn versions(&mut self, key: &str) -> Result<Option<Value>, ClientError> {
         let path = format!("{}?versions=true", path_of(key));
@@ -477,14 +478,16 @@ impl Client {
         &self.seen
     }
 
-    /// Merges the causal metadata of a streamed change into what this client has seen.
+    /// Merges the causal metadata of a change from a watch stream into this client's own. Later
+    /// reads then return that change or a newer one, and later writes replace it.
     ///
-    /// Metadata is a JSON object, and most of its fields are counts of writes:
+    /// Metadata is a JSON object that names the writes seen, mostly by a replica and a write's
+    /// number:
     ///
-    /// - A field with a replica's name is that replica's entry of the version vector.
-    /// - A field with `#` in its name is a single write beyond the version vector (`Seen::extra`).
-    /// - A field with `^` in its name is a floor: the writes that a replica needs before it may
-    ///   serve this client (`Seen::floor`).
+    /// - `REPLICA` covers all writes of that replica up to the number (the version vector).
+    /// - A field with `#` in its name is a single write beyond those (`Seen::extra`).
+    /// - `REPLICA^` is a *floor* (`Seen::floor`): a server needs the writes up to the number before
+    ///   it may serve this client, but the client's writes do not replace them.
     /// - A field with a text is a list of writes that the server has packed.
     pub(crate) fn learn(&mut self, change: &Value) {
         let mut seen = match std::mem::take(&mut self.seen) {
@@ -494,28 +497,32 @@ impl Client {
 
         for (name, count) in change.as_object().into_iter().flatten() {
             if count.is_string() {
-                // Two packed lists cannot be merged here, so an earlier one stays.
+                // This client cannot read packed lists, so two cannot be merged here. The earlier
+                // stays.
                 seen.entry(name).or_insert_with(|| count.clone());
             } else if seen.get(name).and_then(Value::as_u64) < count.as_u64() {
                 seen.insert(name.clone(), count.clone());
                 if name.contains('#') {
-                    self.learnt.push_back(name.clone());
+                    self.added_single_writes.push_back(name.clone());
                 }
             }
         }
 
-        // The metadata is sent with each request, so the number of its single writes is limited.
-        let excess = self.learnt.len().saturating_sub(MAX_LEARNT);
-        for name in self.learnt.drain(..excess) {
+        // The metadata is sent with each request, so it must not grow with each change. The oldest
+        // single writes are folded into their replica's floor, which is one field.
+        let excess = self.added_single_writes.len().saturating_sub(MAX_ADDED_SINGLE_WRITES);
+        for name in self.added_single_writes.drain(..excess) {
             move_to_floor(&mut seen, &name);
         }
 
+        // Single writes and floors that the version vector includes are redundant.
         drop_covered_fields(&mut seen);
         self.seen = Value::Object(seen);
     }
 
-    /// Sends a request to the store with this client's causal metadata. A write or delete also
-    /// requests the copies that [`Client::copies`] has set.
+    /// Sends a request to the store with this client's causal metadata, which names the writes that
+    /// it has seen. If [`Client::copies`] was called, a write or delete also makes the server wait
+    /// until that many replicas have it on disk.
     async fn store(
         &mut self,
         method: Method,
@@ -546,16 +553,18 @@ impl Client {
         answer
     }
 
-    /// Sends a request, and keeps the causal metadata of its answer for the next request.
+    /// Sends a request, and keeps the causal metadata of its answer for the next request. That
+    /// metadata names the writes that this client has seen, which its next write replaces.
     async fn send_in_session(
         &mut self,
         request: ApiRequest<'_>,
     ) -> Result<HttpAnswer, ClientError> {
         let mut answer = self.send(request).await?;
 
-        // Keep metadata only from a success, 404, 412, or a write with too few copies (504). Other
-        // errors may cover values that the caller never receives. If those counted as seen, the
-        // next write would replace them.
+        // After a success, a missing key (404), a failed condition (412), or a write that was made
+        // but has too few copies (504), the caller knows the key's state. The metadata of other
+        // errors may cover values that the caller never receives, and the next write would replace
+        // those unseen.
         let counts_as_seen = answer.status.is_success()
             || matches!(
                 answer.status,
@@ -568,14 +577,16 @@ impl Client {
             && metadata.is_object()
         {
             self.seen = metadata.take();
-            self.learnt.clear();
+            // This list described the old metadata.
+            self.added_single_writes.clear();
         }
         Ok(answer)
     }
 
     /// Sends a request with failover, and reads its answer. The caller checks the status.
     async fn send(&mut self, request: ApiRequest<'_>) -> Result<HttpAnswer, ClientError> {
-        // A fenced client names its claim in each request to the store.
+        // A client that works under a lock has a `fence`: query parameters that name its grant.
+        // With them the store refuses the request once that lock is lost.
         let mut path = Cow::Borrowed(request.path);
         if let Some(fence) = &self.fence
             && request.path.starts_with("/kvs")
@@ -587,8 +598,8 @@ impl Client {
         let answer = self.servers.ask(ApiRequest { path: &path, ..request }).await?;
         let answer = self.read(answer).await?;
 
-        // The write had begun, for example on a stalled disk. It may still take effect, so this is
-        // no refusal.
+        // `uncertain` means that the write had begun when the server gave up, for example on a
+        // stalled disk. It may still take effect, so it must not be reported as refused.
         if answer.body["uncertain"] == true {
             let reason = answer.body["error"].as_str().unwrap_or_default().to_owned();
             return Err(ClientError::Unanswered { address: self.servers.address(), reason });

@@ -56,8 +56,8 @@ struct Position {
 struct Resumed {
     client: Client,
     events: Events,
-    /// Whether the new stream resumes right after the last event received.
-    is_whole: bool,
+    /// Whether the new stream resumes after the last event received. If not, it starts from now.
+    is_continuous: bool,
 }
 
 impl Client {
@@ -94,13 +94,16 @@ impl Watch {
         poll_fn(|cx| self.poll_change(cx)).await
     }
 
-    /// The polled form of [`Watch::next`]. Returns the next change, or `None` if changes were
-    /// missed. A lost stream is resumed on the way.
+    /// The polled form of [`Watch::next`]. Returns the next change of a key, or `None` if changes
+    /// may have been missed, so that the caller reads its keys again. A lost stream is reopened on
+    /// the way.
     fn poll_change(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Change>, ClientError>> {
         loop {
+            // Without `events` the stream is lost. Only the same replica can continue it from its
+            // last event.
             let Some(events) = &mut self.events else {
-                let is_whole = ready!(self.poll_resume(cx))?;
-                if is_whole {
+                let is_continuous = ready!(self.poll_resume(cx))?;
+                if is_continuous {
                     continue;
                 }
                 return Poll::Ready(Ok(None));
@@ -113,11 +116,13 @@ impl Watch {
                 continue;
             };
 
-            // An event without JSON data, such as one that only has an id, is skipped.
+            // The server sends `missed` in place of changes that it cannot deliver.
             let Event { kind, data, .. } = event;
             if kind == "missed" {
                 return Poll::Ready(Ok(None));
             }
+
+            // An event without JSON data, such as one that only has an id, is skipped.
             if let Ok(data) = serde_json::from_str::<Value>(&data) {
                 return Poll::Ready(Ok(Some(change_of(data))));
             }
@@ -133,12 +138,12 @@ impl Watch {
         let Some(Ok(resumed)) = ready!(self.resuming.poll_join_next(cx)) else {
             return Poll::Ready(Err(ClientError::Nonsense("the runtime has stopped".to_owned())));
         };
-        let Resumed { client, events, is_whole } = resumed?;
+        let Resumed { client, events, is_continuous } = resumed?;
 
         self.last.replica = client.servers.current;
         self.client = client;
         self.events = Some(events);
-        Poll::Ready(Ok(is_whole))
+        Poll::Ready(Ok(is_continuous))
     }
 }
 
@@ -156,14 +161,14 @@ impl Stream for Watch {
 async fn resume(mut client: Client, path: String, last: Position) -> Result<Resumed, ClientError> {
     let events = client.follow(&path, Some(&last.id)).await?;
     if client.servers.current == last.replica {
-        return Ok(Resumed { client, events, is_whole: true });
+        return Ok(Resumed { client, events, is_continuous: true });
     }
 
     // The client has failed over. Follow again without the id, because a different replica does not
     // recognise it and would replay its whole buffer.
     drop(events);
     let events = client.follow(&path, None).await?;
-    Ok(Resumed { client, events, is_whole: false })
+    Ok(Resumed { client, events, is_continuous: false })
 }
 
 /// Converts the data of an event into a change.

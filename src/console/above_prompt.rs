@@ -56,7 +56,8 @@ struct TextEnd {
     line_break: &'static str,
 }
 
-/// Computes where `text` ends on a terminal that wraps lines after `columns`.
+/// Computes the row in which `text` ends on a terminal that wraps lines after `columns`. The caller
+/// moves the cursor up by that many rows to redraw the text.
 fn end_of(text: &str, columns: usize) -> TextEnd {
     let mut row = 0;
     let mut column = 0;
@@ -72,6 +73,8 @@ fn end_of(text: &str, columns: usize) -> TextEnd {
         }
     }
 
+    // At the right margin a terminal wraps only with the next letter. The caller prints
+    // `line_break` to move the cursor to the next row now.
     if column == columns {
         TextEnd { row: row + 1, line_break: "\n" }
     } else {

@@ -67,7 +67,9 @@ impl From<&ClientError> for Failure {
             ClientError::Refused { status: 401, .. } => {
                 format!("{error}; name the file with its token: --http-token-file FILE")
             }
-            // The environment names a lock, but lacks the fencing token of its grant.
+            // The server's error about a fencing token that is no number. A command under
+            // `lock --fenced` gets the lock's name and that token in two environment variables, and
+            // only the name has arrived here.
             ClientError::Refused { status: 400, reason } if reason.starts_with("token is the") => {
                 format!("{error}; pass {CLAIM_TOKEN} on together with {CLAIM_FENCE}")
             }
@@ -77,8 +79,8 @@ impl From<&ClientError> for Failure {
     }
 }
 
-/// Runs a command, and passes each result to `show`. A stream has no end of its own, so `show`
-/// returns whether to continue.
+/// Runs a console command over HTTP, and passes each result to `show`. `watch` and `events` are
+/// streams without an end of their own, so `show` returns whether to continue.
 ///
 /// # Errors
 ///
@@ -88,7 +90,8 @@ pub async fn execute(
     command: &Command,
     show: &mut (dyn FnMut(Output) -> bool + Send),
 ) -> Result<(), Failure> {
-    // Commands send no causal metadata, so a write replaces all values of its key.
+    // A write replaces only the values that its client has seen. A client that has forgotten its
+    // history counts as having seen all at the replica, so `put` replaces every value of its key.
     client.forget();
 
     let done = match command {
@@ -155,8 +158,9 @@ async fn answer(client: &mut Client, command: &Command) -> Result<Option<Output>
         Command::Claim(name) => {
             let path = format!("/claims/{}", encoded(name));
             let claim = client.ask("PUT", &path, &Value::Null).await?;
-            let mark = if claim["incomplete"] == true { " incomplete=true" } else { "" };
-            Output::words(format!("claimed token={}{mark}", claim["token"]), claim)
+            // `incomplete` means that writes of the lock's earlier holders may be missing here.
+            let flag = if claim["incomplete"] == true { " incomplete=true" } else { "" };
+            Output::words(format!("claimed token={}{flag}", claim["token"]), claim)
         }
         Command::Release(name) => Output::words("released", force_release(client, name).await?),
         Command::Claims => claims(get(client, "/claims").await?),

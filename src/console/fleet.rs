@@ -43,8 +43,8 @@ fn split_words(name: String, mut arguments: &str) -> Result<Vec<String>, String>
     Ok(words)
 }
 
-/// Parses the arguments of `publish`: its options, and then the text. None if it has no option,
-/// because then it is a basic command.
+/// Parses the arguments of `publish` at the prompt: its options, and then the text. None if it has
+/// no option, because `Command::parse` handles a plain `publish TEXT`.
 fn parse_publish(mut text: &str) -> Option<Result<FleetCommand, String>> {
     // Each option is taken at most once. The text begins with the first other word, and stays as it
     // was typed.
@@ -71,6 +71,7 @@ fn parse_publish(mut text: &str) -> Option<Result<FleetCommand, String>> {
         return Some(Err(NO_TEXT.to_owned()));
     }
 
+    // `--lines` and `--wait` exist only on the command line.
     let text = vec![text.to_owned()];
     Some(Ok(FleetCommand::Publish { topic, text, lines: false, wait: None, order }))
 }
@@ -93,7 +94,8 @@ pub fn parameters_of(filter: &Filter) -> String {
     tags.map(|(name, value)| format!("&tag={}", encoded(&format!("{name}={value}")))).collect()
 }
 
-/// Runs a fleet command at the server of `client`, and passes its answer to `show`.
+/// Runs a fleet command (one for tags, queries, topics, links or network keys) at the server of
+/// `client`, and passes its answer to `show`.
 ///
 /// # Errors
 ///
@@ -112,7 +114,7 @@ pub async fn execute(
 
     let answer = request(client, command).await.map_err(|error| failure_of(&error))?;
 
-    // A query shows the answers that it has, even if it fails because others are missing.
+    // A query asks many members. Their answers are shown even if it fails because some gave none.
     let mut failure = None;
     let output = match command {
         FleetCommand::Query { .. } => {
@@ -161,7 +163,8 @@ fn is_unknown_request(reason: &str) -> bool {
     starts.iter().any(|start| reason.starts_with(start)) || reason.ends_with("ask a peer")
 }
 
-/// Sends the HTTP request of a fleet command, and returns the JSON of its answer.
+/// Sends the HTTP request of a command for tags, queries, topics, links or network keys, and
+/// returns the JSON of its answer.
 async fn request(client: &mut Client, command: &FleetCommand) -> Result<Value, ClientError> {
     match command {
         FleetCommand::Query { query, text, filter, timeout, order } => {

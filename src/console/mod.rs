@@ -57,15 +57,18 @@ pub enum Commands {
     Lines,
 }
 
-/// Decides whether a peer has a console, and where its log goes. `wanted` is the user's choice, if
-/// there is one. Without a choice, a peer has a console if it runs at a terminal.
+/// Decides whether a peer has a console. Returns the source of its commands, if it has, and the
+/// place where its log is shown. `wanted` is the user's choice, if there is one. Without a choice,
+/// a peer has a console if it runs at a terminal.
 pub fn prepare(wanted: Option<bool>) -> (Option<Commands>, Screen) {
     let at_terminal = is_at_terminal();
     if !wanted.unwrap_or(at_terminal) {
         return (None, Screen::Stdout);
     }
 
-    // The line editor needs a terminal for both its input and its output.
+    // The line editor needs a terminal for both its input and its output. It installs handlers for
+    // Ctrl-C and resizes, but notices a signal only in its own thread. So those signals are blocked
+    // here, and `Console::start` gives each to one thread.
     if at_terminal
         && io::stdout().is_terminal()
         && let Ok((editor, modes)) = prompt()
@@ -155,8 +158,9 @@ impl Console {
         let style =
             if has_editor || io::stdout().is_terminal() { Style::Screen } else { Style::Lines };
 
-        // With the editor, `prepare` has blocked SIGINT, so a thread has to receive it. Ctrl-C ends
-        // a running stream, and otherwise stops the peer.
+        // With the editor, `prepare` has blocked SIGINT, so a thread has to wait for it. At Ctrl-C
+        // that thread cancels a running `watch` or `events`. If `end` finds none, it stops the
+        // peer.
         if has_editor {
             let foreground = foreground.clone();
             os::receive_interrupts(move || foreground.end())?;
@@ -167,7 +171,7 @@ impl Console {
             client,
             style,
             foreground: foreground.clone(),
-            peer: Some(peer),
+            peer_to_await: Some(peer),
             is_attached: false,
         };
         std::thread::Builder::new().name("commands".to_owned()).spawn(move || {
@@ -214,8 +218,8 @@ impl Drop for Console {
 pub fn attached(runtime: Handle, client: Client, style: Style) -> io::Result<()> {
     let foreground = Foreground::default();
 
-    // Ctrl-C ends the running command, and not this process. The handler has to be installed before
-    // the line editor starts, because the editor restores the handler that it finds.
+    // Ctrl-C cancels the running command, and does not end this process. After each line the editor
+    // restores the handler that it has found, so this one has to be installed before it starts.
     let mut interrupts = {
         let _within = runtime.enter();
         SignalListener::new(Signal::Interrupt)?
@@ -233,7 +237,7 @@ pub fn attached(runtime: Handle, client: Client, style: Style) -> io::Result<()>
         Ok((editor, modes)) if at_terminal => Commands::Terminal(Box::new(editor), modes),
         _ => Commands::Lines,
     };
-    CommandLoop { runtime, client, style, foreground, peer: None, is_attached: true }
+    CommandLoop { runtime, client, style, foreground, peer_to_await: None, is_attached: true }
         .serve(commands)
 }
 
@@ -277,7 +281,7 @@ impl AnyCommand {
             Self::Basic(command) => answer::execute(client, command, show).await,
             Self::Fleet(command) => fleet::execute(client, command, show).await,
             Self::PutFor(key, value, ttl) => {
-                // Commands send no causal metadata, so a write replaces all values of its key.
+                // Without causal metadata, the write replaces all values of its key.
                 client.forget();
                 let written = client.put_for(key, value.clone(), *ttl).await;
                 let written = written.map_err(|error| Failure::from(&error))?;
@@ -298,7 +302,8 @@ pub async fn run_one(client: &mut Client, command: &Command, style: Style) -> Re
 }
 
 /// Runs one command at another process, and prints its answers to stdout and its warnings to
-/// stderr. Returns the data of the last answer.
+/// stderr. Returns the JSON of the last answer, from which `--wait` takes the ID of a published
+/// message.
 pub(crate) async fn run_any(
     client: &mut Client,
     command: &AnyCommand,
@@ -328,7 +333,7 @@ pub(crate) async fn run_any(
     }
 
     match written {
-        // A reader may close the pipe early, as `head` does.
+        // A closed pipe is no failure, because a reader such as `head` closes it on purpose.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(Failure { text: format!("cannot write the answer: {error}"), is_mistake: false })
         }
@@ -342,8 +347,8 @@ struct CommandLoop {
     client: Client,
     style: Style,
     foreground: Foreground,
-    /// The peer for which the first command waits.
-    peer: Option<PeerHandle>,
+    /// The peer for which the first command waits. None after that, and with `peer --attach`.
+    peer_to_await: Option<PeerHandle>,
     /// True for `peer --attach`, where Ctrl-C cancels any command. In a peer's own console, Ctrl-C
     /// cancels a streaming command, and otherwise stops the peer.
     is_attached: bool,
@@ -411,16 +416,16 @@ impl CommandLoop {
     /// Runs a command on the console's thread, and prints its answers. The outer error is a failure
     /// of stdout, which ends the console. The inner one is the failure of the command.
     fn execute(&mut self, command: &AnyCommand) -> io::Result<Result<(), Failure>> {
-        let Self { runtime, client, style, foreground, peer, is_attached } = self;
+        let Self { runtime, client, style, foreground, peer_to_await, is_attached } = self;
 
         // The first command that needs the peer waits for the initial sync, so that a command right
         // after startup does not see an empty replica.
         let needs_peer = *command != AnyCommand::Basic(Command::Help);
-        if needs_peer && let Some(peer) = peer.take() {
+        if needs_peer && let Some(peer) = peer_to_await.take() {
             let _ = runtime.block_on(async { timeout(JOINING, peer.ready()).await });
         }
 
-        // A stream continues only while its answers can be printed.
+        // A stream (`watch`, `events`) continues only while its answers can be printed.
         let mut printed = Ok(());
         let mut show = |answer: answer::Output| {
             if let Some(shown) = answer.shown(*style) {
@@ -431,9 +436,12 @@ impl CommandLoop {
             }
             printed.is_ok()
         };
+
+        // The command fails if its peer stops answering health probes meanwhile.
         let work = unless_silent(client.clone(), command.execute(client, &mut show));
 
-        // A command that Ctrl-C has ended counts as a success.
+        // With `peer --attach`, Ctrl-C cancels any command, which counts as a success. In a peer's
+        // own console it cancels only a stream, and otherwise stops the peer.
         let ends_at_ctrl_c = *is_attached || command.is_stream();
         let done = if ends_at_ctrl_c {
             runtime.block_on(foreground.run(work)).unwrap_or(Ok(()))
