@@ -20,17 +20,17 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let network = Network::new("example", [address]);
     let seed = Seed::start(listener, SeedConfig::new(address, network.clone()))?;
 
-    // This peer keeps its store on disk. It would publish ten messages by itself, unless the count
-    // is 0.
+    // This peer keeps its store on disk. `gossip_count(0)` turns off the ten messages that a peer
+    // publishes by default.
     let listener = bind("127.0.0.1:0".parse()?).await?;
     let config = PeerConfig::new(listener.local_addr()?.into(), network.clone()).gossip_count(0);
     let replica = OpenReplica::open(Path::new("data/embed"))?;
     let peer = Peer::start_durable(listener, config, replica)?;
     peer.ready().await?;
 
-    // The key-value store has the same content at every peer. This count has one writer, and is
-    // lost with its disk. Several members would lose each other's steps: `job.rs` counts with a
-    // lock and two copies.
+    // Count the runs of this program in the store. Reading and then writing is safe only with one
+    // writer, since several would overwrite each other's increments. The count is also lost with
+    // this disk. `job.rs` avoids both with a lock and two copies.
     let store = peer.store();
     let runs = match store.find("runs", None).await? {
         Some(found) => found.versions[0].value.json().as_u64().unwrap_or_default(),

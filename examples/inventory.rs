@@ -99,8 +99,8 @@ fn owners(members: &Members) -> Owners {
         .collect()
 }
 
-/// Copies the items of all members from the store into `stored`, and applies each later change,
-/// until the peer has stopped.
+/// Keeps `stored` a local copy of all members' items and their sizes, until the peer has stopped.
+/// The items are grouped by owner, which is one run of a member: `ADDRESS/INCARNATION`.
 async fn follow(peer: PeerHandle, stored: watch::Sender<Stored>) -> Result<()> {
     let mut values = peer.store().watch_prefix_as::<u64>(PREFIX).await?;
     while let Some(change) = values.next().await {
@@ -117,7 +117,7 @@ async fn follow(peer: PeerHandle, stored: watch::Sender<Stored>) -> Result<()> {
             continue;
         };
 
-        // A change without a size is a delete. An owner is forgotten with its last item.
+        // A change without a size is a delete. An owner without items is removed from the map.
         stored.send_modify(|stored| {
             let items = stored.entry(format!("{address}/{incarnation}")).or_default();
             match size {
@@ -153,13 +153,15 @@ async fn keep_up(
         let owners = owners(&members);
         let stored = stored.borrow().clone();
 
-        // This also restores items that the other side of a partition has deleted.
+        // Write the own items that the store lacks: at the start, and after the other side of a
+        // partition has deleted them.
         let mut updates = Vec::new();
         if let Some(me) = owners.get(&peer.address()) {
             updates.extend(missing_items(me, &own, &stored));
         }
 
-        // A peer that is cut off takes all others for dead, so only a ready peer may judge.
+        // Items are deleted once their owner has been hidden for `GRACE`. A peer that is cut off
+        // takes all others for dead, so that time counts only while this peer is ready.
         let is_ready = peer.readiness().await.is_ok_and(|state| state.ready);
         if is_ready {
             track_hidden_owners(&mut hidden_since, &stored, &owners);

@@ -44,8 +44,9 @@ async fn run(peer: PeerHandle, report: impl Fn(u64)) -> Result<()> {
     }
 }
 
-/// Runs one round after another, for as long as the caller polls it. A round that cannot be counted
-/// is left out.
+/// Runs the job under the lock `claim`, until the caller drops this future. Each round stores the
+/// next number at two members, and passes it to `report`, which stands for the real work. A round
+/// whose number cannot be stored is skipped.
 async fn work(claim: &Claim, report: impl Fn(u64)) {
     loop {
         match count_round(claim).await {
@@ -55,9 +56,9 @@ async fn work(claim: &Claim, report: impl Fn(u64)) {
             Err(error) => eprintln!("this round is left out: {error}"),
         }
 
-        // Waiting does not help if the only copy of a write is gone with its machine. That write is
-        // not the number of a round that has begun, because those numbers have two copies. So the
-        // job can go on without it.
+        // The claim's store refuses requests while writes of earlier holders are missing, and so
+        // for ever if their only copy is gone with its machine. Giving those up repeats no round,
+        // because a round begins only once its number has two copies.
         if let Some(missing) = claim.missing_writes().await
             && missing.are_lost
         {

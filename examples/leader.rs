@@ -7,10 +7,11 @@ use std::time::Duration;
 use rumormill::{Addr, Network, Peer, PeerConfig, Seed, SeedConfig, bind};
 use tokio::sync::mpsc;
 
-/// Starts a seed and three peers that compete for one lock. Ends when each peer has been elected.
+/// Starts a seed and three peers that compete for one lock. Its holder is the leader, until it
+/// crashes on purpose. Ends when each peer has been the leader.
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    // The seeds decide who holds a lock. This network has only one.
+    // The seeds decide who holds a lock. This network has only one seed.
     let any_port = "127.0.0.1:0".parse()?;
     let listener = bind(any_port).await?;
     let seed_address = Addr::from(listener.local_addr()?);

@@ -83,7 +83,8 @@ async fn run_until_signal(options: Options) -> Result<(), String> {
     let mut hangup = hangup.map_err(no_signal)?;
 
     tokio::select! {
-        // After the last step, Ctrl-C is the normal end and not an interruption.
+        // With a dashboard, the demo itself waits for Ctrl-C as its normal end. It is polled first,
+        // so that this Ctrl-C does not count as an interruption.
         biased;
         outcome = Demo::run(options) => outcome,
         _ = interrupt.recv() => Err("interrupted".to_owned()),
@@ -538,9 +539,9 @@ impl Demo {
                 break;
             }
 
-            let share = delivered * 100 / expected;
+            let percent = delivered * 100 / expected;
             self.new_lines(&format!(
-                "gossip: {sent} of {all} messages published, {delivered} of {expected} deliveries ({share} %)"
+                "gossip: {sent} of {all} messages published, {delivered} of {expected} deliveries ({percent} %)"
             ))
             .await?;
         }
@@ -650,8 +651,8 @@ impl Demo {
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
         loop {
             for i in self.new_lines(&format!("{name} to be removed")).await? {
-                // The report of a death has the form `Dead Node:...`, with the peer inside the
-                // event.
+                // A peer's report of a death has the event `Dead Node:IP:PORT:...` and no field
+                // `peer`. Only the victim dies, so each such report is about it.
                 let line = &self.network.lines[i];
                 let kind = line.event.split(':').next().unwrap_or_default().to_owned();
                 let is_about_victim = line.peer() == Some(victim) || kind == "Dead Node";
@@ -660,8 +661,8 @@ impl Demo {
                 }
                 let Some(Description { style, text }) = self.describe(line) else { continue };
 
-                // Peers get only the first rows of each kind. The few lines of the seeds are all
-                // shown.
+                // Many peers log the same events, so only the first `ROWS` of each kind are
+                // printed. The few lines of the seeds are all printed.
                 let count = counts.entry(kind).or_default();
                 *count += 1;
                 if *count <= ROWS || self.network.seeds.contains(&line.node) {
@@ -670,8 +671,9 @@ impl Demo {
                 }
             }
 
-            // The step ends when all seeds have committed the death, and the peers have logged a
-            // confirmation for each report.
+            // A peer logs `peer-level consensus` when it reports the death, and
+            // `dead node confirmed` when it receives the seeds' decision. The step waits for all
+            // seeds, and for as many of the latter lines as there are reports.
             let reports = self.network.events("peer-level consensus").count();
             let confirmations = self.network.events("dead node confirmed").count();
             if self.all_seeds_logged("dead-node committed", victim) && confirmations >= reports {

@@ -146,8 +146,9 @@ pub struct Network {
 }
 
 impl Network {
-    /// Prepares a network, and starts no process yet. Moves an older log aside, chooses the ports,
-    /// and writes the addresses of the seeds to a CONFIG.
+    /// Prepares a network, and starts no process yet. Chooses the ports, and writes the addresses
+    /// of the seeds to the file that each process reads (CONFIG). An older log is moved aside,
+    /// because the demo reads its events from the log.
     pub fn new(seeds: usize, peers: usize) -> Result<Self, String> {
         let has_renamed_log = match fs::rename(LOG, OLD_LOG) {
             Ok(()) => true,
@@ -198,6 +199,9 @@ impl Network {
         Ok(())
     }
 
+    /// Runs this binary as a `seed` or `peer` at `addr`. Its stdout is discarded, because the demo
+    /// reads the log file. Its stderr goes to a file called `name`, to be shown if the process
+    /// fails.
     fn spawn(
         &self,
         role: &str,
