@@ -159,7 +159,9 @@ impl<'a> PeerProcess<'a> {
             let contacts = contacts(self.options, &self.config);
             let request = tokio::select! {
                 biased;
-                me = own_address::find(advertise, self.listen, &contacts, &self.startup) => return me.map(Some),
+                me = own_address::find(advertise, self.listen, &contacts, &self.startup) => {
+                    return me.map(Some);
+                }
                 request = self.signals.next_request(&self.log, node_log) => request,
             };
             if request == SignalRequest::Stop {

@@ -31,7 +31,7 @@ impl Client {
         let body = json!({ "topic": topic, "payloads": payloads }).to_string();
         let request = ApiRequest { method, path, body: &body, header: None };
         let answer = self.servers.ask(request).await.map_err(|error| match error {
-            // No server has received the request.
+            // No server has carried out the request.
             ClientError::Unreachable { .. } => Unpublished::Rest { accepted: 0, error },
             error => Unpublished::Failed(error),
         })?;

@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_counts_as_lost_a_second_after_others_have_it() {
+    fn a_message_counts_as_lost_soon_after_others_have_it() {
         let origin = |last| Addr::from(([10, 0, 0, last], 1));
         let start = Time::from_millis(5);
         let mut sightings = Sightings::default();

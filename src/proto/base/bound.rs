@@ -128,11 +128,11 @@ mod drawn {
     const COUNT: usize = Bound::ALL.len();
 
     thread_local! {
-    /// The drawn value of each bound. `usize::MAX` leaves the usual value in force.
-    static VALUES: [Cell<usize>; COUNT] = const { [const { Cell::new(usize::MAX) }; COUNT] };
-    /// Whether each bound has had an effect since the last draw.
-    static REACHED: [Cell<bool>; COUNT] = const { [const { Cell::new(false) }; COUNT] };
-        }
+        /// The drawn value of each bound. `usize::MAX` leaves the usual value in force.
+        static VALUES: [Cell<usize>; COUNT] = const { [const { Cell::new(usize::MAX) }; COUNT] };
+        /// Whether each bound has had an effect since the last draw.
+        static REACHED: [Cell<bool>; COUNT] = const { [const { Cell::new(false) }; COUNT] };
+    }
 
     pub(super) fn value(bound: Bound) -> usize {
         VALUES.with(|values| values[bound as usize].get())

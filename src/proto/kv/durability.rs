@@ -197,9 +197,10 @@ impl DurableQueue {
 
     /// Whether any message for this link waits for the disk.
     pub fn has_messages_for(&self, link: Conn) -> bool {
-        self.deferred
-            .iter()
-.any(|Deferred { action, .. }| matches!(action, DeferredAction::Send(conns, _) if *conns == [link]))
+        self.deferred.iter().any(|deferred| match &deferred.action {
+            DeferredAction::Send(conns, _) => *conns == [link],
+            _ => false,
+        })
     }
 
     pub fn room(&self) -> Option<DiskRoom> {

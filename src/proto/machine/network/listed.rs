@@ -36,8 +36,9 @@ pub(crate) fn parse_seed(entry: &str) -> Result<SeedEntry, &'static str> {
         return Err("names more than one seed; write one seed a line");
     }
     let identity = second.map(str::parse).transpose().map_err(|_| {
-"names no identity after its address; write the 64 hexadecimal digits that seed --print-identity shows, or nothing"
-})?;
+        "names no identity after its address; write the 64 hexadecimal digits that \
+         seed --print-identity shows, or nothing"
+    })?;
 
     match words.next() {
         None => Ok(SeedEntry { addr: address, identity }),
