@@ -231,7 +231,10 @@ impl SeedParts {
 
                 // A removed seed that was restarted waits to receive the list in force. A seed that
                 // refuses it as no seed will never send that list. So it retires now.
-                let is_unwanted = matches!(error, OpenError::Refused(refusal) if refusal.reason == Refused::WrongRole);
+                let is_unwanted = matches!(
+                    error,
+                    OpenError::Refused(refusal) if refusal.reason == Refused::WrongRole
+                );
                 if is_unwanted && self.lists.is_removed_and_lacks_list(cx.electorate) {
                     self.lists.retire(cx);
                 }
