@@ -178,9 +178,10 @@ impl StoreState {
 
     /// Adds the write of one edit to the `drafts` of its request, and returns its dot.
     ///
-    /// The write has to replace all versions that its client has seen, but can name only a limited
-    /// number. So extra deletes remove the others just before it. They leave the version that
-    /// readers are shown by default, so the key shows no other value in between.
+    /// A write removes the versions of its key that its `past` lists as seen, and `replaces`
+    /// repeats those that this replica has. That has to be all that its client has seen, but a past
+    /// has room for only a limited number. So extra deletes remove the others just before the
+    /// write.
     fn add_drafts(
         &self,
         now: Time,
@@ -190,6 +191,9 @@ impl StoreState {
     ) -> Dot {
         let mut write = self.draft(now, edit, knowledge, drafts.len() as u64);
 
+        // `draft` has named the versions from the first on, and the first is the one that readers
+        // are shown by default. So no delete removes it, and the key shows no other value in
+        // between.
         let mut unnamed = self.seen_versions(&write.key, knowledge);
         let named: SortedSet<&Dot> = write.replaces.iter().collect();
         unnamed.retain(|dot| !named.contains(&dot));
@@ -197,10 +201,9 @@ impl StoreState {
         // Each delete takes over the write's dot and Lamport time, and the write gets the next
         // ones.
         for replaces in unnamed.chunks(Bound::Replaced.of(MAX_REPLACED)) {
-            // A write removes all versions that its past lists as seen, so the delete lists only
-            // those that it is to remove. The write's past goes into `floor`, which makes replicas
-            // wait for it and removes nothing. This replica needs no entry, since its writes are
-            // applied in order.
+            // The delete lists as seen only the versions that it is to remove. The write's past
+            // goes into `floor`, which makes replicas wait for it and removes nothing. This replica
+            // needs no entry, since its writes are applied in order.
             let past = Seen {
                 extra: replaces.to_vec(),
                 floor: write.past.bound().without(&self.me),
@@ -299,7 +302,8 @@ impl StoreState {
         knowledge: &WriterKnowledge,
         before: u64,
     ) -> Seen {
-        // It begins with the few entries of the client's past that readers of the value inherit.
+        // A client that reads the value will count as having seen this past too. So it begins with
+        // what the writer had seen, as far as a few entries can name that.
         let mut past = self.passed_on(knowledge);
 
         // The replaced versions are added as single writes, as far as there is room. Separate
@@ -311,12 +315,15 @@ impl StoreState {
         unnamed.truncate(Bound::Replaced.applied_to(unnamed.len(), MAX_REPLACED));
         past.extra.extend(unnamed);
 
-        // The heads are the writes on which no other one depends. They imply all writes of this
-        // replica, so they are always enough. Entries that `clock` has already are left out.
+        // The heads are the writes on which no other one depends. They imply all writes that this
+        // replica has, so they are always enough. Entries that `clock` has already are left out.
+        let has_sent_metadata = knowledge.seen.is_some();
         past.floor = match self.floor_shorter_than_heads(key, knowledge) {
             Some(floor) => floor,
-            // The first write of the request has the heads, and this one is applied after it.
-            None if before > 0 && knowledge.seen.is_none() => VersionVector::new(),
+            // A shorter floor is made from the client's metadata. Without any, the request's first
+            // write has got the heads, and this one is applied after it. With metadata, the earlier
+            // writes may all have got shorter floors.
+            None if before > 0 && !has_sent_metadata => VersionVector::new(),
             None => self.heads.clone(),
         };
         past.floor.retain(|replica, count| past.clock.get(replica) < count);

@@ -459,14 +459,17 @@ impl Seen {
     /// The `note` is a hash of a key or prefix and of the floor. It records that the client has
     /// seen all versions of those keys within that floor, and is appended to the text.
     fn to_packed_json(&self, note: Option<&Dot>) -> serde_json::Value {
+        // Only the writes in `extra` are packed. So the store repeats each entry of the version
+        // vector `clock` there when it shortens metadata.
         debug_assert!(
             self.clock.iter().all(|(name, _)| self.extra.iter().any(|dot| dot.replica == *name)),
             "long metadata that no store has shortened would lose its clock"
         );
 
         // Bytes left for spelled-out writes, or None if no further one is spelled out. With a note
-        // none is: all members then read the packed text, and such an entry could change the floor,
-        // so that the note's hash would no longer match.
+        // none is. A store makes notes only once all members can read the packed text. And the
+        // parser drops each entry of the floor that a spelled-out write covers, so the note's hash
+        // would no longer match.
         let mut room = if note.is_none() { Some(MAX_NEWEST) } else { None };
         let mut spelled_out = Seen { floor: self.floor.clone(), ..Seen::default() };
         let mut packer = Packer::default();

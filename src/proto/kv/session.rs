@@ -85,10 +85,14 @@ impl StoreState {
             None => self.normal(sent.clone()),
         };
 
-        // Two kinds of entries stand for versions that the metadata does not list. An anchor is a
-        // write that names a whole version vector. A note is a hash of a key or prefix whose
-        // versions were too many to list. It is read from `sent`, since normalising drops it.
+        // The version vector also includes the writes of stopped replicas whose entries were
+        // replaced by a single one (a *seal*).
         let clock = self.seals.view(&seen.clock);
+
+        // Two further kinds of entries stand for versions that the metadata does not list. An
+        // *anchor* is a write without a key that records a version vector, so its one entry means
+        // all of those writes. A *note* is a hash of a key or prefix whose versions were too many
+        // to list. It is read from `sent`, since normalising drops it.
         let anchored = self.anchored_in(&clock);
         let note = sent.extra.last().filter(|dot| is_note(dot));
         let is_explicit = anchored.is_empty() && note.is_none();
