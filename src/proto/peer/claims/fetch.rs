@@ -83,7 +83,8 @@ impl Fetch {
     }
 
     /// Begins a wait for the writes of the last holders, for a waiter that has just won the votes.
-    /// Returns the end of its grace period: the time up to which it keeps those votes.
+    /// Returns the end of its grace period: the time up to which it keeps those votes. The wait
+    /// goes on after that, but other waiters may take the lock meanwhile.
     ///
     /// `is_synced` is whether the replica has had the data of the network since its start.
     pub fn begin(
@@ -96,24 +97,26 @@ impl Fetch {
     ) -> Time {
         debug_assert!(self.running.is_none(), "a name has two waits");
 
-        // An earlier wait was *in vain* if it has ended with writes missing. A claim that can do
-        // without them does not wait in full for the same writes again.
+        // `patience` limits the wait itself. An earlier wait was *in vain* if it has ended with
+        // writes missing. A claim that can do without them then waits only while they make
+        // progress. A claim that requires them waits in full again.
         let in_vain = self.ended.as_ref().filter(|ended| ended.inherited.missing().is_some());
         let patience = match in_vain {
             Some(ended) if !data.is_required => Patience::UsedUpFor(ended.inherited.lacks.clone()),
             _ => Patience::Full,
         };
 
-        // A waiter that is not expected to get the writes soon must not hold up the others, so it
-        // only checks whether they are here. That applies after a wait in vain, and to the first
-        // wait of a replica that still fetches the whole store.
+        // A waiter that is not expected to begin soon must not hold up the others, so it keeps the
+        // votes only to check whether the writes are here. That applies to such a second full wait,
+        // and to the first wait of a replica that still fetches the whole store.
         let is_retry = in_vain.is_some() && data.is_required;
         let is_starting = !is_synced && self.ended.is_none();
         let grace = if is_retry || is_starting {
             GLANCE
         } else {
             // The period grows each time, because the holders that have passed this waiter may have
-            // written more. Otherwise a waiter on a slow link would never begin.
+            // written more. Otherwise a waiter on a slow link would never begin. It also has time
+            // to ask all members for their writes (a *poll*), and for the distance of the seeds.
             let poll_time = if inheritance.may_need_poll() { ANSWER_TIME } else { Duration::ZERO };
             let period = GRACE.after(self.grace_periods);
             self.grace_periods += 1;

@@ -142,8 +142,9 @@ impl PeerClaims {
         }
         self.common.is_synced = is_synced;
 
-        // `shown` stands for the writes that were confirmed or shown to clients. Without a claim
-        // there is no release, so nothing is copied.
+        // `shown` stands for the writes that were confirmed or shown to clients. The call also
+        // shortens the replica's list of them if that has grown long. Without a claim there is no
+        // release, so nothing is copied.
         let shown = replica.shown();
         if self.names.is_empty() {
             return;
@@ -153,12 +154,16 @@ impl PeerClaims {
         if local.shown != *shown {
             local.shown.clone_from(shown);
         }
-        local.write_off = replica.store().write_off();
         if self.common.flaw != ClaimFlaw::ForgetsUnconfirmed {
             local.accepted = replica.last_accepted().cloned();
         }
         local.unconfirmed.clone_from(replica.first_unconfirmed());
         local.is_disk_stalled = replica.is_disk_stalled();
+
+        // A *write-off* is the write with which an operator gives up the lost writes of all locks.
+        // A release names the latest one, or the next holder would take the release's writes for
+        // older ones, and give them up too.
+        local.write_off = replica.store().write_off();
     }
 
     /// Handles writes that have reached the disk. A release may have named them as unconfirmed.

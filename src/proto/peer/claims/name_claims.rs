@@ -473,11 +473,14 @@ impl NameClaims {
         } else if let Some(attempt) = &mut self.attempt
             && attempt.lease.token == token
         {
-            // A quorum's votes count only once it has granted a later request too, so that is sent
-            // at once. A waiter that has won and waits for writes keeps the usual pace. Otherwise
-            // each answer would cause a new request for as long as that wait lasts.
-            let has_new_quorum = attempt.lease.count(cx, seed, sent, vote);
-            if has_new_quorum && !attempt.awaits_writes() {
+            // A seed may lose its disk right after its vote. So a quorum's votes count only once a
+            // quorum has granted a later request too, which is sent at once.
+            //
+            // Each request that a quorum grants has such a successor. That ends with the grant, but
+            // would go on without a pause while the winner waits for the last holders' writes. So
+            // it then keeps the usual pace.
+            let has_quorum_for_request = attempt.lease.count(cx, seed, sent, vote);
+            if has_quorum_for_request && !attempt.awaits_writes() {
                 attempt.lease.hurry(cx.now());
             }
             attempt.count_refusals(cx, self.failures);
@@ -497,10 +500,11 @@ impl NameClaims {
         let Some(held) = &mut self.held else { return };
         let valid_before = held.valid_until();
 
-        // A quorum's votes count only once it has granted a later request too. That is sent at once
-        // if a command waits for a new time to live.
-        let has_new_quorum = held.votes.count(cx, seed, sent, vote);
-        if has_new_quorum && !held.renewals.is_empty() {
+        // A seed may lose its disk right after its vote. So a quorum's votes count only once a
+        // quorum has granted a later request too. That is sent at once if a command waits for a new
+        // time to live.
+        let has_quorum_for_request = held.votes.count(cx, seed, sent, vote);
+        if has_quorum_for_request && !held.renewals.is_empty() {
             held.votes.hurry(cx.now());
         }
         if held.valid_until() != valid_before {

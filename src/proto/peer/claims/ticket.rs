@@ -213,7 +213,8 @@ impl OwnTicket {
     }
 
     /// Changes the ticket with which this peer stands in the seeds' queues of waiters, as when its
-    /// first claim was granted or has ended.
+    /// first claim was granted or has ended. With `Stance::Aside` the new ticket enters no queue
+    /// for now, because its claim cannot begin yet.
     fn replace_ticket(
         &mut self,
         cx: &mut Context,
@@ -227,11 +228,12 @@ impl OwnTicket {
         }
         self.ask_anew();
 
-        // A seed keeps one place for each peer, so a new ticket replaces the former one there.
-        // Without a new one, the former has to be withdrawn, or it would hold up other waiters.
-        let has_successor = ticket.is_some() && stance != Stance::Aside;
+        // A seed keeps one place for each peer, so a new ticket that enters its queue replaces the
+        // former one. If none enters, the former has to be withdrawn, or it would hold up other
+        // waiters.
+        let enters_queues = ticket.is_some() && stance != Stance::Aside;
         if let Some(former) = former
-            && !has_successor
+            && !enters_queues
         {
             for seed in std::mem::take(&mut self.stands_at) {
                 send(

@@ -49,8 +49,11 @@ impl DeliveryOrder {
         }
     }
 
-    /// Holds a lock that was won back from the program until the last holders' writes have arrived.
-    /// `stalled` is the time for which the missing ones are known to have made no progress. It
+    /// Delays the grant of a lock to the program until the last holders' writes have arrived. The
+    /// seeds have voted for it, and the members were asked which writes they have, if that was
+    /// needed.
+    ///
+    /// `stalled` is the time for which the missing writes are known to have made no progress. It
     /// counts as time that the grant has waited.
     fn await_grant(
         &mut self,
@@ -59,7 +62,8 @@ impl DeliveryOrder {
         grant: DataWaiter,
         mut stalled: Duration,
     ) {
-        // Such a grant waits only for the members' answers, which it has by now.
+        // Some waits are only to find out which writes the members have (a *poll*). That is known
+        // by now.
         if grant.only_polls() {
             return self.end_grant(cx, sources.replica.store(), grant);
         }

@@ -235,6 +235,9 @@ impl DataWaiter {
         let NeededWrites { past, unconfirmed, .. } = &mut self.needed;
         unconfirmed.retain(|replica, _| findings.writes.get(replica) < past.get(replica));
         unconfirmed.merge(&findings.unconfirmed);
+
+        // An unconfirmed write that no member has may never have reached a disk. So it is taken out
+        // of the past, and is not waited for.
         if is_certain {
             self.drop_unconfirmed(store, findings);
         }
@@ -248,6 +251,9 @@ impl DataWaiter {
         needed.lost_holders.retain(|holder| {
             !findings.recovered.contains(holder) || findings.silent.contains(holder)
         });
+
+        // A writer may have reported unconfirmed writes that the past does not include. Their
+        // entries in `unconfirmed` are dropped.
         needed.forget_needless_notes();
 
         // The silent members, and the writes that no member has, explain an incomplete grant to the
