@@ -46,8 +46,7 @@ use crate::proto::message::custody::ReplicaState;
 /// that start several new peers write to them within a second.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for which an empty peer without seeds waits to be found by its old network. It is no longer
-/// than a request waits by default. A peer that is linked with one of its contacts waits half as
-/// long.
+/// than a request waits by default. A peer that has contacts and a link waits half as long.
 const LOOK_TIME: Duration = Duration::from_secs(1);
 /// Time for which an empty peer waits for its contacts before a network that it does not name may
 /// take it in. Two more rounds of the search fit into the rest of [`LOOK_TIME`].
@@ -229,7 +228,9 @@ impl DataState {
             return Some(Lack::Writes { count: missing, peer, others });
         }
 
-        // A synced replica awaits no answers.
+        // Only a starting replica awaits answers. Any other gets here only for a moment: before the
+        // peer's start, or until `check` notices that the missing writes no longer count. So there
+        // is no address to name.
         let Some(starting) = &self.starting else { return Some(Lack::Answer(Vec::new())) };
 
         // A *contact*, which is a peer that the settings name, may have the data and is silent.
@@ -570,13 +571,14 @@ impl DataState {
             .filter_map(|(peer, report)| Some((*peer, report.overdue?)))
             .collect();
 
-        // `first` and `last` are the times at which a member has announced writes again although
-        // the earlier ones had stalled. Those get a moment after `first`, since a partition may
-        // just have ended. They cease to count long after `last`: that silence is a partition, in
-        // which the store stays available.
+        // A report is overdue if its member goes on announcing writes although the reported ones
+        // have stopped arriving. `first` and `last` are the times of the first and last such
+        // announcement.
         let mut stalled = Vec::new();
         let mut stalled_since = now;
         for (peer, Overdue { first, last }) in overdue {
+            // A partition may have ended at `first`, so the writes get a moment to arrive. A long
+            // silence after `last` is a new partition, in which the store has to stay available.
             if !self.waits_until(now, first + GRACE) && self.waits_until(now, last + PATIENCE) {
                 stalled.push(peer);
                 stalled_since = stalled_since.min(first);
@@ -589,19 +591,19 @@ impl DataState {
             return;
         }
 
-        // A member that reports delays of its own data explains the stall itself, and is left out.
-        // One that only reports a slow disk can still send.
+        // A write that two members have has crossed a link, so the fault is probably here. Members
+        // that report delays of their own data are no such evidence. One that only reports a slow
+        // disk can still send, and counts.
         let healthy = stalled.iter().filter(|peer| !cx.slow_members.of(now, peer).is_late());
         let of_healthy: Vec<&Report> = healthy.filter_map(|peer| self.reports.get(peer)).collect();
-
-        // A write that two members have has crossed a link, so the fault is probably here. If only
-        // one member has it, the fault may be that member's. This peer then counts as behind only
-        // in a network of two, and only for a while.
         if share_missing_write(cx, store, &of_healthy) {
             self.is_behind = true;
         } else if self.waits_until(now, stalled_since + PATIENCE) {
+            // The fault may be the other member's. But in a network of two no third member can show
+            // whose it is, so this peer takes it for its own at first.
             self.is_behind = cx.members.size() <= 2;
         } else {
+            // Writes that do not arrive from one member must not keep this peer unready for ever.
             self.is_behind = false;
             warn_of_lack(cx);
         }
@@ -799,12 +801,15 @@ impl DataState {
             self.reports.lacking().filter(|(peer, _)| !(has_synced_data && cx.is_slow(peer)));
 
         // A member whose disk takes no writes is *blocked*, and may be unable to pass writes on. So
-        // it is not waited for, unless this peer is blocked too and may be the cause itself.
+        // the reports of working members come first. If this peer's own disk is blocked too, the
+        // writes may be missing because of that, and all reports count alike.
         let is_blocked = |peer: &Addr| starting.blocked.contains(peer) && !cx.is_blocked;
         let of_working = lacking.clone().filter(|(peer, _)| !is_blocked(peer));
         let mut awaited: Vec<&Report> = of_working.map(|(_, report)| report).collect();
 
-        // If only blocked members remain, wait for the one with the most recent progress.
+        // If only blocked members have missing writes, those may still arrive, so the report with
+        // the most recent progress is awaited. With two such reports the caller could take the
+        // fault for this peer's, and wait without a time limit.
         if awaited.is_empty() {
             awaited.extend(lacking.map(|(_, report)| report).max_by_key(|report| report.progress));
         }
@@ -997,8 +1002,11 @@ impl DataState {
             return false;
         }
 
+        // A link does not end the wait, because the neighbour may be just as empty.
         let is_linked = !cx.neighbours.is_empty();
         let time = if is_linked && around.has_contacts {
+            // This peer names other peers (its *contacts*) and has a link, as when a program
+            // starts several new peers together. Such a program writes to them within a second.
             LOOK_TIME / 2
         } else if !is_linked && starting.was_probed {
             // The process that has probed this peer may be about to open a link.
@@ -1015,9 +1023,10 @@ impl DataState {
         // The last time at which missing writes have arrived. None if no reported write is missing.
         let progress = self.reports.lacking().map(|(_, report)| report.progress).max();
 
-        // Without seeds, an empty replica first gives its old network time to dial it. Then it
-        // holds its clients without a time limit while another peer runs, until it has fetched the
-        // writes that were reported.
+        // Without seeds, an empty replica may be that of a member which has lost its disk. It would
+        // report keys as absent that the other replicas have. So it first gives its former network
+        // time to dial it. While another peer runs, it then holds its clients until it has fetched
+        // the reported writes. That has no time limit, since it has nothing else to serve.
         if cx.peers_decide() && !self.had_writes {
             if self.waits_to_be_found(cx, starting, around) {
                 return true;

@@ -264,8 +264,8 @@ impl SeedViews {
     }
 
     /// Notes a seed's record of `peer`, or its report that it has none. `accepted` is the record in
-    /// this peer's member list. Returns false if that cannot change: all reports agree with it, or
-    /// too few seeds have reported.
+    /// this peer's member list. Returns false if this report cannot change that record: all reports
+    /// agree with it, too few seeds have reported, or the report is dropped.
     fn add(
         &mut self,
         accepted: Option<&Record>,
@@ -281,6 +281,9 @@ impl SeedViews {
             return differed || self.by_seed.values().any(|view| view.differs.contains_key(&peer));
         }
 
+        // The limit bounds the memory for one seed, and is as high as that of a whole list. A
+        // further difference is dropped, as if it had never arrived. If the seed has sent its whole
+        // list, it then still counts as agreeing about `peer`.
         let has_room = view.differs.len() < MAX_DIFFERENCES || view.differs.contains_key(&peer);
         if !has_room {
             return false;

@@ -778,8 +778,10 @@ impl Seedless {
     /// Links to the peer that has answered the probe of a host name in the settings. Its address
     /// counts from now on as one that the operator has named.
     fn name_found(&mut self, cx: &mut Context, name: Addr, welcome: &Welcome) {
-        // A named address is *invited*: it may link even if it belongs to another network. That
-        // ends at once if a member has run there already.
+        // A named address is *invited*: its peer may link even if it belongs to another network,
+        // which joins the two. That holds only until the first member has run there, since the
+        // address may later pass to an unrelated network. So it ends at once if that has happened
+        // already.
         let peer = welcome.from;
         self.names.found(name, peer);
         cx.lineage.name(peer);
@@ -797,8 +799,9 @@ impl Seedless {
             cx.report(PeerEvent::Expected(peer));
         }
 
-        // A name that leads to a peer of another network is looked up again and again. So repeated
-        // lines are left out of the log.
+        // A name is probed until it leads to a member. If an uninvited peer of another network has
+        // the address, it may refuse the link below each time. So repeated lines are left out of
+        // the log.
         if cx.is_new_line("named peer found", name, &format!("{peer}@{}", welcome.incarnation)) {
             let keys = vec![("peer", peer.to_string()), ("name", name.to_string())];
             cx.turn().note(Severity::Info, "named peer found", keys);

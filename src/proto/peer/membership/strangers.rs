@@ -94,8 +94,8 @@ pub(super) struct Strangers {
 
 impl Strangers {
     /// Handles a failed dial in a network without seeds. If a peer of another network has refused
-    /// it, decides whether the two networks join or stay apart. `is_named` is whether an operator
-    /// has named an address here.
+    /// it, decides whether the two networks join or stay apart. `is_named` is whether an address is
+    /// one of this peer's *contacts*: those in its settings, or added by an operator.
     ///
     /// Returns the error that the dial ends with. For another network's refusal that is `Garbage`,
     /// even if the networks join: the member that this peer knew does not run there any more.
@@ -109,8 +109,10 @@ impl Strangers {
         let peer = dial.address();
         self.forget_regained(cx);
 
+        // A dial of a host name only serves to find an IP address, so it joins no networks.
+        let is_host_name = peer.is_of_name();
         let origin = match failure {
-            OpenFailure::Stranger(origin) if !peer.is_of_name() => origin,
+            OpenFailure::Stranger(origin) if !is_host_name => origin,
             failure => return self.failed_otherwise(cx, peer, failure.into_error()),
         };
 
@@ -123,8 +125,8 @@ impl Strangers {
             Origin::Founded { founding, known } => (Some(*founding), known),
         };
 
-        // The networks join if the other one consists of former members, or if an operator has
-        // named its peer.
+        // The networks join if the other one consists of former members, or if its peer is
+        // *invited*: an operator has named its address, and no member has run there since.
         let should_join = self.are_former_members(cx, is_named, peer, founding, known)
             || cx.lineage.is_invited(&peer);
         if !should_join {
@@ -177,7 +179,7 @@ impl Strangers {
         known.iter().all(is_ours)
     }
 
-    /// Handles a failed dial that has brought no origin. Returns the same error.
+    /// Handles a failed dial that can join no networks. Returns the same error.
     fn failed_otherwise(&mut self, cx: &Context, peer: Addr, error: OpenError) -> OpenError {
         match &error {
             // No process runs there, so no other network has the address.
@@ -288,12 +290,14 @@ impl Strangers {
             return;
         }
 
-        // Either two networks have joined, or this peer has found its first one. In that case it
-        // was never in one network with the named peers that are gone, so they may still join it
-        // from any network.
         if had_network {
+            // Two networks have joined, and `note_past` has to act on that.
             self.has_joined = true;
         } else {
+            // This peer has found its first network. An address that an operator has named is
+            // *invited* to link from any network, until this peer first meets it. But a peer that
+            // was met and is gone by now, as one that was just leaving, has never shared a network
+            // with this one. Without a new invitation the two would stay apart when it returns.
             cx.lineage.renew_invitations(&cx.members);
         }
 

@@ -121,10 +121,10 @@ fn needs_older_neighbour(cx: &Context, own_rank: usize) -> bool {
 }
 
 /// Counts the older neighbours, if all of them are *dead ends*: they hang, pass data on too slowly,
-/// or have disks that take no writes. Returns None if one of them works.
+/// or have disks that take no writes. Returns None if one of them counts as working.
 ///
-/// Each peer looks for such a working neighbour. So the healthy peers are connected among
-/// themselves, however many others are broken.
+/// Each peer opens further links until it has such a working neighbour. So the healthy peers are
+/// connected among themselves, however many others are broken.
 fn older_dead_ends(cx: &Context) -> Option<usize> {
     let mine = seniority(&cx.members, &cx.me());
     let mut dead_ends = 0;
@@ -133,11 +133,14 @@ fn older_dead_ends(cx: &Context) -> Option<usize> {
             continue;
         }
 
-        // A further link does not help a peer whose own disk takes no writes. The limit leaves room
-        // for the links of others if nearly all disks are full.
-        let is_blocked = neighbour.is_blocked && !cx.is_blocked && dead_ends < MAX_BLOCKED;
-        let is_dead_end =
-            neighbour.is_hanging || is_blocked || may_limp(cx, peer, neighbour, dead_ends);
+        // A neighbour whose disk takes no writes is *blocked*. It counts as working all the same in
+        // two cases, so that this peer stops dialling. If this peer is blocked too, a further link
+        // does not help. And after `MAX_BLOCKED` dead ends nearly all disks may be full, and more
+        // links would use up the room that other peers need for theirs.
+        let may_avoid_blocked = !cx.is_blocked && dead_ends < MAX_BLOCKED;
+        let is_dead_end = neighbour.is_hanging
+            || (neighbour.is_blocked && may_avoid_blocked)
+            || may_limp(cx, peer, neighbour, dead_ends);
         if !is_dead_end {
             return None;
         }
@@ -157,9 +160,14 @@ fn may_limp(cx: &Context, peer: &Addr, neighbour: &Neighbour, dead_ends: usize) 
         return false;
     }
 
-    // A neighbour may limp without noticing it, so two indirect signs count too, for up to
-    // `--links` neighbours. The first is that data reaches this peer late, but not most others.
+    // A neighbour may limp without noticing it. So up to `--links` neighbours are suspected on
+    // indirect signs.
     let may_suspect = dead_ends < cx.config.topology.links;
+
+    // If data reaches this peer late, the neighbours' reports do not decide. If most members lag
+    // too, the cause is the load or a member that holds data up, and a further link does not help.
+    // If this peer lags alone, the cause is its own link or its neighbours, and a further link
+    // shows which.
     if !own.lag.is_zero() {
         return may_suspect && cx.lags_alone();
     }
@@ -169,9 +177,9 @@ fn may_limp(cx: &Context, peer: &Addr, neighbour: &Neighbour, dead_ends: usize) 
         return true;
     }
 
-    // The second sign is that this neighbour answers later than its distance explains, while
-    // another one has reported that it is slow. A starting peer cannot measure that yet, and
-    // assumes it.
+    // Of several limping members, only one may report it. So once any neighbour has, this one is
+    // suspected too if it answers later than its distance explains. A starting peer cannot measure
+    // that yet, and assumes it.
     let answers_late = cx.is_starting || neighbour.measured.has_queue();
     may_suspect && answers_late && has_exceptionally_slow_neighbour(cx)
 }
