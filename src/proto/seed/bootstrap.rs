@@ -304,10 +304,11 @@ impl Bootstrap {
             marks.insert(at.saturating_mul(MARK_FACTOR).saturating_add(index));
         }
 
+        // A founding seed takes only the marks of the seeds that are founding with it. Any other
+        // marks may be those of an earlier network, and sharing one would hide that there are two.
+        // A seed that begins to vote enters the network of the other seeds, so it takes all their
+        // marks.
         for other in cx.connections.stages() {
-            // A founding seed takes the marks only of other founding seeds, because a seed that
-            // votes already belongs to an earlier network. A seed that begins to vote takes all
-            // marks: if any seed were founding another network, no seed would be voting yet.
             if other.reported == Some(stage) || stage == BootstrapStage::Voting {
                 marks.extend(other.founders);
             }

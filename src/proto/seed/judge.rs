@@ -135,8 +135,9 @@ impl Judge {
 
     /// Continues the votes whose wait is over: for the answer to a ping, for this seed to begin
     /// voting, for the second probe of a member that is reported dead, or for a free probe slot.
-    /// One call begins at most one second probe.
     pub fn wake(&mut self, cx: &mut SeedContext<'_>, deaths: &DeathDetector) {
+        // These members are reported dead, have failed their probe, and have not answered a ping in
+        // time. Their votes go on in the same function as after an answer or a closed connection.
         while let Some((_, peer)) = self.ping_deadlines.due(cx.turn.now) {
             self.connection_changed(cx, deaths, peer);
         }
@@ -148,6 +149,7 @@ impl Judge {
             Self::reject_unready(cx, held.ballot);
         }
 
+        // One is enough here: the seed calls this function again at once while any timer is due.
         if let Some((_, key)) = self.second_probes.due(cx.turn.now)
             && self.open.contains_key(&key)
         {

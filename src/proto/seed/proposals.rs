@@ -328,8 +328,10 @@ impl Proposals {
         let votes = u32::try_from(ballot.accepts.len()).unwrap_or(u32::MAX);
         let known = ballot.known;
         for &RequestId { conn, request } in &ballot.requests {
-            // The peer may be too far away for the probe. Its answer to this ping measures the
-            // round trip, which gives the next probe more time.
+            // A seed accepts a join only if the peer answers its probe in time, which a distant
+            // peer may fail to do. The answer to this ping measures the round trip, so that this
+            // seed's next probe allows for it. The ping is sent whatever the reason of the
+            // rejection.
             cx.turn.send(conn, Message::Ping(cx.turn.wall().micros()));
             cx.turn.send(conn, ToPeer::Denied { request, votes, reason: reason.clone(), known });
         }

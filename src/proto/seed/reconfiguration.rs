@@ -217,13 +217,15 @@ impl SeedListChanges {
             return;
         }
 
-        // A seed that was removed, and restarted with the same CONFIG, retires again. Even a list
-        // that names it counts as one from before the removal, unless the operator has forced it.
+        // A seed that was removed, and restarted with the same CONFIG, retires again. If the list
+        // in force here names it, that list is taken to be older than the removal, unless the
+        // operator has forced it.
         let is_forced_back = network.list().is_forced() && cx.electorate.is_listed();
         let stays_removed = self.was_removed && !is_forced_back;
+
         // A process outside the list keeps running only while it applies for a place: its CONFIG
-        // names it, and is not an outdated list. A removed seed with a rewritten CONFIG
-        // (`may_return`) gets some time even with an outdated list.
+        // names it, and is not an outdated list. A removed seed with a rewritten CONFIG may have an
+        // outdated list too, until `check_return` clears `may_return` after `RETURN_TIME`.
         let applies = (course != Course::Behind || self.may_return)
             && network.configured().contains(&cx.electorate.me());
         let has_no_place = !applies && !self.may_be_seed(cx.electorate);
@@ -231,7 +233,9 @@ impl SeedListChanges {
             return self.retire(cx);
         }
 
-        // Warn if CONFIG has an outdated list, or shares no seed with the list in force.
+        // Warn if CONFIG has an outdated list (`Behind`), or shares no seed with the list in force
+        // (`Foreign`). The advice for the latter is a change in two steps, which needs a quorum. A
+        // listed seed that lacks one gets other advice from `check_request`.
         match course {
             Course::Behind => self.warn_of_config(
                 cx,
@@ -272,20 +276,22 @@ impl SeedListChanges {
         self.warn_of_config(cx, "seed list refused", advice);
     }
 
-    /// Retires a removed seed that was started again with a newer CONFIG, if the others do not add
-    /// it within [`RETURN_TIME`].
-    ///
-    /// `may_return` is set while this seed is in that state. `awaits_invitation` is set too if only
-    /// another seed may propose its return, whatever its CONFIG requests.
+    /// Retires a removed seed that waits to be added again (`may_return`), if the others do not add
+    /// it within [`RETURN_TIME`]. It waits because its CONFIG file has a new modification time,
+    /// which may be an operator's request for its return.
     fn check_return(&mut self, cx: &mut SeedContext<'_>) {
+        // Until a list in force has arrived, this seed assumes that of its own CONFIG. Being in
+        // that one shows nothing.
         let is_back = !cx.electorate.network().is_assumed() && cx.electorate.is_listed();
         self.may_return &= !is_back;
         self.awaits_invitation &= self.may_return;
 
         if self.awaits_invitation {
-            // The time runs only while the others could add this seed but have not begun to: a
-            // quorum is connected, this seed has their registry, and it has accepted no list that
-            // names it.
+            // This seed was removed while it was stopped. Its file may only look new because it is
+            // from a backup, so it leaves the proposal of its return to the others.
+            //
+            // The time runs only while they could add it but have not begun to: a quorum is
+            // connected, this seed has their registry, and it has accepted no list that names it.
             let can_be_added =
                 !lacks_quorum(cx) && cx.voting.may_vote && !self.may_be_seed(cx.electorate);
             track_since(&mut self.waits_since, can_be_added, cx.turn.now);
@@ -293,8 +299,9 @@ impl SeedListChanges {
                 self.retire(cx);
             }
         } else if self.may_return && course_of(cx) == Course::Behind {
-            // CONFIG has an outdated list, so this seed proposes nothing. Only `may_return` keeps
-            // `check_config` from retiring it.
+            // The file is new, but its seeds are those of a list that is no longer in force. So
+            // this seed proposes nothing, and only `may_return` keeps `check_config` from retiring
+            // it.
             let since = *self.waits_since.get_or_insert(cx.turn.now);
             if cx.turn.now.since(since) >= RETURN_TIME {
                 self.may_return = false;
@@ -439,8 +446,8 @@ impl SeedListChanges {
         }
     }
 
-    /// Logs a warning once a minute while this seed is connected with less than a quorum. It can
-    /// then grant no request, and its own log may be the only place that shows this.
+    /// Warns while this seed is connected with less than a quorum. It can then grant no request,
+    /// and its own log may be the only place that shows this.
     fn check_quorum(&mut self, cx: &mut SeedContext<'_>) {
         if !lacks_quorum(cx) || !cx.electorate.is_listed() {
             *self.alone_since = None;
@@ -457,6 +464,8 @@ impl SeedListChanges {
         let (missing, why): (Vec<Addr>, Vec<String>) =
             unconnected.map(|(seed, why)| (seed, format!("{seed}: {why}"))).unzip();
         let missing = Addr::join(&missing);
+
+        // `warn_once` repeats the warning after a minute, or at once if other seeds are missing.
         cx.warn_once("no quorum of seeds", cx.electorate.me(), &missing, |cx| {
             vec![
                 ("reached", cx.connections.connected().to_string()),
@@ -543,8 +552,9 @@ impl SeedListChanges {
             ListNews::Addresses(_) => {}
 
             // The seeds had lost these lists in a wipe or a restore, and the sender has got them
-            // back. It sends them again once they are in force. Until then this seed only allows
-            // for votes on locks that it may have lost too.
+            // back. This seed adopts them only when they are sent again as lists in force. But it
+            // may have lost its votes on locks as well. So `LossNoticed` makes it call no waiter
+            // for a lock until the holders have had time to renew theirs.
             ListNews::Forgotten(lists) => {
                 let own_list = cx.electorate.network().told_number();
                 let is_newer = lists.last().is_some_and(|list| list.number > own_list);
@@ -853,8 +863,13 @@ impl SeedListChanges {
         accepted: Option<(Round, SeedList)>,
     ) {
         let now = cx.turn.now;
-        let renew = |seeds| cx.electorate.next_list(cx.turn.wall().millis(), seeds);
-        let accept = self.paxos.promised(now, seed, round, accepted, cx.electorate.list(), renew);
+
+        // Paxos has to propose a list that a seed has accepted before. But the value that is agreed
+        // on is only its seeds. Its time and identities may be outdated, and then no seed would
+        // accept it again. So a new list is made with those seeds.
+        let list_with = |seeds| cx.electorate.next_list(cx.turn.wall().millis(), seeds);
+        let accept =
+            self.paxos.promised(now, seed, round, accepted, cx.electorate.list(), list_with);
 
         // This seed's own promise shows that the round number is on its disk. The others get the
         // `Prepare` only then, or this seed could reuse the number after a crash.
