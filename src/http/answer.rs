@@ -171,7 +171,8 @@ pub fn out_of_memory() -> ApiError {
     ApiError::overloaded(Overload::Memory, what)
 }
 
-/// Charges the bytes of new work. It waits a while if the budget is short.
+/// Charges the bytes of new work to the clients' budget of memory. While that is nearly used up,
+/// this waits, and fails with 503 after `BUDGET_WAIT`. With 0 bytes it only waits.
 pub async fn reserve(bytes: usize) -> Result<Charge, ApiError> {
     timeout(BUDGET_WAIT, BUDGET.reserve(bytes)).await.map_err(|_| out_of_memory())
 }
@@ -181,12 +182,12 @@ pub async fn reserve(bytes: usize) -> Result<Charge, ApiError> {
 pub struct BodyCharge(Option<Charge>);
 
 impl BodyCharge {
-    /// Bytes up to which the charge of its connection covers a body.
+    /// Bytes up to which a body needs no charge, because that of its connection covers it.
     pub const SHORT: usize = 4 << 10;
 
-    /// Raises the charge to `bytes`. The body will need at most `whole` bytes in the end. It waits
-    /// a while if the budget is short.
-    pub async fn cover(&mut self, bytes: usize, whole: usize) -> Result<(), ApiError> {
+    /// Raises the charge to `bytes`, waiting for room as [`reserve`] does. The body will need at
+    /// most `whole` bytes in the end.
+    pub async fn raise_to(&mut self, bytes: usize, whole: usize) -> Result<(), ApiError> {
         if bytes <= Self::SHORT {
             return Ok(());
         }
@@ -209,8 +210,8 @@ impl From<Stopped> for ApiError {
 }
 
 impl IntoResponse for ApiError {
-    /// Writes the error as a JSON object. An error about a key also shows the key's present values
-    /// and their ETag.
+    /// Writes the error as a JSON object. If a request has failed because of the present values of
+    /// its key (`versions`), the answer also shows those and their ETag.
     fn into_response(self) -> Response {
         let mut text = Text::default();
         text.push("{").members(&Value::Object(self.body.clone()));
@@ -334,8 +335,9 @@ pub fn flag_of(parameters: &mut SortedMap<String, String>, name: &str) -> Result
     }
 }
 
-/// Removes the parameter `unordered` from a query. Returns a handle that keeps the order of
-/// deliveries, unless the client has sent `unordered=true`.
+/// Removes the parameter `unordered` from a query. Returns a handle whose messages, requests,
+/// tags and grants are delivered only after the writes before them, unless the client has sent
+/// `unordered=true`.
 pub fn ordered_as_asked(
     peer: &PeerHandle,
     parameters: &mut SortedMap<String, String>,

@@ -44,8 +44,8 @@ pub fn description(role: Role) -> Value {
             operation["tags"].as_array().is_some_and(|tags| tags.iter().any(|name| name == tag))
         });
         for operation in operations.values_mut() {
-            // Generators make a class for each tag. With two, the types of an operation are
-            // declared twice.
+            // Generators of clients make a class for each tag. With both tags, they would declare
+            // the types of an operation twice.
             operation["tags"] = json!([tag]);
 
             let Some(answers) = operation["responses"].as_object_mut() else { continue };

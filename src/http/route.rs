@@ -15,8 +15,8 @@ use super::answer::IMPORT;
 use crate::node::timings::Timings;
 
 /// The first segments of the routes whose further segments are chosen by clients, such as `kvs` in
-/// `/kvs/health`. Each is the root of a *tree* of paths.
-const TREES: [&str; 7] = ["kvs", "claims", "queries", "answers", "view", "gossip", "replica"];
+/// `/kvs/health`.
+const ROOTS: [&str; 7] = ["kvs", "claims", "queries", "answers", "view", "gossip", "replica"];
 
 /// The times that this process has taken for the requests that [are timed](Route::is_timed).
 pub static REQUEST_TIMES: LazyLock<Timings> = LazyLock::new(Timings::default);
@@ -79,21 +79,22 @@ impl Route {
         self.lane != Lane::Claims && !self.waits_for_node
     }
 
-    /// Recognises the route of a request, below any path at which a program has nested the routes.
+    /// Finds out how the server has to treat a request before the router has matched it: on which
+    /// threads, and with which limits. The routes may be nested below any path of a program.
     pub fn of(method: &Method, uri: &Uri) -> Self {
-        // Within a tree the client chooses the rest of the path. So `/kvs/health` is a key, and no
-        // probe of health.
+        // After one of the `ROOTS` the client chooses the rest of the path. So `/kvs/health` is a
+        // key, and no health check.
         let mut segments = uri.path().split('/');
-        let root = segments.find(|segment| TREES.contains(segment));
-        let tree = if segments.next().is_some() { root } else { None };
+        let root = segments.find(|segment| ROOTS.contains(segment));
+        let below_root = if segments.next().is_some() { root } else { None };
 
         let last = uri.path().rsplit('/').next().unwrap_or_default();
         let is_watch =
             uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "watch=true"));
 
-        match (method, tree, last) {
-            // If this path is that of a key after all, the route of keys applies the limits on
-            // bodies.
+        match (method, below_root, last) {
+            // An import has no limit on its body. A key such as `a/kvs/import` matches here too,
+            // but the route of keys then applies that limit itself.
             (&Method::POST, ..) if uri.path().ends_with(IMPORT) => Self::IMPORT,
             (_, None, "health") => Self::HEALTH,
             (_, None, "ready") => Self::READY,

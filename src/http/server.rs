@@ -103,8 +103,11 @@ pub async fn serve(
     serve_stages(source, CurrentRoutes::fixed(routes), Lanes::current(), stop).await;
 }
 
-/// Like [`serve`], with routes that are replaced as the process starts and stops, and with a
-/// runtime for each lane. Returns the source if it is a shared port, which stays open.
+/// Accepts and serves HTTP connections until `stop`. Unlike in [`serve`], the routes in `api` are
+/// replaced as the process starts and stops. And each *lane* (health checks, locks, other requests)
+/// has its own runtime, so that load in one does not delay the others.
+///
+/// Returns the source if it is a port that is shared with the node, which stays open.
 pub(crate) async fn serve_stages(
     mut source: Source,
     api: CurrentRoutes,
@@ -138,6 +141,7 @@ pub(crate) async fn serve_stages(
                 stopping.clone(),
             );
             let future = Box::pin(connections.track_future(serving));
+            // After each move, the new runtime has to watch the socket.
             let arrive = Box::new(move || socket.move_here());
             lanes.clone().run(Connection { future, wanted, arrive });
         }
@@ -167,9 +171,9 @@ pub(crate) async fn serve_stages(
 /// Serves the requests of one connection, until the connection ends, a new client takes its `slot`,
 /// or the server stops.
 ///
-/// Each request sets `wanted` to its *lane*, the threads that serve its kind of work. The task of
-/// the connection then moves there. `stream_slots` has a permit for each stream of events that may
-/// wait for the node.
+/// Each request sets `wanted` to its *lane*, the threads for its kind of work: health checks,
+/// locks, or all else (bulk). The task of the connection then moves there. `stream_slots` has a
+/// permit for each stream of events that may stay open while the node cannot serve it yet.
 async fn serve_one(
     socket: ClientSocket,
     slot: Arc<ConnectionSlot>,
@@ -185,14 +189,16 @@ async fn serve_one(
 
         // With the socket, a handler notices that its client has gone.
         request.extensions_mut().insert(socket.clone());
-        // A body that turns out to be long moves the connection to the bulk lane.
+        // With `wanted`, the reader of a body that turns out to be long moves it to the bulk lane.
         if lane != Lane::Bulk && !request.body().is_end_stream() {
             request.extensions_mut().insert(Arc::clone(&wanted));
         }
-        // A lookup with a permit may use the urgent inbox of the node.
+        // Only a few lookups, such as of a lock's holder, have a permit at a time. The lane shows
+        // their handler that it may go ahead of the node's bulk work.
         if lookup_permit.is_some() {
             request.extensions_mut().insert(lane);
         }
+        // The limit on requests under way is reached, so the routes will refuse this one.
         if active.is_none() {
             request.extensions_mut().insert(TooManyRequests);
         }

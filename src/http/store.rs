@@ -139,8 +139,8 @@ async fn write(
     let key = path_of(key)?;
     let condition = condition_of(&headers)?;
 
-    // Check only the global limit `MAX_KEY` here. The machine enforces this peer's
-    // `--max-key-bytes`.
+    // Only the limit of all peers is checked here. The store itself checks this peer's own limit
+    // (`--max-key-bytes`). `explained` adds that limit to the error of a long key.
     if let Err(error) = check_new_key(&key, MAX_KEY) {
         return Err(explained(&routes.peer, error, &key).await);
     }
@@ -163,9 +163,11 @@ async fn write(
     Ok(tagged(answer(status, &outcome), written.tag))
 }
 
-/// Answers `GET /kvs/KEY` with the value of a key, and its siblings if it has any. The replica
-/// first waits for the writes that the client has seen. The same route serves `GET /kvs/export`,
-/// the backup of the whole store.
+/// Answers `GET /kvs/KEY` with the value of a key, and any concurrently written values (siblings).
+/// The replica first waits for the writes that the client has seen. If the client names a lock that
+/// it holds (`fence`), the read fails once that lock is lost.
+///
+/// The same route serves `GET /kvs/export`, the backup of the whole store.
 async fn read(
     State(routes): State<Arc<StoreRoutes>>,
     uri: Uri,
@@ -182,8 +184,9 @@ async fn read(
     let seen = sent_metadata.seen(&routes.peer, &body).await?;
     let key = path_of(key)?;
 
-    // `/kvs/export` is both the backup path and a valid key. The client chooses the backup with
-    // `framed`, or by preferring JSON lines in `Accept`.
+    // `/kvs/export` is both the backup path and a valid key. The client chooses the backup by
+    // preferring JSON lines in `Accept`, or with `framed`, which adds a first and a last line to
+    // it.
     let export = |seen| Box::pin(export(&routes, seen, is_framed));
     let lines_or_json =
         (key == EXPORT).then(|| accept::compare(&headers, LINES, "application/json"));
@@ -192,8 +195,8 @@ async fn read(
         return export(seen).await;
     }
 
-    // If `Accept` does not decide, a client that sends metadata or names a claim means the key. Any
-    // other client means the key if it exists.
+    // If `Accept` does not decide, a client that sends metadata or names a lock means the key. Any
+    // other client gets the key if it exists, and otherwise the backup.
     let may_export =
         lines_or_json == Some(Ordering::Equal) && seen.is_none() && !fence.names_claim();
     let get = |store: Store| async move { store.get(key, seen).await };
@@ -202,7 +205,7 @@ async fn read(
         found => found?,
     };
 
-    // A failed `If-Match` is a 412, and a failed `If-None-Match` a 304.
+    // A failed `If-Match` (`condition.is`) is a 412, and a failed `If-None-Match` a 304.
     let versions = found.versions;
     let seen = found.seen;
     let tag = ETag::of(&versions);

@@ -43,7 +43,7 @@ pub const HEADERS: [(HeaderName, HeaderValue); 3] = [
     (HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no")),
 ];
 
-/// How a stream gives its client an id without an item.
+/// How a stream sends a *position*: an id with which its client can resume, without an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     /// As an event that has only the id. Released clients take each event with data for an item.

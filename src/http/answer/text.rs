@@ -103,7 +103,7 @@ impl Text {
     }
 
     /// Appends the members that show a key to the open object: its first `value` with the time to
-    /// live, and all `siblings` if there are several or `has_list` is set.
+    /// live, and all its values as `siblings` if there are several or `has_list` is set.
     pub fn key_values(&mut self, versions: &[Version], has_list: bool) -> &mut Self {
         let Some(first) = versions.first() else { return self.name("value").push("null") };
 

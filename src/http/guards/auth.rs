@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use tokio_stream::StreamExt;
 
 use super::cors::{Origins, is_preflight, preflight};
-use super::cross_site::{check_kind, check_name, check_site};
+use super::cross_site::{check_content_type, check_name, check_site};
 use super::request_body::MAX_BODY;
 use crate::http::answer::ApiError;
 use crate::http::answer::accept;
@@ -34,7 +34,7 @@ pub struct Gate {
     /// SHA-256 of the token that requests need.
     token: Option<[u8; 32]>,
     /// Whether `Host` has to be an IP address or `localhost`.
-    local_names: bool,
+    checks_host_name: bool,
     /// The other names that it may be then.
     names: Vec<String>,
     origins: Origins,
@@ -46,8 +46,8 @@ impl Gate {
     /// could point its own name to 127.0.0.1 (DNS rebinding) and count as the same site.
     pub fn new(token: Option<&str>, listen: IpAddr) -> Self {
         let token = token.map(|token| Sha256::digest(token).into());
-        let local_names = token.is_none() && listen.to_canonical().is_loopback();
-        Self { local_names, names: Vec::new(), token, origins: Origins::default() }
+        let checks_host_name = token.is_none() && listen.to_canonical().is_loopback();
+        Self { checks_host_name, names: Vec::new(), token, origins: Origins::default() }
     }
 
     /// Allows cross-origin requests from these origins.
@@ -60,20 +60,23 @@ impl Gate {
     /// Checks `Host` at any address, and allows these names too. Without names nothing changes.
     #[cfg(feature = "programs")]
     pub(crate) fn named(self, names: &[String]) -> Self {
-        Self { local_names: self.local_names || !names.is_empty(), names: names.to_vec(), ..self }
+        let checks_host_name = self.checks_host_name || !names.is_empty();
+        Self { checks_host_name, names: names.to_vec(), ..self }
     }
 
     /// Applies all access rules to a request. The error is that of the first rule that it breaks.
     fn check(&self, request: &Request) -> Result<(), ApiError> {
-        if self.local_names {
+        // This keeps out a page that has pointed its own name at this server (DNS rebinding).
+        if self.checks_host_name {
             check_name(request.headers(), &self.names)?;
         }
 
-        // A page of another site is refused, unless its origin is allowed.
-        let site = check_site(request);
+        // A browser's request for a page of another site is refused, unless CORS allows that
+        // origin.
+        let same_site = check_site(request);
         let is_allowed = self.origins.allow(request.headers()).is_some();
         if !is_allowed {
-            site.clone()?;
+            same_site.clone()?;
         }
         check_host(request)?;
 
@@ -81,8 +84,9 @@ impl Gate {
             // The browser sends a preflight by itself, without the token.
             return Ok(());
         }
-        self.check_token(request, site.is_ok())?;
-        check_kind(request)
+        // Browsers attach Basic credentials for any page, so those count only from the same site.
+        self.check_token(request, same_site.is_ok())?;
+        check_content_type(request)
     }
 
     /// Checks the token. `/health` is exempt, because load balancers have no token. Basic

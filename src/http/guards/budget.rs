@@ -58,7 +58,7 @@ struct TextId {
     length: usize,
 }
 
-/// A number of bytes that clients share, and the lines in which they wait for room.
+/// A number of bytes that clients share, and the queues in which they wait for room.
 #[derive(Debug)]
 pub struct Budget {
     most: usize,
@@ -66,9 +66,9 @@ pub struct Budget {
     /// The part of `used` that is text of answers. It is freed when the clients read it, or are
     /// disconnected.
     unsent: AtomicUsize,
-    /// Wakes the first of each line when bytes are freed.
+    /// Wakes the first of each queue when bytes are freed.
     freed: Notify,
-    /// The lines in which new work, begun answers and begun bodies wait for room.
+    /// The queues in which new work, begun answers and begun bodies wait for room.
     new_work: tokio::sync::Mutex<()>,
     begun_work: tokio::sync::Mutex<()>,
     begun_bodies: tokio::sync::Mutex<()>,
@@ -100,7 +100,7 @@ impl Budget {
         self.most / 4 * 3
     }
 
-    /// Whether new work has to wait.
+    /// Whether three quarters of the budget are used, so that new work has to wait.
     pub fn is_short(&self) -> bool {
         self.used() >= self.short_from()
     }

@@ -158,7 +158,8 @@ impl ConnectionLimits {
         let mut open = self.lock();
 
         if open.by_number.len() >= self.most_connections {
-            // An address with most of the connections replaces one of its own first.
+            // An address with more than half of the slots replaces one of its own connections
+            // first, so that it does not push out the idle connections of others.
             let own = open.by_address.get(&ip).map_or(0, |load| load.connections);
             let has_most = own > self.most_connections / 2;
             let has_replaced_own = has_most && open.evict(|client| client.ip == ip);
@@ -168,7 +169,8 @@ impl ConnectionLimits {
             }
         }
 
-        // The new connection counts as idle until its first request.
+        // The new connection counts as idle until its first request. One counter gives it its
+        // number, and serves as the clock of `idle_since`.
         let load = open.by_address.entry(ip).or_default();
         load.connections += 1;
         let number = self.tick();

@@ -139,7 +139,7 @@ fn is_of_a_browser(headers: &HeaderMap) -> bool {
 /// Refuses a body from a browser that is not declared as JSON. Browsers send forms and plain text
 /// to other sites without a preflight, but not JSON or JSON lines. Other clients may declare any
 /// type: `curl -d` and many libraries label JSON as form data by default.
-pub fn check_kind(request: &Request) -> Result<(), ApiError> {
+pub fn check_content_type(request: &Request) -> Result<(), ApiError> {
     let headers = request.headers();
     let takes_lines = Route::of(request.method(), request.uri()).streams_body;
     let has_body = !request.body().is_end_stream();

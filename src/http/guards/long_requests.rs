@@ -118,8 +118,8 @@ impl LongRequests {
         // future.
         let sending = Box::pin(send(client.clone()));
 
-        // Once the node has ended, the stream has a moment for its last events. A stream of the
-        // process outlasts the node.
+        // Once the node has ended, the stream has a moment for its last events. The stream of the
+        // log has no `node_ended`, because it goes on with the next node of this process.
         let node_ended = self.node_ended.as_ref().map(|ended| ended());
         let last_events_sent = async {
             match node_ended {

@@ -51,14 +51,16 @@ impl OpenViews {
         lock(&self.0)
     }
 
-    /// Takes a view of the store that has all writes in `seen`, once the budget has room. The view
-    /// is charged while it exists.
+    /// Takes a *view*, an unchanging picture of the store from which a long answer is read. It
+    /// first waits for room in the clients' budget of memory, and for the writes that the client
+    /// has `seen`. The view's memory counts against that budget until it is dropped.
     pub async fn open(
         &self,
         peer: &PeerHandle,
         seen: Option<Seen>,
     ) -> Result<Arc<OpenView>, ApiError> {
-        // The next write copies the index of the keys, which takes about a byte for each.
+        // The view shares the store's index of keys, so the next write has to copy that index. The
+        // copy takes about a byte for each key.
         let keys = peer.look(|machine| machine.replica().store().keys().len()).await?;
         let index = reserve(VIEW_BYTES + keys).await?;
 
@@ -67,7 +69,8 @@ impl OpenViews {
         let _charges = [index, BUDGET.charge(view.context().size())];
         let view = Arc::new(OpenView { view, taken, has_to_end: AtomicBool::new(false), _charges });
 
-        // One task charges the replaced values of all views. It ends with the last view.
+        // A view also keeps the values that later writes replace. One task charges those for all
+        // views, and ends with the last view.
         let mut views = self.lock();
         if views.is_empty() {
             task::spawn(self.clone().charge_replaced(peer.clone()));
@@ -90,16 +93,18 @@ impl OpenViews {
         None
     }
 
-    /// Charges the values that the store has replaced and the open views still keep, at intervals,
-    /// until no view is left. If those values take too much memory, it marks the oldest view, whose
-    /// answer is then cut off.
+    /// Counts the memory that open views keep against the clients' budget, until no view is left.
+    ///
+    /// A *view* is an unchanging picture of the store from which a long answer is read, so it keeps
+    /// the values that later writes replace. If those take too much memory while the budget is
+    /// nearly used up, the answer of the oldest view is made to end.
     async fn charge_replaced(self, peer: PeerHandle) {
         let mut _charge = None;
         loop {
             tokio::time::sleep(MEASURE_EVERY).await;
 
             // All views together keep at most the values that were replaced since the oldest one
-            // was taken.
+            // was taken. The store counts such bytes in a running total.
             let replaced =
                 |machine: &PeerMachine| machine.replica().store().replaced_while_shared();
             let Ok(replaced) = peer.for_urgent_work().look(replaced).await else { return };
@@ -109,8 +114,8 @@ impl OpenViews {
             _charge = Some(BUDGET.charge(bytes));
 
             if bytes >= TOO_OLD && BUDGET.is_short() {
-                let was_marked = oldest.has_to_end.swap(true, Ordering::Relaxed);
-                if !was_marked {
+                let was_ending = oldest.has_to_end.swap(true, Ordering::Relaxed);
+                if !was_ending {
                     BUDGET.count_refusal(Overload::Memory);
                 }
             }

@@ -73,8 +73,9 @@ pub struct BufferedRequest {
     pub body: Bytes,
 }
 
-/// Buffers the whole request body as [`split_body`] does, and charges it to the budget. The body of
-/// an import is left unread, because it is streamed.
+/// Reads the whole body of a request before its handler runs, and charges it to the clients'
+/// budget of memory. The body of an import is left unread, because its handler streams it.
+/// `over_limit` counts a body that is too long.
 pub async fn with_whole_body(
     over_limit: &OverLimit,
     request: Request,
@@ -90,9 +91,10 @@ pub async fn with_whole_body(
     }
     let BufferedRequest { request, body } = buffered?;
 
-    // The handler copies the value or payload out of the body.
+    // The handler copies the value or payload out of the body, so the charge covers that copy too.
+    // The body grows no further. A short one is covered by the fixed charge of its connection.
     if body.len() > BodyCharge::SHORT {
-        charge.cover(BODY_COPIES * body.len(), 0).await?;
+        charge.raise_to(BODY_COPIES * body.len(), 0).await?;
     }
     Ok(ChargedRequest { request, charge })
 }
@@ -114,7 +116,8 @@ async fn read_body(request: Request, charge: &mut BodyCharge) -> Result<Buffered
         return Ok(BufferedRequest { request, body: Bytes::new() });
     }
 
-    // A body that is too long even to be discarded is refused at once.
+    // A body that is too long is normally read to its end, so that its client gets the error. One
+    // that declares more than would ever be read is refused at once.
     let (parts, body) = request.into_parts();
     let declared = parts.headers.get(header::CONTENT_LENGTH);
     let declared = declared.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
@@ -125,8 +128,8 @@ async fn read_body(request: Request, charge: &mut BodyCharge) -> Result<Buffered
     let length = body.size_hint().exact().map(|length| length.min(MAX_READ_BODY as u64) as usize);
     let mut body = body.into_data_stream();
 
-    // A client that waits for `100 Continue` is refused before it sends its body, if the budget
-    // stays short.
+    // The first read sends `100 Continue` to a client that waits for it. If the budget is nearly
+    // used up, `reserve(0)` waits for room before that, so that a refusal comes before the body.
     let awaits_continue = parts.headers.contains_key(header::EXPECT);
     let is_long = length > Some(BodyCharge::SHORT);
     if awaits_continue && is_long && BUDGET.is_short() {
@@ -151,11 +154,11 @@ async fn read_body(request: Request, charge: &mut BodyCharge) -> Result<Buffered
     }
 }
 
-/// Collects the parts of a body within the limits on its size and time, and raises `charge` for
-/// them.
+/// Collects the parts of a body within the limits on its size and time. `charge`, its share of the
+/// clients' budget of memory, grows with them.
 ///
-/// `length` is that of the whole body, if it is known. `lane` is set if the request runs outside
-/// the bulk lane, on the threads for urgent work.
+/// `length` is that of the whole body, if it is known. `lane` is set if the request runs on the
+/// threads that are reserved for locks or health checks, which take only short bodies.
 async fn read_parts(
     body: &mut BodyDataStream,
     length: Option<usize>,
@@ -180,13 +183,13 @@ async fn read_parts(
             return Ok(part);
         }
 
-        // A long body is bulk work, and waits for room in the budget of memory.
+        // A long body moves to the threads for ordinary requests. The charge may wait for room.
         if let Some(lane) = lane
             && !lane.get().takes_body(arrived as u64)
         {
             lane.enter(Lane::Bulk).await;
         }
-        charge.cover(arrived, BODY_COPIES * length.unwrap_or(MAX_READ_BODY)).await?;
+        charge.raise_to(arrived, BODY_COPIES * length.unwrap_or(MAX_READ_BODY)).await?;
 
         // Those waits do not count against the client, and each part earns it more time.
         deadline += paused.elapsed() + Duration::from_secs_f64(part.len() as f64 / SLOWEST_RATE);
@@ -226,12 +229,13 @@ pub async fn as_documented(request: Request, next: Next) -> Response {
 /// Checks a request against the OpenAPI description of its operation. Returns the request, unless
 /// it has an unknown query parameter, or fields in a body that the operation does not take.
 async fn without_unknown(request: Request) -> Result<Request, ApiError> {
-    // The description has the patterns of the routes, without the path below which a program has
-    // nested them.
+    // The description lists an operation under the pattern of its route, such as `/kvs/{*key}`,
+    // without the path below which a program has nested the routes.
     let pattern = request.extensions().get::<MatchedPath>();
     let pattern = pattern.and_then(|pattern| pattern.as_str().strip_prefix(prefix_of(&request)));
     let of_route = pattern.and_then(|pattern| openapi::takes(request.method(), pattern));
-    // The export and the import share the route of keys, and have parameters of their own.
+    // `/kvs/export` and `/kvs/import` match that pattern too, but the description lists their own
+    // parameters under the exact path.
     let of_path = openapi::takes(request.method(), request.uri().path());
 
     let parameters = parameters_of(request.uri())?;
@@ -242,7 +246,7 @@ async fn without_unknown(request: Request) -> Result<Request, ApiError> {
         }
     }
 
-    // If the operation takes a body, its handler checks the fields.
+    // If the operation takes a body, its handler checks the fields. Otherwise no field is allowed.
     if of_route.is_some_and(|input| input.body) || is_import(&request) {
         return Ok(request);
     }
@@ -306,15 +310,16 @@ impl Tree {
         Self::charge_to(&BUDGET, lane, text, what)
     }
 
-    /// Charges `budget` for the tree of a text of JSON, which takes many times the bytes of the
-    /// text. None if the tree is so small that the charge of its connection covers it. Fails if the
-    /// text has too much structure, or the budget has no room.
+    /// Charges the clients' `budget` of memory for parsing a text of JSON, whose tree takes many
+    /// times the bytes of the text. None if the tree is so small that the fixed charge of its
+    /// connection covers it. Fails if the text has too much structure, or the budget has no room.
     fn charge_to(
         budget: &'static Budget,
         lane: Lane,
         text: &[u8],
         what: &str,
     ) -> Result<Option<Charge>, ApiError> {
+        // `bytes` leaves out white space, and the content of strings and numbers.
         let Structure { objects, bytes } = Structure::of(text);
         if objects > MAX_OBJECTS || bytes > MAX_STRUCTURE_BYTES {
             return Err(bad(format!("{what} has too many objects or items outside of a value")));
@@ -325,8 +330,8 @@ impl Tree {
             return Ok(None);
         }
 
-        // The metadata of a claim is charged even beyond the budget, because locks are always
-        // served.
+        // A request that takes, renews or releases a lock must not fail because of other clients.
+        // So its small tree is charged even if that exceeds the budget.
         if lane == Lane::Claims && bytes <= CLAIM_STRUCTURE_BYTES {
             return Ok(Some(budget.charge(tree_bytes)));
         }

@@ -123,21 +123,24 @@ struct Programs {
 }
 
 impl Programs {
-    /// Sends a query to the stream of its program, which has to answer with this `id`. Returns the
-    /// program's number, or why no program gets the query.
+    /// Passes a member's query to the local program that has registered for its name, and which has
+    /// to answer with this `id`. Returns the program's number, or why no program gets the query.
     ///
     /// `room` has a permit for each byte of queries that the programs may leave unread.
-    fn offer(&mut self, id: &str, request: &Request, room: &Arc<Semaphore>) -> Result<u64, String> {
+    fn pass(&mut self, id: &str, request: &Request, room: &Arc<Semaphore>) -> Result<u64, String> {
         let Query { query, payload } =
             serde_json::from_slice(&request.payload).map_err(|_| "the query is malformed")?;
+        // The newest program wins, so that a restarted one need not wait until its old stream ends.
         let newest = self.by_number.iter().rev().find(|(_, program)| program.query == query);
         let (number, program) = newest.ok_or_else(|| not_served(&query))?;
 
-        // Queries whose time is over do not count against the limit.
+        // Queries whose time is over do not count against `MAX_OPEN_QUERIES`.
         self.open.retain(|_, open| !open.request.time_left().is_zero());
 
         let left = u64::try_from(request.time_left().as_millis()).unwrap_or(u64::MAX);
         let data = json!({ "id": id, "from": request.from, "payload": payload, "left_ms": left });
+        // The program learns if earlier writes or messages of the asking member may be missing
+        // here.
         let data = marked(data, request.is_incomplete()).to_string();
 
         let bytes = data.len().try_into().unwrap_or(u32::MAX);
@@ -202,6 +205,7 @@ impl Answerers {
                 let _registration = registration;
                 let send = async {
                     client.send(Event::default().event("serving").data(&json!({}))).await?;
+                    // A query counts against the limit on unread bytes until `_room` is dropped.
                     while let Some(Queued { data, room: _room }) = queued.recv().await {
                         client.send(Event::default().text(data.into())).await?;
                     }
@@ -215,19 +219,20 @@ impl Answerers {
         })
     }
 
-    /// Passes each query that arrives at the peer to its program, until the peer stops. If no
-    /// program gets a query, the member that has asked is sent the reason at once.
+    /// Passes each query of a member to the local HTTP client (*program*) that answers queries of
+    /// that name, until the peer stops. The query stays in `open` under a random id, which the
+    /// program's answer names. If no program gets it, the member is sent the reason at once.
     async fn dispatch(self, mut requests: Requests) {
         let room = Arc::new(Semaphore::new(MAX_UNREAD_BYTES));
         while let Some(mut request) = requests.next().await {
             let id = format!("{:016x}", random_seed());
             let refused = {
                 let mut programs = self.lock();
-                let offered = programs.offer(&id, &request, &room);
+                let passed = programs.pass(&id, &request, &room);
 
                 // From here on the request is only needed for the reply, so its payload is freed.
                 request.payload = Bytes::new();
-                match offered {
+                match passed {
                     Ok(program) => {
                         programs.open.insert(id, OpenQuery { program, request });
                         continue;

@@ -188,6 +188,8 @@ async fn holder(peer: PeerHandle, long_requests: LongRequests, uri: Uri, name: N
     if !flag_of(&mut parameters_of(&uri)?, "watch")? {
         return match peer.holder_of(Arc::clone(&name)).await? {
             Some(claim) => Ok(ok(&holder_json(Some(&claim)))),
+            // A free lock may still be withheld from a claim at this peer, which waits for writes
+            // of the last holders. The 404 then names those.
             None => Err(free(peer.look(move |machine| machine.awaited_writes(&name)).await?)),
         };
     }
@@ -199,7 +201,8 @@ async fn holder(peer: PeerHandle, long_requests: LongRequests, uri: Uri, name: N
     let mut found = Ok(first);
 
     long_requests.stream(Form::BareIds, |client| async move {
-        // The whole watch moves into the task, because dropping it ends the lookup.
+        // Without this line the task would capture only `watch.found`. The rest of the watch would
+        // be dropped, which ends the lookup.
         let watch = &mut watch;
         loop {
             let event = match found {
@@ -251,7 +254,8 @@ struct ClaimQuery {
 }
 
 impl ClaimQuery {
-    /// Removes its parameters from a query. Fails with 400 if one is invalid, or if they do not go
+    /// Removes the parameters of `PUT /claims/NAME` that decide how long the client waits for the
+    /// lock, and how long it keeps it. Fails with 400 if one is invalid, or if they do not go
     /// together.
     fn take(parameters: &mut Parameters) -> Result<Self, ApiError> {
         let wait = time_of(parameters, "wait")?;
@@ -262,8 +266,9 @@ impl ClaimQuery {
             return Err(bad("a ttl lasts half a second to ten minutes; renew it for longer work"));
         }
 
-        // With `ttl` the client renews the grant. With `hold` the peer renews it while the client's
-        // connection is open. With neither, the peer holds the lock until it is released.
+        // With `ttl` the client renews its grant of the lock, which it names by `token`. With
+        // `hold` the peer renews it while the client's connection is open. With neither, the peer
+        // holds the lock until it is released.
         let hold = parameters.remove("hold");
         let intent = match (hold.as_deref(), ttl, token) {
             (None, Some(ttl), Some(token)) => Intent::Renew { token, ttl },
@@ -279,7 +284,8 @@ impl ClaimQuery {
             (Some(_), ..) => return Err(bad("hold can only be connection or lease")),
         };
 
-        // A `ttl` keeps the lock taken by itself, also after a crash.
+        // The lease is the time for which the lock stays taken if this peer crashes. The peer
+        // extends it to cover a `ttl` in any case, so the shortest one is enough then.
         let default_lease = if ttl.is_some() { SHORTEST_LEASE } else { DEFAULT_LEASE };
         Ok(Self {
             intent,
@@ -291,10 +297,10 @@ impl ClaimQuery {
 }
 
 /// Answers `PUT /claims/NAME`: claims a lock on behalf of the client, or renews the time to live of
-/// its grant.
+/// its *grant*, the successful claim.
 ///
-/// The answer has the fencing token of the grant. With `hold=` it is a stream of events instead,
-/// and the client holds the lock while it keeps the connection open.
+/// The answer has the fencing token of the grant. With `hold=` (`ClaimTerm::Client`) it is a stream
+/// of events instead, and the client holds the lock while it keeps the connection open.
 async fn claim(
     peer: PeerHandle,
     long_claims: LongRequests,
@@ -318,9 +324,10 @@ async fn claim(
         }
     };
 
-    // A new claim has no token, so this only refuses parameters that report on a grant.
+    // `finished` and `used` report on the work under a grant. Without a token this call only
+    // refuses them.
     report_work(&peer, &name, None, parameters).await?;
-    let data = data_wait_of(parameters)?;
+    let data_wait = data_wait_of(parameters)?;
     let peer = ordered_as_asked(&peer, parameters)?;
 
     // A claim that waits or streams keeps its connection, so the number of those is limited.
@@ -329,16 +336,18 @@ async fn claim(
     let client = client.map(|Extension(client)| client);
     let claim = tokio::select! {
         biased;
-        // A client that has given up would never release the lock.
+        // A client that has hung up would never release the lock, so its claim is cancelled.
         () = hung_up(client.as_ref(), wait) => return Err(bad("the wait was cancelled; keep both sides of the connection open until the answer")),
-        claim = peer.claim_for(ClaimRequest { name, lease, wait }, term, data) => claim?,
+        claim = peer.claim_for(ClaimRequest { name, lease, wait }, term, data_wait) => claim?,
     };
 
-    // With the causal metadata of the grant, the client sees the last holders' writes at any peer.
+    // The client gets causal metadata that names the writes of the lock's earlier holders. With
+    // that it sees those writes at any peer.
     let metadata = match header_of_grant(&peer, &sent_metadata, claim.past()).await {
         Ok(header) => AppendHeaders(header),
         Err(failure) => {
-            // The client has done no work, so the next grant must not report a release.
+            // The client never learns of this grant. A plain release would report to the next
+            // holder that the client has finished its work.
             claim.decline();
             return Err(failure);
         }
@@ -351,6 +360,7 @@ async fn claim(
         return Ok((metadata, ok(&grant)).into_response());
     }
 
+    // A client that acknowledges nothing counts as cut off, but not before a whole lease is over.
     if let Some(client) = &client {
         client.give_up_after(lease);
     }
@@ -358,8 +368,8 @@ async fn claim(
     Ok((metadata, answer).into_response())
 }
 
-/// Waits until the client of a claim has closed its connection. If the claim does not `wait` in
-/// line, a close counts only after `HALF_CLOSED`.
+/// Waits until the client of a claim has closed its connection. If the claim does not `wait` for
+/// the lock, a close counts only after `HALF_CLOSED`.
 async fn hung_up(client: Option<&ClientSocket>, wait: Duration) {
     if wait.is_zero() {
         sleep(HALF_CLOSED).await;
@@ -367,9 +377,9 @@ async fn hung_up(client: Option<&ClientSocket>, wait: Duration) {
     closed(client).await;
 }
 
-/// Returns the stream of events for a grant with `hold=`. A task keeps the claim while the client
-/// is connected, and gives the lock up when it ends. `slot` counts the claim until the stream has
-/// ended.
+/// Returns the stream of events for a client that holds a lock through its connection (`hold=`).
+/// A task owns the `claim`, so the lock is released when that task ends. `slot` counts against the
+/// limit on such streams.
 fn stream_grant(
     peer: PeerHandle,
     claim: Claim,
@@ -383,8 +393,8 @@ fn stream_grant(
         drop(slot);
 
         // A client that is cut off may still be at work. So may a client behind a proxy that closes
-        // its connections, which is what `hold=lease` is for. The lock then stays taken for the
-        // time that the client was promised.
+        // its connections, which is what `hold=lease` is for. The lock then stays taken until the
+        // time that the last event has promised the client.
         let has_vanished = client.is_some_and(|client| client.has_vanished());
         if has_vanished || outlasts_connection {
             sleep_until(promised).await;
@@ -415,7 +425,7 @@ async fn hold(claim: &Claim, events: EventSender, client: Option<&ClientSocket>)
             let held = clock.now().since(granted);
             let left = validity.get().left();
             promised = Instant::now() + left;
-            // After a pause of this process, a renewal may be noticed when its time is over.
+            // If this process was paused, a renewal may have expired before it is noticed here.
             if left.is_zero() {
                 kind = "lost";
             }
@@ -424,7 +434,8 @@ async fn hold(claim: &Claim, events: EventSender, client: Option<&ClientSocket>)
                 if kind == "granted" { grant_json(claim) } else { json!({ "token": token }) };
             data["left_ms"] = json!(left.as_millis());
             data["held_ms"] = json!(held.as_millis());
-            // A client that does not read misses renewals, but is sent the loss.
+            // The send has a time limit, so a client that does not read misses renewals. The event
+            // `lost` may have no time left, so the limit has a minimum.
             let _ = timeout(left.max(HALF_CLOSED), events.send_urgent(named(kind, &data))).await;
             if kind == "lost" {
                 break;
@@ -462,7 +473,8 @@ async fn release(
     let peer = peer.for_urgent_work();
     let token = token_of(parameters)?;
 
-    // The next holder gets the writes in the client's metadata, so this peer waits for those first.
+    // A release passes on to the next holder only the writes that this peer has. So the peer first
+    // waits for those that the client's causal metadata names.
     let body = sent_metadata.with_body(&body, &[METADATA])?;
     if !body[METADATA].is_null() {
         wait_for_past(&peer, &body).await?;
@@ -473,6 +485,7 @@ async fn release(
         return Err(bad("force takes the lock from any holder; with a token, use finished=false"));
     }
 
+    // The client may report whether it has finished its work, which the next holder then learns.
     report_work(&peer, &name, token, parameters).await?;
     let was_held = peer.release(Arc::clone(&name), token, is_forced).await?;
     if !was_held {
@@ -482,8 +495,9 @@ async fn release(
         });
     }
 
-    // A lookup follows the release over each connection to a seed. Once it is answered, the seeds
-    // have the release. So the client's next claim, at any peer, finds the lock free.
+    // The seeds decide who holds a lock. This lookup travels behind the release on each connection
+    // to a seed, so its answer shows that the release has arrived. The client's next claim, at any
+    // peer, then finds the lock free.
     let _ = timeout(RELEASING, peer.holder_of(name)).await;
     Ok(ok(&json!({ "result": "released" })))
 }

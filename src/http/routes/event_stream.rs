@@ -55,7 +55,7 @@ pub fn id_before(next: u64) -> u64 {
 
 /// The first event of a stream, with which a client can resume before the first item. None if a gap
 /// has to be reported to the client first.
-pub fn opening<T>(follower: &Follower<T>, client: &EventSender) -> Option<Event> {
+pub fn first_position<T>(follower: &Follower<T>, client: &EventSender) -> Option<Event> {
     (!follower.is_lost()).then(|| client.position(id_before(follower.number())))
 }
 
@@ -77,27 +77,28 @@ pub fn numbered(number: u64, data: &Value) -> Event {
     Event::default().id(number).data(data)
 }
 
-/// Sends the items of a `follower` that pass the `filter` to a client as numbered events, until the
-/// client or the node is gone. Items that the follower has missed are reported as a gap. With a
-/// `wakeup`, the stream sleeps through the items that are not for it.
+/// Streams the node's numbered items, such as log lines or changes of keys, to a client until it
+/// or the node is gone. `follower` reads them, and `filter` selects those that the client wants.
+/// If the node has dropped items before they were read, the client gets an event for that gap.
 ///
-/// A client resumes after the last id that it got, and the node keeps only recent items. So if
-/// items are left out, the client is sent its *position* from time to time: an event with only an
-/// id.
+/// A client resumes after the last id that it got, and the node keeps only recent items. So while
+/// the filter rejects items, the client is sent its *position* from time to time: an event with
+/// only an id. Otherwise its last id would grow too old.
 pub async fn pass_on<T>(
     mut follower: Follower<T>,
     mut wakeup: Option<Wakeup>,
     mut filter: impl Show<T>,
     client: EventSender,
 ) -> Ended {
-    // The first item that the client's last id does not cover, and the bytes of the items since
-    // then.
+    // The item at which the client would resume now, and the bytes that were read since its id was
+    // last up to date.
     let mut resumes_at = follower.number();
     let mut left_out_bytes = 0;
     let mut position_due = Instant::now() + KEEP_ALIVE;
 
     loop {
-        // While no wanted item is pending, the wakeup decides when the stream goes on.
+        // The follower wakes at each item, and a `wakeup` only at those that may be wanted. So the
+        // wakeup is used whenever all unread items are known to be unwanted.
         let is_quiet = skippable_to(&follower, wakeup.as_ref()).is_some();
         let is_running = match &mut wakeup {
             Some(wakeup) if is_quiet => timeout_at(position_due, wakeup.wait()).await,
@@ -107,7 +108,8 @@ pub async fn pass_on<T>(
             return Ok(());
         }
 
-        // Items are taken only when they can be sent, so that a client that waits holds none.
+        // Items are taken only when they can be sent, so that a slow client keeps none in memory.
+        // Those that are known to be unwanted are skipped unread.
         let room = client.room().await?;
         let skipped = skippable_to(&follower, wakeup.as_ref());
         if let Some(next) = skipped {
@@ -115,8 +117,8 @@ pub async fn pass_on<T>(
         }
         let SizedNews { news: News { missed, items }, bytes } = follower.take(WRITE_BYTES);
 
-        // A gap is reported before any id behind it, because the connection may break after any
-        // event.
+        // A gap is reported before any later id. Otherwise a client whose connection breaks between
+        // the two would resume after the gap, and never learn of it.
         let mut events = Event::default();
         if let Some(gap) = missed_event_of(missed) {
             resumes_at = items.first().map_or(follower.number(), |(number, _)| *number);
@@ -132,7 +134,8 @@ pub async fn pass_on<T>(
             }
         }
 
-        // The position is sent once many items were left out, or some time has passed.
+        // The position is sent once items were skipped, many were rejected, or some time has
+        // passed.
         let left_out = follower.number() - resumes_at;
         let is_far =
             skipped.is_some() || left_out >= MAX_PASSED_ITEMS || left_out_bytes >= MAX_PASSED_BYTES;
@@ -165,8 +168,8 @@ pub fn routes(log: EventLog, long_requests: LongRequests) -> Router {
 }
 
 /// Answers `GET /events` with a stream of the log. A client that resumes continues after its
-/// `Last-Event-ID`. Another one begins with the next line, or with the newest N lines if it sends
-/// `?last=N`.
+/// `Last-Event-ID`, except that the id `FROM_START` requests all lines that are kept. Another
+/// client begins with the next line, or with the newest N lines if it sends `?last=N`.
 async fn events(
     log: EventLog,
     long_requests: LongRequests,
@@ -184,7 +187,7 @@ async fn events(
     };
 
     long_requests.stream(Form::of(&headers), |client| async move {
-        client.send_all(opening(&follower, &client)).await?;
+        client.send_all(first_position(&follower, &client)).await?;
         let show = |line: &Logged| Some(to_json(line).to_string().into());
         pass_on(follower, None, show, client).await
     })

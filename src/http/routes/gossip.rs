@@ -83,8 +83,9 @@ async fn messages(
         return list(&peer, topics.filter, most).await;
     }
 
-    // A client that resumes sends its last id. With `repeats` it accepts messages that it has had,
-    // so that it misses none.
+    // A client that resumes sends the id of its last event. With `repeats` it prefers getting a
+    // message twice to missing one after a restart of this peer. A new client begins with the next
+    // message, or with `old` with the oldest one that the peer holds.
     let start = match last_id_of(&headers) {
         Some(id) => {
             let cursor = id.parse::<Cursor>().ok();
@@ -94,7 +95,7 @@ async fn messages(
         None => Start::Now,
     };
 
-    // A stream keeps its topics in memory for as long as it lasts.
+    // A stream keeps its topics in memory, so all but the first count against the clients' budget.
     let charge = match topics.extra_bytes {
         0 => None,
         bytes => Some(reserve(bytes).await?),
@@ -103,8 +104,8 @@ async fn messages(
     watch(&long_requests, Form::of(&headers), feed, has_clock, charge)
 }
 
-/// Answers with the newest messages that match the `filter`, up to `most` of them. The answer is
-/// sent in pieces from a copy of the list, which is charged to the budget of memory.
+/// Answers with the newest gossip messages that match the `filter`, up to `most` of them. The
+/// answer is streamed from a copy of those, which counts against the clients' budget of memory.
 async fn list(peer: &PeerHandle, filter: Option<Arc<TopicFilter>>, most: usize) -> Served {
     // The size of the copy is known only once it is made, so room for the largest one is reserved.
     let held = peer.look(|machine| machine.rumors().list().len()).await?;
@@ -113,8 +114,9 @@ async fn list(peer: &PeerHandle, filter: Option<Arc<TopicFilter>>, most: usize) 
         peer.look(move |machine| views::marked_messages(machine, filter.as_deref(), most)).await?;
     drop(reserved);
 
-    // The peer may drop the messages while the client reads, so the payloads are charged too. All
-    // readers share the long payloads, and those count only once.
+    // The copy keeps its payloads even if the peer drops their messages, so they are charged too. A
+    // payload that was copied for this answer counts here. One whose bytes are shared with the peer
+    // is charged separately, once for all answers that refer to it.
     let mut copied = newest.len() * size_of::<MessageView>();
     for marked in &mut newest {
         let payload = &mut marked.message.payload;
@@ -137,13 +139,14 @@ async fn list(peer: &PeerHandle, filter: Option<Arc<TopicFilter>>, most: usize) 
 struct Topics {
     /// None selects all messages.
     filter: Option<Arc<TopicFilter>>,
-    /// Bytes that the filter takes beyond a filter for one topic.
+    /// Bytes that the filter takes beyond a filter for one topic, which is not charged.
     extra_bytes: usize,
 }
 
 impl Topics {
-    /// Reads each `topic` and `topic-prefix` of a query. Fails with 400 if one has an invalid
-    /// length, or if they are too many.
+    /// Reads the filter on messages from each `topic` and `topic-prefix` of a query. Without any,
+    /// all messages are selected. Fails with 400 if one has an invalid length, or if they are too
+    /// many.
     fn of(uri: &Uri) -> Result<Self, ApiError> {
         let pairs = pairs_of(uri)?;
         let names = values_of(&pairs, TOPIC);
@@ -161,6 +164,7 @@ impl Topics {
             )));
         }
 
+        // A stream is charged for the memory of each topic or prefix after the first.
         let extra_bytes = all.skip(1).map(|text| FILTER_BYTES + text.len()).sum();
         let filter = (count > 0).then(|| Arc::new(TopicFilter::new(&names, &prefixes)));
         Ok(Self { filter, extra_bytes })
@@ -179,23 +183,27 @@ struct StreamedMessage {
     by_origin: Time,
     /// The same time by this peer's clock.
     by_age: Time,
-    mark: Option<Incomplete>,
+    incomplete: Option<Incomplete>,
 }
 
 impl StreamedMessage {
-    fn copy(machine: &PeerMachine, message: HeldMessage<'_>, mark: Option<Incomplete>) -> Self {
+    fn copy(
+        machine: &PeerMachine,
+        message: HeldMessage<'_>,
+        incomplete: Option<Incomplete>,
+    ) -> Self {
         Self {
             view: MessageView::of(machine, message),
             by_origin: message.published(),
             by_age: message.published_by_age(),
-            mark,
+            incomplete,
         }
     }
 
     fn write(&self, text: &mut Text, has_clock: bool) {
         let published =
             Published { by_origin: self.by_origin, by_age: has_clock.then_some(self.by_age) };
-        write_message(text, &self.view, self.mark, Some(published));
+        write_message(text, &self.view, self.incomplete, Some(published));
     }
 }
 
@@ -203,8 +211,9 @@ impl StreamedMessage {
 /// peer is gone. The id of an event is the feed's cursor, with which the client can resume. A
 /// *position* is an event with only such an id.
 ///
-/// With `has_clock`, each message has its time by this peer's clock, and the event `synced` follows
-/// the messages that were delivered before this request. `charge` is kept while the stream lasts.
+/// With `has_clock`, each message has its time of publication by this peer's clock, and the event
+/// `synced` shows the client where the messages from before its request end. `charge` accounts for
+/// the memory of the stream's topics.
 fn watch(
     long_requests: &LongRequests,
     form: Form,
@@ -222,8 +231,9 @@ fn watch(
             match timeout(KEEP_ALIVE, feed.wait()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(Stopped)) => break,
-                // The stream is quiet. Its position moves past the messages of other topics, so
-                // that the client resumes without a gap.
+                // No wanted message has come. The client's position still moves past the messages
+                // of other topics, or the peer would drop them and report them as missed at a
+                // resume.
                 Err(_) => {
                     if feed.skip() {
                         client.send_all(feed.cursor().map(position)).await?;
@@ -232,8 +242,9 @@ fn watch(
                 }
             }
 
-            // Messages are read only when the client and the budget of memory have room. Their text
-            // is charged only once it is made, so few streams may read at a time.
+            // Messages are read only when the client's queue and the budget of memory have room. A
+            // batch counts against the budget only once it is text. So `READING` limits the streams
+            // that hold an uncounted batch.
             let room = client.room().await?;
             let _turn = READING.acquire().await;
             BUDGET.wait_for_room().await;
@@ -242,8 +253,8 @@ fn watch(
                 break;
             };
 
-            // A gap is reported first. If the cursor has moved without a message, the client gets
-            // the new position.
+            // Messages that the peer has dropped unread are reported first. If the cursor has moved
+            // without a message, the client gets the new position.
             let mut events = missed_event_of(missed).unwrap_or_default();
             if messages.is_empty()
                 && let Some(cursor) = feed.cursor()
@@ -269,19 +280,20 @@ fn watch(
 #[derive(Clone, Copy)]
 struct Published {
     by_origin: Time,
-    /// By this peer's clock, if the client has requested it.
+    /// By this peer's clock: its arrival minus its age. Set if the client has requested it.
     by_age: Option<Time>,
 }
 
-/// Appends a message as JSON, with its fields in alphabetical order. `mark` is the reason why its
-/// delivery was incomplete, if it was.
+/// Appends a gossip message as JSON, with its fields in alphabetical order. `incomplete` is set if
+/// the message was delivered although earlier writes or messages of its publisher may be missing.
 ///
-/// `published` is set only for a stream. There a payload that is no UTF-8 is also given in Base64,
-/// because the field `message` replaces the invalid bytes.
+/// `published` is set only for a stream. It has the time of publication by the publisher's clock,
+/// and on request by this peer's (`by_age`). In a stream a payload that is no UTF-8 is also given
+/// in Base64, because the field `message` replaces the invalid bytes.
 fn write_message(
     text: &mut Text,
     message: &MessageView,
-    mark: Option<Incomplete>,
+    incomplete: Option<Incomplete>,
     published: Option<Published>,
 ) {
     let payload = str::from_utf8(&message.payload);
@@ -293,7 +305,7 @@ fn write_message(
         text.name("clock").json(&time.micros());
     }
     text.name("id").push("\"").display(message.id).push("\"");
-    if mark.is_some() {
+    if incomplete.is_some() {
         text.name("incomplete").push("true");
     }
 
@@ -303,8 +315,8 @@ fn write_message(
         text.name("published").json(&json::rfc3339(published.by_origin.micros()));
     }
 
-    if let Some(mark) = mark {
-        text.name("reason").json(match mark {
+    if let Some(reason) = incomplete {
+        text.name("reason").json(match reason {
             Incomplete::Writes => "writes",
             Incomplete::OutOfTurn => "turn",
             Incomplete::Old => "old",

@@ -71,7 +71,7 @@ impl MemberChange {
     }
 
     /// The member before and after the change, where it has a record.
-    pub fn sides(&self) -> impl Iterator<Item = &MemberView> {
+    pub fn before_and_after(&self) -> impl Iterator<Item = &MemberView> {
         self.before.iter().chain(&self.after)
     }
 
@@ -109,8 +109,9 @@ struct HeldUpdate {
 /// Adds each change of a member to `changes`, from which the streams of clients read. Returns None
 /// when the peer stops.
 ///
-/// A change of the kind `UPDATE`, such as a suspicion, is held back for `UPDATE_DELAY`. Most
-/// suspicions end in a join or a death before that, and clients then get only that change.
+/// A change of the kind `UPDATE`, such as a suspicion that the member has failed, is held back for
+/// `UPDATE_DELAY`. Most suspicions end in a join or a death before that, and clients then get only
+/// that change.
 async fn record(mut diffs: MemberDiffs, changes: Recent<MemberChange>) -> Option<()> {
     let mut updates: SortedMap<Addr, HeldUpdate> = SortedMap::new();
     loop {
@@ -126,7 +127,8 @@ async fn record(mut diffs: MemberDiffs, changes: Recent<MemberChange>) -> Option
             }
         };
 
-        // After a gap, clients get the whole list again. The held updates count as missed too.
+        // An error has the number of changes that this task has missed. Skipping as many numbers
+        // makes each stream send the whole list again, which covers the held updates too.
         let change = match diff {
             Ok(diff) => MemberChange::of(&diff),
             Err(missed) => {
@@ -151,6 +153,6 @@ async fn record(mut diffs: MemberDiffs, changes: Recent<MemberChange>) -> Option
 
 /// Adds a change with an estimate of its bytes.
 fn add(changes: &Recent<MemberChange>, change: MemberChange) {
-    let tag_bytes: usize = change.sides().map(|member| size_of(&member.tags)).sum();
+    let tag_bytes: usize = change.before_and_after().map(|member| size_of(&member.tags)).sum();
     changes.add(change, CHANGE_BYTES + tag_bytes);
 }

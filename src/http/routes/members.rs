@@ -194,8 +194,9 @@ async fn watch(
             if needs_list {
                 let room = client.room().await?;
                 let Ok(_charge) = reserve_list(&peer).await else { return Ok(()) };
-                // The follower begins before the list is read, so the list has all changes before
-                // the follower's first.
+                // The follower of changes begins anew before the list is read, so no change is lost
+                // between the two. The list gets the id of the last change before the follower's
+                // first.
                 follower = changes.follow(None);
                 let Ok(members) = selection.members(&peer).await else { return Ok(()) };
                 room.send(numbered(follower.number() - 1, &list(&members)).event("list"));
@@ -209,9 +210,9 @@ async fn watch(
             }
 
             // A change is sent if its member is selected before or after it. If the last change is
-            // left out, the client gets only its id, so that it resumes behind it.
+            // not sent, the client still gets its id, so that it would resume after it.
             for (index, (number, change)) in items.iter().enumerate() {
-                if change.sides().any(|side| selection.has(side)) {
+                if change.before_and_after().any(|member| selection.has(member)) {
                     client.send(numbered(*number, &change.to_json())).await?;
                 } else if index + 1 == items.len() {
                     client.send(client.position(number)).await?;

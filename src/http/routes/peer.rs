@@ -112,7 +112,8 @@ async fn seeds(State(peer): State<PeerHandle>) -> Served {
     Ok(ok(&json::seeds(&peer.look(views::seeds_of_peer).await?)))
 }
 
-/// Answers with each link to a neighbour, and the messages, writes and bytes that wait for it.
+/// Answers `GET /links` with each link to a neighbour, and the messages, writes and bytes that this
+/// peer still has to send over it. `mode` is whether new messages are pushed or only advertised.
 async fn links(State(peer): State<PeerHandle>) -> Served {
     let with_backlogs = |machine: &PeerMachine, now| {
         let links = views::links(machine).into_iter();
@@ -124,8 +125,8 @@ async fn links(State(peer): State<PeerHandle>) -> Served {
     let send_queues = peer.waiting().await?;
 
     let links = links.into_iter().map(|(backlog, link)| {
-        // The machine and the host each count bytes that wait for a link. The greater number is
-        // shown.
+        // The protocol counts the bytes of messages that are unsent or unconfirmed, and the
+        // connection counts its send queue. The two overlap, so the greater one is shown.
         let queued = send_queues.get(&link.conn).copied().unwrap_or(0);
         let mut shown = json::link(&link, backlog.bytes.max(queued));
         shown["mode"] = backlog.mode.into();

@@ -121,6 +121,8 @@ fn payload_of(body: &[u8]) -> Result<String, ApiError> {
 async fn ask(State(peer): State<PeerHandle>, name: Name, uri: Uri, body: Bytes) -> Served {
     let query = name_of(name)?;
     let deadline = Instant::now() + timeout_of(&uri)?;
+    // Unless the client sends `unordered`, a member holds the query back until it has this peer's
+    // earlier writes.
     let peer = ordered_as_asked(&peer, &mut parameters_of(&uri)?)?;
     let selection = Selection { tags: TagFilter::of(&uri)?, former: false };
 
@@ -130,9 +132,11 @@ async fn ask(State(peer): State<PeerHandle>, name: Name, uri: Uri, body: Bytes) 
         return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, what));
     }
 
-    // The list of members and their answers are charged to the budget of memory until the result is
-    // made.
+    // A peer that does not know all members yet answers 503.
     require_members(&peer).await?;
+
+    // The list of members and their answers count against the clients' budget of memory until the
+    // result is made.
     let mut charges = Vec::from_iter(reserve_list(&peer).await?);
     let members = selection.members(&peer).await?;
     let outcomes = ask_all(&peer, &members, &query, &request, deadline, &mut charges).await;
@@ -186,8 +190,9 @@ async fn ask_all(
     outcomes
 }
 
-/// The result of a query: the `answers`, and in `unanswered` the other members with a reason. A
-/// member with the tag `name` is shown with it.
+/// The result of a query to many members: their `answers`, and in `unanswered` the other members
+/// with a reason. A member that has set the tag `name` is shown with it. An answer is marked
+/// `incomplete` if this peer may lack earlier writes or messages of that member.
 fn result_json(members: &[MemberView], outcomes: Vec<Outcome>) -> Value {
     let mut answers = Vec::new();
     let mut unanswered = Vec::new();

@@ -102,8 +102,9 @@ async fn members(State(seed): State<SeedHandle>, uri: Uri) -> Served {
     Ok(ok(&json!({ "members": members })))
 }
 
-/// Answers `GET /members/IP:PORT` with the record of one member, the votes for that record, and the
-/// member's history, which is complete from `since` on.
+/// Answers `GET /members/IP:PORT` with this seed's record of one member, the `votes` of the seeds
+/// that have accepted that record, and the `history` of decisions about the member. The history is
+/// complete from the time `since` on.
 async fn member(
     State(seed): State<SeedHandle>,
     address: Result<Path<String>, PathRejection>,

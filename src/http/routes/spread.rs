@@ -36,6 +36,10 @@ struct Report {
 
 /// Converts a time of another clock to this one. The other clock showed `theirs` at some time
 /// between `asked` and `answered`, which are times of this clock.
+///
+/// A difference between the clocks that fits into that interval cannot be measured, and counts as
+/// none. So the times of processes on one machine, which share a clock, stay exact to the
+/// microsecond.
 fn by_our_clock(time: Time, theirs: Time, asked: Time, answered: Time) -> Time {
     // The shift is the least by which the clocks must differ. If `theirs` lies between the two
     // times, the clocks may agree.
@@ -88,12 +92,8 @@ async fn ask_all(peer: &PeerHandle, members: Vec<Addr>, id: MessageId) -> Vec<Re
     reports
 }
 
-/// Answers when each member received a message: `arrivals`, the first one first, by the clock of
-/// this peer.
-///
-/// Each member answers with the time of its own clock. The difference between two clocks can be
-/// measured only to within half of the time that the answer took. So smaller differences count as
-/// none. Processes on one machine share a clock, and their times are exact to the microsecond.
+/// Answers `GET /gossip/ID/spread`: asks the members when they received that gossip message, so
+/// that an operator sees how it has spread. The times are converted to the clock of this peer.
 pub async fn answer(
     State(peer): State<PeerHandle>,
     id: Result<Path<String>, PathRejection>,
@@ -114,7 +114,7 @@ pub async fn answer(
         return Err(ApiError::new(StatusCode::NOT_FOUND, "no such message"));
     };
 
-    // The client may name the only member to ask. Otherwise the first ones are asked, because
+    // The client may name the only member to ask. Otherwise up to `MAX_ASKED` are asked, because
     // asking a thousand would cost more than the message did.
     let member_count = members.len();
     let asked: Vec<Addr> = members

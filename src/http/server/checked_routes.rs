@@ -81,8 +81,9 @@ impl CheckedRoutes {
                 let is_long = request.body().size_hint().exact() > Some(MAX_BODY as u64);
                 let answer = self.routes.call(request).await.into_response();
 
-                // A body may exceed `MAX_BODY` only by the fields around a valid value. If the
-                // handler finds it invalid, it is too long.
+                // A body may exceed `MAX_BODY` a little, for the fields around a value of the
+                // greatest size. If the handler refuses such a body, the client gets the error of
+                // that limit.
                 if is_long && answer.status() == StatusCode::BAD_REQUEST && !route.streams_body {
                     (self.over_limit)(Limit::Body);
                     too_long().into_response()
@@ -93,8 +94,9 @@ impl CheckedRoutes {
             Err(failure) => failure.into_response(),
         };
 
-        // The length of an answer is known only now. A long answer is refused if other clients have
-        // exhausted the budget of memory, unless its request has taken effect.
+        // The length of an answer is known only now. A long answer is replaced by a 503 if other
+        // clients have exhausted the budget of memory. That invites a repetition, so it is done
+        // only if the request has changed nothing. The budget already counts this answer.
         let length = response.body().size_hint().lower();
         let used_by_others = (BUDGET.used() as u64).saturating_sub(length);
         let lacks_memory = length >= LONG_ANSWER && used_by_others >= MAX_CLIENT_BYTES as u64;
@@ -103,8 +105,8 @@ impl CheckedRoutes {
             return out_of_memory().into_response();
         }
 
-        // The router cannot name the methods of a path, because several documented paths share one
-        // route.
+        // Paths such as `/kvs/import` share the route of keys, so the router cannot name the
+        // methods that one of them allows. They are taken from the OpenAPI description.
         if response.status() == StatusCode::METHOD_NOT_ALLOWED
             && let Some(Ok(methods)) = openapi::allowed(uri.path()).map(HeaderValue::try_from)
         {

@@ -92,8 +92,9 @@ impl ClientSocket {
             .and_then(|stream| TcpStream::from_std(stream.into_std().ok()?).ok());
     }
 
-    /// Runs an operation on the socket, and notes an error which shows that the client has
-    /// vanished.
+    /// Runs an operation on the socket, and records whether the client has *vanished*: its
+    /// connection has failed without a close, as after a cut cable. Such a client may still be at
+    /// work under a lock.
     fn poll<T>(
         &self,
         operation: impl FnOnce(Pin<&mut TcpStream>) -> Poll<io::Result<T>>,

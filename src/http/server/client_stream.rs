@@ -122,8 +122,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
         self.head = RequestHead::Coming { line_bytes };
     }
 
-    /// Waits until more of a request's head may be read. A short head never waits. A long one is
-    /// read only in the bulk lane, and only with room in the budget of memory.
+    /// Waits until more of a request's head (its first line and headers) may be read. A short head
+    /// never waits. A long one needs room in the clients' budget of memory.
     ///
     /// If the budget has no room before the head's time limit, the client gets 503, and the result
     /// is an error that ends the connection.
@@ -132,8 +132,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
             return Poll::Ready(Ok(()));
         }
 
-        // Long heads must not delay urgent requests. The connection moves only when its task
-        // returns `Pending`.
+        // Long heads must not delay health checks and locks, so the connection moves to the threads
+        // for bulk work. It moves only when its task returns `Pending`, so the task wakes itself.
         let has_to_move = self.lane.set(Lane::Bulk);
         if has_to_move {
             cx.waker().wake_by_ref();
@@ -159,9 +159,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Passes on `done`, the result of a write. While writes are blocked, it measures how long the
-    /// client has read nothing, and disconnects the client with an error if others need its memory.
-    /// The holder of a lock stays, because its answers are short.
+    /// Passes on `done`, the result of a write. While writes are blocked, the client is not
+    /// reading, and its answer stays in memory. If that lasts while the budget that all clients
+    /// share is nearly used up, this returns an error, which ends the connection.
+    ///
+    /// The connection of a lock's holder (`Lane::Claims`) is spared. Its answers are short, so
+    /// ending it would free little.
     fn limit_unread<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -172,8 +175,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
             return done;
         }
 
-        // The check repeats for as long as the write is blocked, because the budget may become
-        // short later.
+        // The check repeats for as long as the write is blocked, because the budget may run low
+        // later.
         let check = self.unread.get_or_insert_with(|| Box::pin(sleep(UNREAD_WHEN_SHORT)));
         loop {
             ready!(check.as_mut().poll(cx));
@@ -252,9 +255,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for ClientStream<S> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        // A long head first waits for memory.
         ready!(self.poll_long_head(cx))?;
 
-        // The bytes are copied, because zeroing hyper's buffer would make all its pages resident.
+        // The read goes through a buffer on the stack. A limited read straight into hyper's buffer
+        // would have to zero that first, which would make all its pages take real memory.
         let mut bytes = [MaybeUninit::uninit(); MAX_READ];
         let mut part = ReadBuf::uninit(&mut bytes[..buffer.remaining().min(MAX_READ)]);
         let read = Pin::new(&mut self.stream).poll_read(cx, &mut part);

@@ -37,11 +37,10 @@ const PROBES: [Duration; 3] =
 
 type Chunk = Result<Bytes, axum::Error>;
 
-/// Answers a request with the present routes, and gives streams of events two things that their
-/// routes lack.
+/// Answers a request with the present routes, and treats streams of events specially in two ways.
 ///
-/// A stream that the node cannot serve yet is opened all the same, if one of `stream_slots` is
-/// free. And each stream ends soon after its client has gone.
+/// If the node cannot serve a stream yet, the client gets an open stream in place of the 503, as
+/// long as one of `stream_slots` is free. And each stream ends soon after its client has gone.
 pub async fn answer(
     api: CurrentRoutes,
     stream_slots: Arc<Semaphore>,
@@ -51,7 +50,8 @@ pub async fn answer(
     // request is kept, so that it can be repeated.
     let (parts, body) = request.into_parts();
     let kind = Route::of(&parts.method, &parts.uri);
-    let may_wait = kind.waits_for_node && Form::of(&parts.headers) == Form::Positions;
+    let accepts_only_events = || Form::of(&parts.headers) == Form::Positions;
+    let may_wait = kind.waits_for_node && accepts_only_events();
     let repeatable = (may_wait && body.is_end_stream()).then(|| parts.clone());
     let socket = parts.extensions.get::<ClientSocket>().cloned();
 
@@ -78,8 +78,9 @@ pub async fn answer(
         headers.extend(HEADERS);
     }
 
-    // The end of a stream's client has to be noticed. The system reports a client that has
-    // vanished, and probes find one that has closed its connection.
+    // A stream would outlive its client. So the operating system ends the connection if the client
+    // acknowledges nothing. If the client closes its side, `probed` writes comments, which fail if
+    // it is gone. Some handlers watch for that close themselves.
     let is_stream =
         response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == EVENTS_IN_UTF8);
     if is_stream && let Some(socket) = socket {
@@ -101,8 +102,9 @@ fn is_worth_waiting(response: &Response) -> bool {
     response.status() == StatusCode::SERVICE_UNAVAILABLE && !is_overloaded(response)
 }
 
-/// Repeats a request that has got a 503, and sends comments to its client meanwhile. Once the route
-/// serves, passes its events on.
+/// Feeds a stream of events that was opened although its route answered 503, because a browser
+/// would give up for good at that status. It repeats the request, and keeps the stream alive with
+/// comments meanwhile. Once the route serves, it passes the events on.
 ///
 /// Any other answer ends the stream, and the client gets that answer when it connects again. The
 /// result is always None.
@@ -120,7 +122,7 @@ async fn wait_and_serve(
             break response;
         }
     };
-    // The slot counts only streams that wait.
+    // The slot counts against the limit on waiting streams, and this one waits no longer.
     drop(slot);
 
     if !response.status().is_success() {

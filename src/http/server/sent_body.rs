@@ -50,9 +50,10 @@ impl HttpBody for SentBody {
     type Data = Chunk;
     type Error = axum::Error;
 
-    /// Returns the next chunk of the answer. In a stream of lines it collects parts until one ends
-    /// a line, because simple clients read the lines without decoding HTTP's chunks. In other
-    /// answers each part is a chunk.
+    /// Returns the next HTTP chunk of the answer. A line of a stream may come in several parts,
+    /// which are collected into one chunk. Some clients read the lines without decoding the chunks,
+    /// and would find a chunk's header in the middle of a line. In other answers each part is a
+    /// chunk.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

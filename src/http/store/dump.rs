@@ -202,15 +202,17 @@ impl Pieces {
 impl Stream for Pieces {
     type Item = io::Result<Bytes>;
 
-    /// Returns the next bytes of the present chunk, and makes a new chunk when that is sent. Fails
-    /// if the source has to be freed.
+    /// Returns the next bytes of a long answer, such as a list of all keys. The answer is made one
+    /// chunk (`piece`) at a time, so that it is never in memory as a whole.
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
             if let Some(part) = self.piece.next() {
                 return Poll::Ready(Some(Ok(part)));
             }
 
-            // The client sees that the answer is cut off, because its last chunk is missing.
+            // While a slow client reads, its source keeps values that the store has replaced. If
+            // those take too much memory, the answer is cut off. The client notices the missing
+            // last chunk.
             if self.source.has_to_end() {
                 return Poll::Ready(Some(Err(io::ErrorKind::OutOfMemory.into())));
             }

@@ -42,7 +42,7 @@ impl From<StoreError> for ApiError {
         };
 
         let failure = match error {
-            // `explained` adds the limit.
+            // The limit is a setting of the peer, which the function `explained` adds afterwards.
             StoreError::Key(KeyError::TooLong) => ApiError::new(status, "Key is too long"),
             _ => ApiError::new(status, error.to_string()),
         };

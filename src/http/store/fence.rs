@@ -52,12 +52,13 @@ impl Fence {
         }
     }
 
-    /// Returns a store that serves requests only while all these grants last. None if the grant of
-    /// an outer lock is over.
+    /// Returns a store that serves requests only while the client still holds its locks: its `own`,
+    /// and the `outer` ones, inside which it has taken that. Each is named with the token of its
+    /// *grant*, the successful claim. None if the grant of an outer lock is over.
     ///
-    /// The peer checks a grant in the same turn as the request. That is impossible for a lock at
-    /// another peer, and for one that may be released meanwhile. So those are checked here, just
-    /// before the request.
+    /// With `for_holder` the store checks a grant atomically with the request. That is impossible
+    /// for a lock at another peer, and for one that may be released meanwhile. So those are checked
+    /// here, just before the request.
     async fn apply(&self, mut store: Store) -> Result<Option<Store>, ApiError> {
         for OuterLock { name, token, keeps_children } in self.outer.iter().cloned() {
             let held = HeldName { name: Arc::clone(&name), token: FencingToken(token) };
@@ -71,20 +72,23 @@ impl Fence {
                 })
                 .await?;
 
-            // The store checks a grant that has to last at this peer. It also makes the refusal for
-            // a grant that is lost or lacks writes.
+            // The store checks a grant that has to last at this peer. It also gets one that is
+            // lost, or for which this replica lacks writes of earlier holders, so that it refuses
+            // the request.
             let has_to_last_here = state.is_held_here && !keeps_children;
             if state.is_lost || state.is_behind || has_to_last_here {
                 store = store.for_holder(held);
                 continue;
             }
 
-            // With `keeps_children`, work may go on after the release of the lock.
+            // With `--keep-children` the processes that were started under a lock may go on after
+            // its release. Only its loss stops them, which was checked above.
             if keeps_children {
                 continue;
             }
 
-            // The grant is not at this peer, so the seeds have to confirm that another peer has it.
+            // The grant is not at this peer. The seeds, which decide about locks, have to confirm
+            // that another peer has it.
             let holder = peer.holder_of(name).await?;
             let is_held_elsewhere = holder
                 .is_some_and(|claim| claim.token == token && claim.holder != Some(peer.address()));
@@ -125,9 +129,11 @@ impl Fence {
         self.own.is_some()
     }
 
-    /// Makes a request to the store. If the client names a grant, the request is served only while
-    /// that lasts, as with [`Claim::store`](crate::Claim::store). The inner error is that of the
-    /// store. The outer error is the refusal for missing writes of the last holders.
+    /// Makes a request to the store. If the client names a lock that it holds, the request is
+    /// served only while it still does, as with [`Claim::store`](crate::Claim::store).
+    ///
+    /// The inner error is that of the store. The outer error is a 503: this replica lacks writes
+    /// that the lock's earlier holders have made, or the peer has stopped.
     pub async fn run<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
         store: Store,
@@ -140,8 +146,9 @@ impl Fence {
         let Some(store) = self.apply(store).await? else { return Ok(Err(StoreError::ClaimLost)) };
         let result = request(store.clone()).await;
 
-        // `Behind` may also mean that the replica lacks writes of the client's metadata. If the
-        // last holders' writes are the cause, the refusal explains that.
+        // `Behind` has two causes: the replica lacks writes that the client has seen, or writes of
+        // the earlier holders. For the second, the error is replaced by one that names those
+        // writes.
         if matches!(result, Err(StoreError::Behind))
             && let Some((held, missing)) = store.missing_for_holder().await
         {

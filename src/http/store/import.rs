@@ -102,11 +102,12 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// Reads all lines, and writes their values in batches. An invalid line is noted and left out.
-    /// Fails if the body cannot be read or is cut off, or if the store takes no writes.
+    /// Reads all lines of a backup, and writes their values in batches. An invalid line is skipped,
+    /// and recorded for the answer. Fails if the body cannot be read or is cut off, or if the store
+    /// takes no writes.
     ///
-    /// A *framed* export has a first and a last line without a key. The last one has the number of
-    /// keys, so that a cut file is recognised.
+    /// A *framed* backup has the lines `Begin` and `End` around its keys, and `frame` is set
+    /// between them. `End` has the number of keys, so that a cut file is recognised.
     async fn run(&mut self, lines: &mut Lines) -> Result<(), ApiError> {
         for number in 1.. {
             let line = match lines.next(self.batch.bytes).await {
@@ -121,7 +122,8 @@ impl<'a> Import<'a> {
 
             match line {
                 Ok(ImportLine::Key(line)) => {
-                    // A line that adds siblings continues the key before it.
+                    // A line that `adds` has further values of the key before it, so it is no new
+                    // key.
                     if !line.adds
                         && let Some(frame) = &mut self.frame
                     {
@@ -220,10 +222,11 @@ impl<'a> Import<'a> {
         Ok(())
     }
 
-    /// Writes all of these values or none. With `adds` they become siblings of the present values.
+    /// Writes these values of a backup, all or none. With `adds` they are kept beside the present
+    /// values of their keys, as *siblings*. Otherwise they replace those.
     ///
-    /// Returns None if they are written, and a refusal if they do not fit, after which the import
-    /// goes on. Fails if the store takes no writes, which ends the import.
+    /// Returns None if they are written. If the store is full or a value is invalid, it returns the
+    /// line and the reason, and the import goes on. Any other failure ends the import.
     async fn write(
         &mut self,
         values: &[LineValue],
@@ -252,7 +255,7 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// Notes a line that is left out.
+    /// Records a line that is not imported, so that the answer can list it.
     fn refuse(&mut self, refusal: Refusal) {
         // The siblings of one line may be refused one by one.
         if self.refused.last().is_some_and(|last| last.line == refusal.line) {
@@ -315,8 +318,8 @@ fn refusal(line: u64, error: impl Into<ApiError>) -> Refusal {
 pub async fn import(peer: &PeerHandle, sent_metadata: &RequestMetadata, body: Body) -> Served {
     let mut lines = Lines::new(body);
 
-    // The import begins once the replica has the writes that the client has seen, and the budget of
-    // memory has room.
+    // The import begins once the replica has the writes that the client has seen, and the clients'
+    // budget of memory has room, for which `reserve(0)` waits.
     let begin = async {
         wait_for_past(peer, &sent_metadata.with_body(&[], &[])?.json).await?;
         reserve(0).await?;
@@ -336,14 +339,15 @@ pub async fn import(peer: &PeerHandle, sent_metadata: &RequestMetadata, body: Bo
     let result = result.map_err(|failure| import.explain(failure));
     if let Err(failure) = &result {
         lines.discard().await;
-        // Without a write, the client's metadata stays as it is.
+        // If nothing was written, the client needs no new causal metadata.
         if !import.has_written {
             return Err(failure.clone());
         }
     }
 
-    // An import replaces all that this replica has, like a write without metadata. So its client
-    // has seen the replica's context, which covers the import and the client's past.
+    // An imported key replaces all values that this replica has of it, as if the client had seen
+    // them. So the client's new metadata names all writes of this replica. Those include the
+    // import, and what the client had seen before.
     let seen = peer.store().view(None).await.map(|view| view.seen_with_all(None).to_metadata());
     if let Err(failure) = result {
         return Err(match seen {

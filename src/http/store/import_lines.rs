@@ -53,8 +53,9 @@ pub struct KeyLine {
 struct Fields<'a>(SortedMap<&'static str, &'a [u8]>);
 
 impl<'a> Fields<'a> {
-    /// Splits a line into its fields, without building a tree. JSON that is no object has none.
-    /// Fails if the line is not JSON, or has a field that is unknown or repeated.
+    /// Splits one line of a backup into the texts of its fields. It builds no tree of JSON, which
+    /// would take many times the line's bytes. JSON that is no object has no fields. Fails if the
+    /// line is not JSON, or has a field that is unknown or repeated.
     fn of(line: &'a [u8]) -> Result<Self, String> {
         let not_json = |error| format!("it {}", NotExactly::NotJson(error));
         serde_json::from_slice::<IgnoredAny>(line).map_err(not_json)?;
@@ -167,7 +168,8 @@ fn parse(line: &[u8]) -> Result<ImportLine, String> {
     }
 }
 
-/// Reads the key and the values of a line. Values whose deadline has passed are only counted.
+/// Reads the key and its values from one line of a backup. With the field `add`, the values will
+/// be kept beside the key's present ones. Values whose deadline has passed are only counted.
 fn key_line_of(fields: &Fields<'_>) -> Result<KeyLine, String> {
     let key: Arc<str> = fields.tree("key")?.as_str().ok_or("it has no key that is a text")?.into();
     let texts = fields.values()?;
@@ -176,7 +178,7 @@ fn key_line_of(fields: &Fields<'_>) -> Result<KeyLine, String> {
     let add = fields.tree("add")?;
     let adds = !json::is_unset(&add) && add.as_bool().ok_or("add has to be true or false")?;
 
-    // An export lists the newest value first, and an import writes the oldest first.
+    // An export lists the newest value first. It has to be written last, to be the newest again.
     let mut values = Vec::new();
     let mut expired = 0;
     for (index, text) in texts.into_iter().enumerate().rev() {
@@ -216,12 +218,12 @@ impl Lines {
         }
     }
 
-    /// Reads and parses the next line. None at the end of the body. The inner error is the reason
-    /// why this line is invalid, after which the caller can go on. The outer error means that the
-    /// rest of the body cannot be read.
+    /// Reads and parses the next line of a backup that is being imported. None at the end of the
+    /// body. The inner error is the reason why this line is invalid, after which the caller can go
+    /// on. The outer error means that the rest of the body cannot be read.
     ///
-    /// The caller holds `held` bytes of earlier lines, which are charged to the budget of memory
-    /// together with the buffer.
+    /// The caller holds `held` bytes of earlier lines, which count against the clients' budget of
+    /// memory together with the buffer.
     pub async fn next(
         &mut self,
         held: usize,
@@ -250,7 +252,7 @@ impl Lines {
                     // A line is there twice: in the buffer, and as its values.
                     let bytes = held + 2 * self.buffer.len();
                     let most_bytes = held + 2 * MAX_LINE;
-                    self.charge.cover(bytes, most_bytes).await.map_err(Unreadable::NoMemory)?;
+                    self.charge.raise_to(bytes, most_bytes).await.map_err(Unreadable::NoMemory)?;
                 }
                 Ok(None) if self.buffer.is_empty() && !is_too_long => return Ok(None),
                 // The last line needs no line break.

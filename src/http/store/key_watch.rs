@@ -16,7 +16,7 @@ use crate::http::answer::{ApiError, Served, out_of_memory};
 use crate::http::guards::budget::{BUDGET, Charge};
 use crate::http::guards::open_views::OpenView;
 use crate::http::routes::event_stream::{
-    Show, id_before, last_of, missed_event_of, opening, pass_on,
+    Show, first_position, id_before, last_of, missed_event_of, pass_on,
 };
 use crate::node::callers::wakers::Wakeup;
 use crate::node::{Follower, Missed, News, PeerHandle, Store};
@@ -56,13 +56,14 @@ pub async fn answer(routes: &Arc<StoreRoutes>, query: WatchQuery, headers: &Head
     let last = last_of(headers);
     let form = Form::of(headers);
 
-    // The initial keys are skipped for a resuming client that has had them all. Until then its id
-    // is `UNSYNCED`.
+    // The initial keys are skipped for a resuming client that has had them all. One that has had
+    // only some resumes with the id `UNSYNCED`, which their events carry.
     let has_had_keys = last.is_some_and(|id| id != UNSYNCED);
     if !query.initial || has_had_keys {
-        let watch = Watch::begin(routes, &query, last, false).await?.watch;
+        let wants_view = false;
+        let watch = Watch::begin(routes, &query, last, wants_view).await?.watch;
         return routes.long_requests.stream(form, |client| async move {
-            client.send_all(opening(&watch.follower, &client)).await?;
+            client.send_all(first_position(&watch.follower, &client)).await?;
             watch.pass_on(client).await
         });
     }
@@ -76,8 +77,9 @@ pub async fn answer(routes: &Arc<StoreRoutes>, query: WatchQuery, headers: &Head
         let gap = if last.is_some() { missed_event_of(Missed::Unknown) } else { None };
         client.send_all(gap).await?;
 
-        // A replica that has never had the data of the network sends what it has, without `synced`.
-        // Once it has the data, the list begins anew.
+        // A new replica that has not yet fetched the store from the others sends what it has,
+        // without `synced`. Once it has the store, `missed` withdraws those keys, and the list
+        // begins anew.
         if !is_whole {
             let has_keys = list.send_until_synced(&own_routes.peer, &client).await?;
             // The client tries again if the list cannot be taken.
@@ -182,11 +184,12 @@ impl InitialList {
         self.watch.pass_on(client).await
     }
 
-    /// Sends the keys and their changes while this replica has never had the data of the network.
-    /// Returns once it has that data, or the peer has stopped. The result is whether any key was
-    /// sent.
+    /// Sends a watching client the keys that exist and their changes, while this new replica has
+    /// not yet fetched the store from the others. Returns once it has, or the peer has stopped. The
+    /// result is whether any key was sent, which the client has to drop before it gets the whole
+    /// list.
     ///
-    /// All events have the id `UNSYNCED`, so a client that resumes gets the whole list.
+    /// All events have the id `UNSYNCED`, so a client that resumes with it gets the whole list.
     async fn send_until_synced(
         self,
         peer: &PeerHandle,
@@ -205,7 +208,8 @@ impl InitialList {
 
             let room = client.room().await?;
             let News { missed, items } = follower.take(WRITE_BYTES).news;
-            // The caller sends the whole list afterwards, so a gap needs no event.
+            // The client is not sent an event for missed changes, because the whole list follows
+            // later. Only the filter has to forget which values the client has.
             if missed != Missed::Nothing {
                 filter.gap();
             }
@@ -295,7 +299,8 @@ struct KnownValues {
 }
 
 impl KnownValues {
-    /// Notes the values of a key. Returns false if the client has exactly those already.
+    /// Records a hash of the values that a watching client now has of a key. Returns false if it
+    /// had exactly those already, so that a write which changes no value need not be sent.
     fn replace(&mut self, key: &str, versions: &[Version]) -> bool {
         let key_hash = self.hasher.hash_one(key);
         let mut hasher = self.hasher.build_hasher();
@@ -305,7 +310,8 @@ impl KnownValues {
         let values_hash = hasher.finish();
         let before = self.values.remove(&key_hash);
 
-        // If the budget has no room for further keys, the values of this key stay unknown.
+        // The table is charged to the clients' budget of memory in blocks of keys. If that has no
+        // room, this key is not recorded, and its next write counts as a change.
         if self.values.len() == self.charged_keys() {
             self.charges.extend(BUDGET.try_charge(CHARGED_KEYS * KNOWN_BYTES));
         }

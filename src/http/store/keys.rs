@@ -48,9 +48,11 @@ enum KeysQuery {
 }
 
 impl KeysQuery {
-    /// Parses the parameters, of which the caller has removed those of a claim. Fails with 400 if
+    /// Parses the query of `GET /kvs`, which requests either a list of keys or a stream of their
+    /// changes (`watch`). The caller has removed the parameters that name a lock. Fails with 400 if
     /// one is invalid, or if those of a list and of a watch are mixed.
     fn of(mut parameters: SortedMap<String, String>) -> Result<Self, ApiError> {
+        // The causal metadata is read elsewhere, and must not be taken for a parameter of a list.
         parameters.remove(METADATA);
         let values = flag_of(&mut parameters, "values")?;
         let watch = flag_of(&mut parameters, "watch")?;
@@ -84,6 +86,7 @@ impl KeysQuery {
 
 /// Answers `GET /kvs` with a list of keys, or with `watch=true` with a stream of their changes. The
 /// replica first waits for the writes that the client has seen, which its causal metadata names.
+/// If the client names a lock that it holds (`fence`), a list fails once that lock is lost.
 pub async fn read(
     State(routes): State<Arc<StoreRoutes>>,
     uri: Uri,
@@ -104,12 +107,14 @@ pub async fn read(
         }
     };
 
-    // A plain list for a client without metadata has the new metadata only in the header.
+    // For a client that requests no values and sends no metadata, the body is only `{"keys": ..}`.
+    // The header has the new metadata in any case.
     let seen = seen_of(peer, &body).await?;
     let has_metadata_field = listing.values || seen.is_some();
 
-    // A short list is answered from a copy of its entries. This request is made for a long list
-    // too, because it checks the client's claim, if that names one.
+    // A short list is answered from a copy of its entries, unless it has to name the keys with
+    // several values (`conflicts`). This request is made for other lists too, because it checks the
+    // lock.
     let listed = &listing;
     let seen_before = seen.clone();
     let list = |store: Store| async move { store.short_list(listed, seen_before).await };

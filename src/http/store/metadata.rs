@@ -37,8 +37,9 @@ pub struct RequestMetadata {
 }
 
 impl RequestMetadata {
-    /// Reads the metadata from the query, and from these values of its header. Fails if one is not
-    /// JSON, or if two differ.
+    /// Reads a client's causal metadata from the query, and from these values of its header. It may
+    /// be given several times. Fails if one is not JSON, or if two differ. `lane` is the kind of
+    /// the request, which decides whether a lack of memory may refuse it.
     fn read(
         lane: Lane,
         uri: &Uri,
@@ -145,17 +146,18 @@ pub fn answer(status: StatusCode, body: &Value) -> Response {
     attach_metadata(json_of(status, body), body.get(METADATA).cloned().unwrap_or_default())
 }
 
-/// The header with the causal metadata for a client that was granted a lock. It covers the metadata
-/// that the client has `sent`, and `past`, the writes of the lock's last holders. With it, the
-/// client sees those writes at any replica. None if there are neither.
+/// The header with the causal metadata for a client that was granted a lock. Such metadata counts
+/// the writes of each replica that a client has seen. This one covers the metadata that the client
+/// has `sent`, and `past`, the writes of the lock's earlier holders. With it, the client sees those
+/// writes at any replica. None if there are neither.
 pub async fn header_of_grant(
     peer: &PeerHandle,
     sent: &Value,
     past: &VersionVector,
 ) -> Result<Option<(HeaderName, HeaderValue)>, ApiError> {
     let metadata = match sent.clone() {
-        // The past raises the *floor*, the entries that a replica needs before it serves the
-        // client.
+        // The entries with `FLOOR_SIGN` are the *floor*: writes that a replica must have before it
+        // serves the client, even if the client has not seen them. `past` is added to those.
         Value::Object(mut entries) => {
             for (replica, count) in past.iter() {
                 let floor = entries.entry(format!("{replica}{FLOOR_SIGN}")).or_insert(Value::Null);
@@ -171,12 +173,12 @@ pub async fn header_of_grant(
         return Ok(Some((HEADER, header)));
     }
 
-    // The metadata is too long for a header, and only the store can shorten it. The store's answer
-    // requires all that this replica has, and so the past.
+    // The metadata is too long for a header, and only the store can shorten it. `settle` returns
+    // short metadata that requires all writes of this replica, and those include `past`.
     let seen = seen_of(peer, &json!({ METADATA: sent })).await?;
     let seen = seen.unwrap_or_else(|| Seen::of(past.clone()));
     let seen = peer.store().settle(Some(seen)).await?;
-    Ok(own_header_of(&seen.to_metadata()).map(|header| (HEADER, header)))
+    Ok(cut_header_of(&seen.to_metadata()).map(|header| (HEADER, header)))
 }
 
 /// Formats metadata that this replica has made for a header, and cuts it if it is too long.
@@ -184,7 +186,7 @@ pub async fn header_of_grant(
 /// While a member of release 0.1.1 runs, long metadata is spelled out and may not fit. Its *floor*,
 /// the entries that a replica needs before it serves the client, requires all its writes. So the
 /// floor comes first, and the header leaves other entries out.
-fn own_header_of(metadata: &Value) -> Option<HeaderValue> {
+fn cut_header_of(metadata: &Value) -> Option<HeaderValue> {
     if let Some(header) = header_of(metadata) {
         return Some(header);
     }
@@ -252,11 +254,13 @@ pub async fn seen_of(peer: &PeerHandle, body: &Value) -> Result<Option<Seen>, Ap
     let packed = packed.map(|text| Packed::read(&text).ok_or_else(damaged)).transpose()?;
 
     let parsed = peer.look(move |machine| ParsedMetadata::of(machine, &metadata, packed)).await?;
+    // `unread` is the packed list, if this replica could not read it yet.
     let ParsedMetadata { seen, unread } = parsed.map_err(|error| bad(error.to_string()))?;
     let Some(mut seen) = seen else { return Ok(None) };
     let Some(packed) = unread else { return Ok(Some(seen)) };
 
-    // Only a replica that has the writes knows the names of their replicas.
+    // The list does not spell out the names of replicas. This replica knows them once it has the
+    // client's writes, for which `settle` waits.
     peer.store().settle(Some(seen.clone())).await?;
     let unpack = move |machine: &PeerMachine| {
         machine.replica().store().unpack(&packed, &mut seen);
@@ -311,14 +315,15 @@ pub async fn wait_for_past(peer: &PeerHandle, body: &Value) -> Result<(), ApiErr
     Ok(())
 }
 
-/// Adds `causal-metadata` to each answer as a header, and to each error as a field. If the handler
-/// sets none, the request's metadata is echoed, because clients send back what they last received.
+/// Adds `causal-metadata`, the record of the writes that a client has seen, to each answer as a
+/// header, and to each error as a field. Clients send back what they last received. So if the
+/// handler sets none, the request's metadata is echoed, or the client would lose it.
 pub async fn with_metadata<F: Future<Output = Response>>(
     request: Request,
     next: impl FnOnce(Request) -> F,
 ) -> Response {
-    // The body and the headers are kept for the echo. The body of an import is not buffered. A
-    // backup contains no causal metadata.
+    // The body and the headers are kept for the echo. The body of an import is not: it has no
+    // limit, and contains no causal metadata.
     let buffered = if is_import(&request) {
         Ok(BufferedRequest { request, body: Bytes::new() })
     } else {
@@ -337,16 +342,16 @@ pub async fn with_metadata<F: Future<Output = Response>>(
     let attached = response.extensions_mut().remove::<AnswerMetadata>();
     let failure = response.extensions_mut().remove::<ApiError>();
     let header = match (failure, attached) {
-        // The answer of an error is made anew with the field. An error that has metadata of its own
-        // keeps that.
+        // The body of an error is made anew with the field. `with` keeps a field that the error has
+        // already. Only this replica's own metadata is cut to fit the header, never an echo.
         (Some(failure), _) => {
-            let own_header = failure.field(METADATA).map(own_header_of);
+            let own_header = failure.field(METADATA).map(cut_header_of);
             let failure = failure.with(METADATA, echo());
             let header = own_header.unwrap_or_else(|| header_of(&echo()));
             response = failure.into_response();
             header
         }
-        (None, Some(AnswerMetadata(seen))) => own_header_of(&seen),
+        (None, Some(AnswerMetadata(seen))) => cut_header_of(&seen),
         (None, None) => header_of(&echo()),
     };
     if let Some(header) = header {
