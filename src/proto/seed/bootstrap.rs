@@ -296,7 +296,8 @@ impl Bootstrap {
         }
         self.next_stage = stage;
 
-        // The mark is made of the time and this seed's index in the list, so no other seed has it.
+        // The mark is unique: each seed has its own index in the list, and no seed starts twice in
+        // one microsecond.
         let mut marks: SortedSet<u64> = SortedSet::new();
         if stage == BootstrapStage::Founding {
             let at = cx.turn.wall().micros();
@@ -307,7 +308,7 @@ impl Bootstrap {
         // A founding seed takes only the marks of the seeds that are founding with it. Any other
         // marks may be those of an earlier network, and sharing one would hide that there are two.
         // A seed that begins to vote enters the network of the other seeds, so it takes all their
-        // marks.
+        // marks. That is safe: if any seed were founding another network, no seed would vote yet.
         for other in cx.connections.stages() {
             if other.reported == Some(stage) || stage == BootstrapStage::Voting {
                 marks.extend(other.founders);

@@ -217,7 +217,7 @@ impl SeedContext<'_> {
         self.turn.note(if is_news { severity } else { Severity::Debug }, what, keys);
     }
 
-    /// Warns about a seed, unless the last line had the same `outcome`.
+    /// Warns about a seed, unless a recent line about it had the same `outcome`.
     pub fn warn_once(
         &mut self,
         what: &'static str,
