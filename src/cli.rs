@@ -354,6 +354,7 @@ where
         log.give_way_to(common.data_dir.clone());
     }
 
+    // A background thread gives freed memory back to the system, so that the process shrinks again.
     free_memory::start();
     let threads = Threads::start("node", WORKERS)?;
     let ended = threads.handle().block_on(async {

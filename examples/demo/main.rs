@@ -671,9 +671,9 @@ impl Demo {
                 }
             }
 
-            // A peer logs `peer-level consensus` when it reports the death, and
-            // `dead node confirmed` when it receives the seeds' decision. The step waits for all
-            // seeds, and for as many of the latter lines as there are reports.
+            // A peer that reports the death logs `peer-level consensus` just before its `Dead Node`
+            // line, and `dead node confirmed` when it receives the seeds' decision. The step waits
+            // for all seeds, and for as many confirmations as there are reports.
             let reports = self.network.events("peer-level consensus").count();
             let confirmations = self.network.events("dead node confirmed").count();
             if self.all_seeds_logged("dead-node committed", victim) && confirmations >= reports {

@@ -203,7 +203,8 @@ fn latest(key: &str, versions: &Value) -> State {
         )
     });
 
-    // The command gets a string as plain text, and any other value as JSON.
+    // The command gets a string as plain text, and any other value as JSON. It runs again only if
+    // `compared_part` differs from that of its last run. For a key, that is the whole input.
     let input = chosen.as_str().map_or_else(|| chosen.to_string(), str::to_owned);
     State { compared_part: Some(input.clone()), input, conflict }
 }

@@ -172,7 +172,9 @@ pub(super) fn guard(args: &[OsString]) -> Result<(), ExitReason> {
     let grace = number(1).ok_or_else(misuse)?;
     let words = args.get(2..).ok_or_else(misuse)?;
 
-    // A signal ends all processes. If the command ends by itself, its background processes go on.
+    // A signal ends all processes. If the command ends by itself, its background processes go on,
+    // unless a signal follows within `linger`: Ctrl-C may end the command before it reaches this
+    // guard.
     let rules = Rules {
         grace: Duration::from_secs(grace.unsigned_abs().into()),
         passes_signals: false,
@@ -181,6 +183,7 @@ pub(super) fn guard(args: &[OsString]) -> Result<(), ExitReason> {
     };
     exit_with(async {
         let mut guard = Guard::new(parent)?;
+        // A permit is a condition for the command to go on, such as a held lock. This one has none.
         let no_permit = &mut ();
         let end = guard.run(words, &[], &rules, no_permit).await;
         Ok(end.code)

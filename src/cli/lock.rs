@@ -138,7 +138,8 @@ async fn wait_for_guard(words: &[OsString]) -> Result<u8, ExitReason> {
 }
 
 /// Runs `lock` in the *guard*, the child of the process that the user has started: takes the lock,
-/// runs the command, and gives the lock up. Returns the command's exit code.
+/// runs the command, and releases the lock, or keeps it for the rest of `--at-least`. Returns the
+/// command's exit code.
 ///
 /// # Errors
 ///
@@ -162,8 +163,9 @@ async fn run_as_guard(
         code = guard.cancelled() => return Ok(code),
     };
 
-    // The command must not run with a handler's outdated input, without data that it requires, or
-    // after a surrounding lock has ended. Each check releases the lock if it fails.
+    // The command must not run without data that it requires, or after a surrounding lock has
+    // ended. Nor must it if a handler such as `on key` has started this `lock` for a state that has
+    // changed during the wait. Each check releases the lock if it fails.
     lock.check_input_and_data().await?;
     lock.check_outer_locks(&mut outer).await?;
 
@@ -171,8 +173,9 @@ async fn run_as_guard(
     // is fenced too.
     let is_fenced = args.fenced || !outer.is_empty();
 
-    // The peer may lack writes of the last holders. A command with `--unordered` does not use the
-    // store.
+    // The peer may lack writes of the last holders. The command then runs with a warning, and the
+    // store refuses a fenced one while they are missing. A command with `--unordered` does not use
+    // the store.
     if lock.grant.is_incomplete && !args.unordered {
         lock.accept_incomplete_grant(is_fenced).await;
     }
@@ -184,6 +187,7 @@ async fn run_as_guard(
     let End { code, was_revoked, work } =
         guard.run(&args.command, &variables, &rules_of(args), &mut lock.grant).await;
 
+    // The next holder learns from `work` whether the command has finished, or was cut short.
     lock.release_or_keep(&mut guard, work).await;
     let _ = lock.socket.shutdown(Shutdown::Both);
 
@@ -287,6 +291,9 @@ impl<'a> HeldLock<'a> {
     /// Checks that the `outer` locks, inside whose commands this `lock` runs, are still held. It
     /// sends one request to the store with their grants, which the peer refuses with 412 if one is
     /// over. Then this releases its own lock, and fails.
+    ///
+    /// After any other answer, or none, the command runs. Its own requests to the store carry the
+    /// outer grants too, so the peer checks them again each time.
     async fn check_outer_locks(&mut self, outer: &mut [OuterLock]) -> Result<(), ExitReason> {
         if outer.is_empty() {
             return Ok(());
@@ -382,8 +389,10 @@ impl<'a> HeldLock<'a> {
             (check_variable, String::new()),
         ];
 
-        // A `peer` of release 0.1.6 inside the command would warn of this unknown variable. So it
-        // is set only if it is needed, or to replace the value of an outer lock.
+        // A `lock` inside a fenced command names this lock in its requests to the store. This
+        // variable shows it that those may go on after this lock's release (`--keep-children`). A
+        // `peer` of release 0.1.6 would warn of the unknown variable. So it is set only if it is
+        // needed, or to replace the value of an outer lock.
         let is_needed = is_fenced && self.args.keep_children;
         if is_needed || std::env::var_os(CLAIM_KEEPS_CHILDREN).is_some() {
             variables.push((CLAIM_KEEPS_CHILDREN, self.args.keep_children.to_string()));
@@ -575,7 +584,7 @@ fn data_parameters(args: &LockArgs) -> String {
 
 /// Requests the lock, and falls back to older forms of the request if the peer refuses the newest.
 /// Returns the stream of events about the grant, and a second handle of its socket for the command
-/// to inherit.
+/// to inherit. The peer renews the lock while that socket is open, even if this process is killed.
 async fn request_grant(
     args: &LockArgs,
     path: &str,

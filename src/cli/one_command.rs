@@ -94,6 +94,7 @@ pub(super) fn command_of(console: &ConsoleArgs) -> Result<Command, Failure> {
         _ if args.versions => Err(Failure::mistake("--versions goes only with get KEY")),
         _ if console.raw && !is_get => Err(Failure::mistake("--raw goes only with get KEY")),
         _ if console.text && !is_put => Err(Failure::mistake("--text goes only with put")),
+        // `tag set` has a parser of its own, and never comes here.
         _ if console.ttl.is_some() && !is_put => {
             Err(Failure::mistake("--ttl goes only with put and tag set"))
         }

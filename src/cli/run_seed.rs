@@ -51,6 +51,9 @@ pub(super) async fn run(
 
         let new_name = match process.wait_while_running(&mut seed, &handle).await {
             Outcome::StopRequested => {
+                // The API stops before the seed, so that open requests are still answered. A second
+                // signal aborts the stop. The empty future means that a seed logs no undone work
+                // then.
                 let (api, node_log) = process.startup.begin_stop();
                 let stop = api.stop_before(seed.end());
                 return process
@@ -59,7 +62,8 @@ pub(super) async fn run(
                     .await;
             }
             Outcome::Ended(result) => {
-                // A seed that was removed from the list has logged that. Only the API is left.
+                // A seed that was removed from the list has logged that. Only the API is left to
+                // stop.
                 let (api, _node_log) = process.startup.begin_stop();
                 api.stop_before(async {}).await;
                 return result.map_err(ExitReason::running);

@@ -150,8 +150,10 @@ impl Guard {
         command.args(arguments).envs(variables.iter().cloned());
 
         // The command joins the parent's process group only at a terminal, where it needs that
-        // group to use the terminal. Under cron or `setsid` its end would orphan the group, and the
-        // system sends SIGHUP to a newly orphaned group that has a stopped process.
+        // group to use the terminal. Under cron or `setsid` that group is *orphaned*: no member has
+        // its parent in another group of the session. The command would be such a member, so its
+        // end would orphan the group anew. The system then sends the group SIGHUP if any process in
+        // it is stopped.
         let joins_parent_group = has_terminal();
         match self.parent.spawn(&mut command, joins_parent_group) {
             Ok(processes) => self.supervise(Run::new(processes), rules, permit).await,

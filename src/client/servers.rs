@@ -148,6 +148,8 @@ impl Servers {
                 match &last {
                     // The replica lags behind or is stopping. Another one may be ahead.
                     Ok(answer) if is_refused_for_now(request.method, answer) => {}
+                    // The request was not sent, or it is a GET. Any other failure has another
+                    // error.
                     Err(ClientError::Unreachable { .. }) => {}
                     _ => return last,
                 }

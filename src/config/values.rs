@@ -121,7 +121,8 @@ pub(super) fn history(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Parses a number of bytes, at least one. `KiB`, `MiB` or `GiB` may follow the number.
+/// Parses the value of `--max-store-bytes`, a number of bytes that `KiB`, `MiB` or `GiB` may
+/// follow. 0 is refused, because the store would then take no write.
 pub(super) fn bytes(text: &str) -> Result<usize, String> {
     const HOW: &str = "write a number of bytes, such as 1000000, 512MiB or 2GiB";
 

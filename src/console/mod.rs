@@ -159,8 +159,8 @@ impl Console {
             if has_editor || io::stdout().is_terminal() { Style::Screen } else { Style::Lines };
 
         // With the editor, `prepare` has blocked SIGINT, so a thread has to wait for it. At Ctrl-C
-        // that thread cancels a running `watch` or `events`. If `end` finds none, it stops the
-        // peer.
+        // that thread cancels a running `watch` or `events`. If `foreground.end()` finds no such
+        // command, the thread stops the peer.
         if has_editor {
             let foreground = foreground.clone();
             os::receive_interrupts(move || foreground.end())?;
@@ -355,7 +355,8 @@ struct CommandLoop {
 }
 
 impl CommandLoop {
-    /// Reads and runs commands until `quit` or the end of the input. Fails if stdin or stdout does.
+    /// Reads and runs commands until `quit` or the end of the input. Fails if stdout does. A
+    /// failure of stdin ends it only without the line editor.
     fn serve(mut self, commands: Commands) -> io::Result<()> {
         let mut editor = match commands {
             Commands::Terminal(editor, _) => editor,
@@ -378,7 +379,8 @@ impl CommandLoop {
                 }
                 // Ctrl-D or Ctrl-C at the prompt.
                 Err(ReadlineError::Eof | ReadlineError::Interrupted) => return Ok(()),
-                // An invalid byte affects only its line.
+                // An invalid byte affects only its line, so the editor goes on. It does so after
+                // any other error of a read too.
                 Err(error) => writeln!(io::stdout(), "error: {error}")?,
             }
         }

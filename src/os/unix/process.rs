@@ -166,7 +166,8 @@ impl GuardedParent {
         let group = shared_group.map_or(0, Pid::as_raw);
 
         // The guard blocks SIGTTOU, so that a terminal does not stop it for printing. The command
-        // must not inherit that.
+        // must not inherit that. The arguments `true, false` mean that this process adopts orphans,
+        // and that the child is no guard itself.
         SigSet::from(UnixSignal::SIGTTOU).thread_unblock()?;
         let spawned = match Descendants::spawn(command.process_group(group), true, false) {
             // A script without `#!` cannot be executed directly. It is given to a shell, as
@@ -338,6 +339,8 @@ impl Descendants {
     /// place of SIGTERM it gets `TerminateAll`, and then sends SIGTERM to its own processes. Those
     /// are skipped here, so each gets it once.
     pub fn signal_all(&mut self, signal: Signal) -> bool {
+        // The search starts at this process, so it also finds the adopted orphans of the child. It
+        // skips the `unrelated` processes, which were there before the child.
         let passes_it_on = |pid: Pid| signal == Signal::Terminate && is_guard(pid);
         let mut targets = processes_below(&self.unrelated, &passes_it_on);
 
