@@ -26,6 +26,8 @@ fn document() -> Value {
 pub fn description(role: Role) -> Value {
     let mut document = document();
     document["info"]["version"] = env!("CARGO_PKG_VERSION").into();
+
+    // Generated clients would take 32 bits for an integer, in which no token or incarnation fits.
     widen_integers(&mut document);
 
     let tag = if role == Role::Seed { "seed" } else { "peer" };

@@ -186,7 +186,7 @@ async fn read(
 
     // `/kvs/export` is both the backup path and a valid key. The client chooses the backup by
     // preferring JSON lines in `Accept`, or with `framed`, which adds a first and a last line to
-    // it.
+    // it. For any other key, a guard has already refused `framed` as an unknown parameter.
     let export = |seen| Box::pin(export(&routes, seen, is_framed));
     let lines_or_json =
         (key == EXPORT).then(|| accept::compare(&headers, LINES, "application/json"));
@@ -222,6 +222,7 @@ async fn read(
     let metadata = seen.to_metadata();
     let mut text = Text::with_capacity(512);
     text.push("{").name(METADATA).json(&metadata);
+    // With `false`, the list `siblings` is left out if the key has only one value.
     text.name("result").json("found").key_values(&versions, false);
     if with_versions {
         text.name("versions").versions(&versions);

@@ -78,6 +78,9 @@ impl Gate {
         if !is_allowed {
             same_site.clone()?;
         }
+
+        // This checks only the number of `Host` headers. With several, a reverse proxy and this
+        // server might each use a different one.
         check_host(request)?;
 
         if is_allowed && is_preflight(request) {

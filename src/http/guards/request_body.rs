@@ -92,7 +92,8 @@ pub async fn with_whole_body(
     let BufferedRequest { request, body } = buffered?;
 
     // The handler copies the value or payload out of the body, so the charge covers that copy too.
-    // The body grows no further. A short one is covered by the fixed charge of its connection.
+    // The argument 0 means that no more of the body will arrive. A short body is covered by the
+    // fixed charge of its connection.
     if body.len() > BodyCharge::SHORT {
         charge.raise_to(BODY_COPIES * body.len(), 0).await?;
     }
@@ -319,7 +320,9 @@ impl Tree {
         text: &[u8],
         what: &str,
     ) -> Result<Option<Charge>, ApiError> {
-        // `bytes` leaves out white space, and the content of strings and numbers.
+        // `bytes` leaves out white space, and the content of strings and numbers. The field `value`
+        // of a write to the store may have any structure, because the caller has taken it out of
+        // the text.
         let Structure { objects, bytes } = Structure::of(text);
         if objects > MAX_OBJECTS || bytes > MAX_STRUCTURE_BYTES {
             return Err(bad(format!("{what} has too many objects or items outside of a value")));

@@ -67,7 +67,7 @@ impl Answer {
             error: Option<String>,
         }
 
-        // Serde would also take a list for the fields.
+        // After any byte order mark, an object has to follow. Serde would also take a list.
         let object = without_mark(body).trim_ascii_start();
         if !object.starts_with(b"{") {
             return None;

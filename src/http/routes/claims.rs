@@ -300,7 +300,9 @@ impl ClaimQuery {
 /// its *grant*, the successful claim.
 ///
 /// The answer has the fencing token of the grant. With `hold=` (`ClaimTerm::Client`) it is a stream
-/// of events instead, and the client holds the lock while it keeps the connection open.
+/// of events instead, and the client holds the lock while it keeps the connection open. With
+/// `hold=lease` (`outlasts_connection`) it also holds it afterwards, for the time that the last
+/// event has promised. `lease` is the time for which the lock stays taken if this peer crashes.
 async fn claim(
     peer: PeerHandle,
     long_claims: LongRequests,
@@ -324,8 +326,8 @@ async fn claim(
         }
     };
 
-    // `finished` and `used` report on the work under a grant. Without a token this call only
-    // refuses them.
+    // With the query parameters `finished` and `used`, a holder reports whether its work is done,
+    // or has begun at all. A new claim has no grant yet, so this call only refuses them.
     report_work(&peer, &name, None, parameters).await?;
     let data_wait = data_wait_of(parameters)?;
     let peer = ordered_as_asked(&peer, parameters)?;
@@ -435,7 +437,8 @@ async fn hold(claim: &Claim, events: EventSender, client: Option<&ClientSocket>)
             data["left_ms"] = json!(left.as_millis());
             data["held_ms"] = json!(held.as_millis());
             // The send has a time limit, so a client that does not read misses renewals. The event
-            // `lost` may have no time left, so the limit has a minimum.
+            // `lost` may have no time left, so the limit has a minimum. `HALF_CLOSED` is only a
+            // short time here.
             let _ = timeout(left.max(HALF_CLOSED), events.send_urgent(named(kind, &data))).await;
             if kind == "lost" {
                 break;
@@ -447,7 +450,8 @@ async fn hold(claim: &Claim, events: EventSender, client: Option<&ClientSocket>)
             };
         }
 
-        // The events have ended, but the client may rely on the time that is left.
+        // The events have ended, but the client may rely on the time that is left. That ends at
+        // `promised`, unless the lease has changed since the last event.
         let left = validity.get().left();
         sleep(left).await;
     };

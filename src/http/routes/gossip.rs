@@ -72,6 +72,7 @@ async fn messages(
     let is_watch = flag_of(&mut parameters, "watch")?;
     let has_old = flag_of(&mut parameters, "old")?;
     let may_repeat = flag_of(&mut parameters, "repeats")?;
+    // With `clock`, each event of a stream also has its time of publication by this peer's clock.
     let has_clock = flag_of(&mut parameters, "clock")?;
     let topics = Topics::of(&uri)?;
     let most = match parameters.remove("last") {
@@ -88,6 +89,7 @@ async fn messages(
     // message, or with `old` with the oldest one that the peer holds.
     let start = match last_id_of(&headers) {
         Some(id) => {
+            // An invalid id is a lost position: the client is notified, and gets only new messages.
             let cursor = id.parse::<Cursor>().ok();
             Start::After(if may_repeat { cursor.map(Cursor::with_repeats) } else { cursor })
         }
@@ -288,8 +290,9 @@ struct Published {
 /// the message was delivered although earlier writes or messages of its publisher may be missing.
 ///
 /// `published` is set only for a stream. It has the time of publication by the publisher's clock,
-/// and on request by this peer's (`by_age`). In a stream a payload that is no UTF-8 is also given
-/// in Base64, because the field `message` replaces the invalid bytes.
+/// and on request by this peer's: the arrival minus the message's age (`by_age`). In a stream a
+/// payload that is no UTF-8 is also given in Base64, because the field `message` replaces the
+/// invalid bytes.
 fn write_message(
     text: &mut Text,
     message: &MessageView,
@@ -315,6 +318,8 @@ fn write_message(
         text.name("published").json(&json::rfc3339(published.by_origin.micros()));
     }
 
+    // "turn" means that an earlier message is missing, or that a later one was delivered first.
+    // "old" means the same for a message that was published before this peer's start.
     if let Some(reason) = incomplete {
         text.name("reason").json(match reason {
             Incomplete::Writes => "writes",

@@ -75,10 +75,12 @@ pub fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
                             headers: HeaderMap,
                             reader: Option<Extension<ClientSocket>>| {
         let socket = reader.map(|Extension(socket)| socket);
+        // A link or an image in a browser must not take the queries from the present program.
         refuse_navigation(&headers)?;
         Answerers::of(&peer).await?.serve(&peer, &long_requests, name_of(name)?, socket).await
     };
 
+    // The layer refuses parameters and bodies that the OpenAPI description does not list.
     Router::new()
         .route("/queries/{query}", get(serve).merge(post(ask)))
         .route("/answers/{id}", put(answer))

@@ -343,7 +343,9 @@ pub async fn with_metadata<F: Future<Output = Response>>(
     let failure = response.extensions_mut().remove::<ApiError>();
     let header = match (failure, attached) {
         // The body of an error is made anew with the field. `with` keeps a field that the error has
-        // already. Only this replica's own metadata is cut to fit the header, never an echo.
+        // already. Metadata of this replica that is too long for the header is cut to the entries
+        // that matter most. An echo is never cut: if it is too long, the answer has no such
+        // header.
         (Some(failure), _) => {
             let own_header = failure.field(METADATA).map(cut_header_of);
             let failure = failure.with(METADATA, echo());
