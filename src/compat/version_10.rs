@@ -275,12 +275,14 @@ fn sent_of_wait(ticket: Ticket) -> u64 {
 }
 
 /// Converts a message about claims (locks) of protocol version 10, between a peer and a seed, to
-/// its present form. None leaves the message as it is: a request whose lease is out of range, or a
-/// table between seeds, which has the same form in all versions.
+/// its present form. None leaves the message unconverted. That is right for a table between seeds,
+/// which has the same form in all versions. A request whose lease is out of range is then ignored
+/// or refused by the machine.
 ///
 /// Version 10 has no messages with which a peer reads a lock (`Read`), or enters or leaves the
 /// queue of its waiters (`Wait`). Both are sent as a vote request for `NO_TOKEN`. Its `sent` is
-/// then no time, but the number of the read or the waiter's ticket, shifted left by one bit.
+/// then no time, but the number of the read or the waiter's ticket, shifted left by one bit. The
+/// last bit serves only the answer, which echoes `sent`: it shows which of the two is answered.
 fn read_claims(message: Claims) -> Option<Envelope> {
     Some(match message {
         Claims::Request { name, token, lease, list, sent, waits, holds } => {
@@ -289,8 +291,9 @@ fn read_claims(message: Claims) -> Option<Envelope> {
                 return None;
             }
 
-            // Without a token, `holds` distinguishes a `Read` from a `Wait`, and `waits` carries
-            // the flag of either.
+            // Without a token, `holds` distinguishes a `Read` from a `Wait`. `waits` then means
+            // that a read also wants later changes (`watches`), or that a waiter enters the queue
+            // rather than leaves it (`stands`).
             let message = if token != NO_TOKEN {
                 let token = FencingToken(token);
                 let sent = Time::from_micros(sent);
@@ -345,7 +348,8 @@ fn read_seed_answer(name: Arc<str>, token: u64, sent: u64, vote: ClaimVote) -> T
 
     // The peer has asked who holds the lock (`Read`). Only an old seed without queues answers that
     // here: it takes the question for a vote request, and refuses it. `Held` names the holder.
-    // `Low` objects only to the token 0, so no other peer has the lock.
+    // `Low` objects only to the token 0, so no other peer has the lock. `Granted` is no valid
+    // answer here, so it counts as `Unready`, which reveals nothing about the lock.
     let number = sent >> 1;
     match vote {
         ClaimVote::Held { by, token } => {

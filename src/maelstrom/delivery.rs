@@ -631,8 +631,10 @@ impl Deliveries {
         let run_id = self.run_id;
         let route = self.route(to);
 
-        // The hub, which forwards all gossip, saves messages by requesting no acks on a busy route.
-        // A receiver of steady traffic detects a partition anyway, when that traffic stops.
+        // The hub is the oldest node, and forwards all gossip. On a route to a younger node, this
+        // one acts as the hub: it saves messages by requesting no acks while the route is busy. A
+        // missing ack would reveal a partition to this node. Under steady traffic the receiver
+        // detects the partition instead, when that traffic stops.
         let mut requests_ack = wants_ack;
         if wants_ack && !route.other_may_be_hub {
             let is_busy = route.add_load(now, frames.len());
@@ -664,8 +666,8 @@ impl Deliveries {
 
     /// Processes the header of a message body from node `from`: its acks for this node's bodies,
     /// and its own sequence number. The body has arrived directly, or through a third node, the
-    /// `relay`. Returns false if it has no new frames, so that no duplicate reaches the peer's
-    /// machine.
+    /// `relay`. Returns whether it has new frames for the peer's machine. A duplicate has none, and
+    /// nor has a body that is only an ack.
     pub fn receive(
         &mut self,
         now: Time,
@@ -684,6 +686,8 @@ impl Deliveries {
             route.handle_acks(now, header);
         }
 
+        // A duplicate shows that an ack was lost, so `record_received` schedules another one
+        // itself.
         let is_new = route.record_received(now, header);
         if is_new {
             route.schedule_ack(now, requests_ack);

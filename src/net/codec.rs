@@ -267,8 +267,9 @@ pub fn decode_envelope(
 }
 
 /// Decodes the one message in a frame, and gives the values of the store their times to live
-/// (TTLs), which are sent separately. Unlike [`decode_envelope`], it does not convert a message of
-/// a version before 11.
+/// (TTLs), which are sent separately. A message of a version before 11 is only wrapped in
+/// `Envelope::Base`. [`decode_envelope`] also translates it to the newer message that it stands
+/// for.
 pub(crate) fn take_envelope(
     frame: &[u8],
     version: ProtocolVersion,

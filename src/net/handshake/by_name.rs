@@ -43,8 +43,9 @@ pub(super) async fn open_by_name(
     patience: Duration,
     terms: Terms<'_>,
 ) -> Result<(Established, Welcome), OpenFailure> {
-    // While the lookup is late, the hints are dialled. Another process may listen there by now, so
-    // only a welcome from `to` counts.
+    // While the lookup is late, the hints are dialled. Another process may listen there by now, and
+    // its welcome must not cancel the lookup, which may still lead to `to`. After the lookup such a
+    // welcome may be returned, because the machine checks which process has answered.
     let without_dns = async {
         tokio::time::sleep(NEXT_ADDRESS_DELAY).await;
         let opened = open_in_time(transport, to, hints.clone(), hello, connect_by, patience, terms);

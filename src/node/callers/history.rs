@@ -54,6 +54,8 @@ impl History {
         let mut publishers = SortedSet::new();
         let mut earlier = Vec::new();
         for (message, incomplete) in deliveries.with_history(list) {
+            // `life` is the start time of the origin's process. The time of publication is counted
+            // back from the arrival by the message's age, so it is by this peer's clock.
             let origin = message.origin;
             let is_from_this_run =
                 origin.addr == machine.address() && origin.life >= machine.started().millis();
@@ -62,7 +64,8 @@ impl History {
                 continue;
             }
 
-            // A subscriber gets the payload without the topic in front of it.
+            // A subscriber gets the payload without the topic in front of it. `incomplete` is set
+            // if earlier writes or messages of the publisher may have been missing at the delivery.
             let mut gossip = message.outgoing(now);
             let whole = message.payload();
             let (message_topic, payload) = topic_of(&whole).unzip();

@@ -127,6 +127,9 @@ impl Reader {
     ) -> Self {
         let run = machine.started().micros();
         let Range { start: first, end: next } = machine.rumors().deliveries().numbers();
+
+        // A reader skips the messages that were published before `began`. `reached` is the time at
+        // which it came to this run of the peer. In `oldest` both are zero, so nothing is skipped.
         let oldest = Cursor {
             run,
             position: first,
@@ -147,8 +150,9 @@ impl Reader {
                 last
             }
             // Positions begin anew in each run, so the reader starts at the oldest delivery. `read`
-            // has the last publication time that the client has got from each publisher, by which
-            // repeats are skipped.
+            // has the last publication time that the client has got from each publisher, and goes
+            // on changing. Its copy `read_before` stays fixed, and identifies the repeats to skip.
+            // `began` is by the clock of another run, so it may be in the future.
             Start::After(Some(Cursor { began, read, .. })) => {
                 is_lost = true;
                 let read_before = read.clone();
@@ -161,6 +165,7 @@ impl Reader {
             }
         };
 
+        // With `is_behind`, the first read does not wait for a new delivery.
         Self { cursor, filter, counts_losses_from, is_lost, is_behind: true }
     }
 
@@ -197,8 +202,9 @@ impl Reader {
         let mut bytes = 0;
         for position in first..end.min(first + MAX_BATCH_POSITIONS) {
             self.cursor.position = position + 1;
-            // A message may be delivered twice, for readers that began at different times. Each
-            // takes one of the two.
+            // A new message may have to wait for older ones of its publisher. It is then delivered
+            // twice: at once for the readers that began too late to want those, and in its turn for
+            // the others.
             if !deliveries.is_for(position, self.cursor.began) {
                 continue;
             }
@@ -209,8 +215,9 @@ impl Reader {
             };
 
             // `read_before` recognises the messages that the client has had before a restart of the
-            // peer. Once those are too old to arrive again, it is cleared. That shortens the
-            // cursor, which is sent with each message.
+            // peer. It had them all by the time it `reached` this run. Once they are too old to
+            // arrive again, `read_before` is cleared. That shortens the cursor, which is sent with
+            // each message.
             if message.received().since(self.cursor.reached) > MAX_AGE + AGE_ERROR {
                 self.cursor.read_before = ReadMarks::default();
             }

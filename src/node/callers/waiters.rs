@@ -248,7 +248,8 @@ impl Hosted for PeerMachine {
     }
 
     /// Passes an output of the machine to the caller that waits for it, or to the subscribers of
-    /// its kind. The log is flushed first, so that it has each event before a program sees it.
+    /// its kind. Most arms flush the log first, so that it has an event before a program sees it.
+    /// Those for `Called`, `Left` and `Missed` do not.
     fn on_reply(waiting: &mut PeerWaiters, log: &mut HostLog, clock: Clock, reply: ToHost) {
         match reply {
             ToHost::Published { token, result } => {

@@ -195,7 +195,8 @@ impl Port {
                     tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;
                     continue;
                 };
-                // `other` is None if the port is not shared. Then each connection is a link.
+                // `other` is None if the port is not shared. Then each connection is a link. The
+                // pause limits the rate at which those are accepted only to be closed.
                 let Some(other) = other.clone() else {
                     drop(stream);
                     tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;

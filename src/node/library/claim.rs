@@ -410,8 +410,8 @@ impl PeerHandle {
         let Grant { token, validity, inherited } = granted.await??;
 
         guard.is_granted = true;
-        // A lost claim reports this time as its end. So it has to be in the past by both clocks,
-        // also in a test that has paused tokio's.
+        // Once the claim is lost, `valid_until` needs some instant in the past, and returns this
+        // one. So it has to be in the past by both clocks, also in a test that has paused tokio's.
         let granted = Instant::now().min(tokio::time::Instant::now().into_std());
         Ok(Claim { name, token, validity, inherited, granted, guard })
     }

@@ -386,9 +386,10 @@ impl<M: Hosted> Node<M> {
         Self { handle, task, outcome: None, listener, heir }
     }
 
-    /// Makes the host of a machine, which listens but does not run yet, and the first handle for
-    /// it. `notes` writes the file with the node's knowledge of its seeds: their lists and last
-    /// addresses. `files` are the other small files that follow the machine's state.
+    /// Makes the host of a machine, and the first handle for it. The host listens at once, but runs
+    /// the machine only when the caller awaits its `run`. `notes` writes the file with the seed
+    /// lists that the node knows, and the seeds' last addresses. `files` are the other small files
+    /// that follow the machine's state.
     fn prepare(
         machine: M,
         mut port: Port,
@@ -400,7 +401,9 @@ impl<M: Hosted> Node<M> {
         // The machine checks the identities of seeds itself, so the handshake does not.
         port.security = port.security.take().map(Security::for_machine);
 
-        // The host takes the port, so first get the parts that the handles need.
+        // The host takes the port, so first get the parts that the handles need. `place` is the
+        // lock by which a later start with the same data directory or port waits for this node's
+        // stop.
         let log = NodeLog::new(port.log.clone(), M::ROLE, address);
         let security = port.security.clone();
         let platform = port.platform.clone();
@@ -427,6 +430,8 @@ impl<M: Hosted> Node<M> {
             platform,
             runtime: runtime::Handle::current(),
         };
+
+        // By default, the claims, messages and requests of a handle wait for earlier writes.
         (host, Handle { address, inbox, shared: Arc::new(shared), is_ordered: true })
     }
 

@@ -151,7 +151,7 @@ struct MemberValue {
     /// The members whose tags may be on their way.
     awaited: SortedMap<Addr, TagWait>,
     me: Addr,
-    /// Whether it has shown all members of a ready peer.
+    /// Whether the peer has been ready. When it first is, all waits for tags end.
     was_whole: bool,
     round_trips: SortedMap<Addr, Duration>,
     round_trips_due: Time,
@@ -167,6 +167,7 @@ impl MemberValue {
         // member yet.
         listed.set(Listed::default());
 
+        // `was_whole` is set once the list has shown all members of a ready peer.
         let mut value = Self {
             listed,
             awaited: SortedMap::new(),
@@ -175,6 +176,9 @@ impl MemberValue {
             round_trips: SortedMap::new(),
             round_trips_due: now,
         };
+
+        // Each present member is treated as one that has just started: it is listed, or its tags
+        // are awaited.
         for (member, record) in machine.members().members() {
             let tags = machine.tags_of(member).cloned().unwrap_or_default();
             value.started(now, *member, record.incarnation, tags);

@@ -172,6 +172,7 @@ fn gauges_of_peer(peer: &PeerMachine, now: Time) -> Vec<Metric> {
         ),
         Gauge.metric("members", "Members as this peer knows them", number(peer.members().size())),
         Gauge.metric("neighbours", "Links of the overlay", number(neighbours.len())),
+        // These are *contacts*: peers that this one is given, to find a network without seeds.
         Gauge.metric(
             "contacts_apart",
             "Named peers that belong to another network",
@@ -225,6 +226,9 @@ fn gauges_of_peer(peer: &PeerMachine, now: Time) -> Vec<Metric> {
             "Time since the deadline of the oldest expired value that is not deleted yet",
             peer.replica().expiry_lag(now).as_secs(),
         ),
+        // The last three are about the store's version vector. It has an entry for each *life*, or
+        // run, of a replica that has written, until that entry is dropped after the run's end. Two
+        // replicas exchange the vector whenever they compare their stores.
         Gauge.metric(
             "store_context_replicas",
             "Lives of replicas that have written, which every comparison and many a write name",

@@ -32,11 +32,12 @@ impl<M: Hosted> Handle<M> {
 
     /// Replaces the list of [`Setup::seeds`](crate::Setup::seeds), in the same form. With a data
     /// directory the new list outlasts a restart, unless the list of the `Setup` has changed since.
-    /// Without one, start with the new list: the seeds take an old one for a request to undo the
-    /// change.
+    /// Without a data directory, pass the new list to the next `Setup` too: the seeds take the old
+    /// list for a request to undo the change.
     ///
     /// The seeds agree on a new list once a quorum of them has got it, and peers learn it from
-    /// them. A seed's new identity has to be given to a quorum of the other seeds as well.
+    /// them. With keys, a seed that has lost its disk has a new identity. Write that behind its
+    /// address in the list, and give this list to a quorum of the other seeds as well.
     ///
     /// # Errors
     ///

@@ -558,7 +558,11 @@ impl Store {
     }
 
     /// Subscribes to the store's changes, from now on or after the change with the number `last`.
-    /// `prefix` names the keys whose changes the caller passes on to its client, if any.
+    ///
+    /// The subscription gets all changes. `prefix` names the keys whose changes the caller shows to
+    /// its client, and None means that it shows none. The machine tracks which writes a client may
+    /// have seen, because the next holder of a lock waits for those. A client that `resumes` also
+    /// gets earlier changes, so then all writes so far count as seen.
     ///
     /// `finish` makes the result from the new subscription. It runs in the host's task, so no
     /// change happens between the two.

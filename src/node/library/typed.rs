@@ -121,8 +121,8 @@ impl Store {
         is_prefix: bool,
     ) -> Result<mpsc::Receiver<Result<Current, StoreError>>, StoreError> {
         // The peer tracks which writes its program has seen, because the next holder of a lock
-        // waits for those. No prefix is passed, so the changes do not count as seen. They only
-        // trigger a read, which counts.
+        // waits for those. The first argument is the prefix of the keys whose changes count as
+        // seen, and None means that none does. Here changes only trigger a read, which counts.
         let changes = self.changes_showing(None, None).await.map_err(|_| StoreError::Stopped)?;
         let (items, receiver) = mpsc::channel(1);
         let watch = Watch {
