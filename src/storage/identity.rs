@@ -127,6 +127,9 @@ fn open_known_seeds_in(dir: &Directory, network: &Network) -> Result<KnownSeeds,
         learned.push((seed, *identity));
         Ok(())
     });
+
+    // `seeds` does not show which identities are on disk. With that list, the result does not store
+    // a seed's last identity again.
     Ok(known.having_kept(on_disk))
 }
 

@@ -111,7 +111,9 @@ impl Journal {
         file.read_to_end(&mut content)?;
 
         // The file has to begin with the epoch of the database. A database has none after a clean
-        // stop and in older formats, and then the file must have no header at all.
+        // stop and in older formats. Then `header` is empty, so `has_header` is true of any file,
+        // and only a real header makes the file foreign. A journal of an older format begins with
+        // its first record, and is replayed too.
         let header = header_of(epoch);
         let has_header = content.starts_with(&header);
         let has_unexpected_header = epoch.is_none() && content.starts_with(&MAGIC);

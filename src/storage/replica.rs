@@ -72,7 +72,8 @@ impl OpenReplica {
     /// database has the state of the last checkpoint, and the journal has the changes since then.
     fn read(dir: &Path) -> Result<Self, StorageError> {
         // Opening a database after a crash may write to it. On a full volume, make room by
-        // shrinking the reserve, a file that holds space for such cases.
+        // shrinking the reserve, a file that holds space for such cases. 0 requests room for one
+        // commit that adds no data.
         if dir.join(FORMAT.name).exists() {
             Volume::of(dir).release_for(0);
         }

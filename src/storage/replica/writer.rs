@@ -208,9 +208,9 @@ impl ReplicaWriter {
             if pending.is_in_snapshot() { vec![Entry::Piece(Vec::new())] } else { Vec::new() };
         pending.abandon_snapshot();
 
-        // Plan a compaction if space is short, or the file is mostly free space. While the peer
-        // runs, only files with little live data are compacted for that reason. At a start there is
-        // no such limit.
+        // Plan a compaction if space is short, or the file is *sparse*: mostly free space. While
+        // the peer runs, a sparse file is compacted only up to a limit on its live bytes. At a
+        // start there is no such limit.
         let next_compaction = if volume.is_nearly_full() {
             Some(Compact::Always)
         } else if is_sparse(content, fs::metadata(&file)?.len()) {
@@ -292,13 +292,17 @@ impl ReplicaWriter {
         batches: &Receiver<Vec<Batch<StoreChange>>>,
         mut report: impl FnMut(DiskRoom, Option<u64>),
     ) -> Result<bool, redb::Error> {
+        // From here on, only the end of the loop closes the files. After an error they stay as they
+        // are, and the next start recovers as after a crash.
         self.closes_on_drop = false;
+
         let mut new_keys = 0;
         let mut is_idle = false;
 
         loop {
-            // The work that no client waits for is done in steps, between the writes. That work may
-            // take space from the reserve, a file that holds space for a full volume.
+            // The work that no client waits for is done in steps, between the writes. A step grows
+            // with the `new_keys` of the last write, so that it keeps up under any load. That work
+            // may take space from the reserve, a file that holds space for a full volume.
             self.maintain(new_keys, is_idle)?;
             self.refill_reserve();
             report(self.room(), None);
@@ -593,7 +597,9 @@ impl ReplicaWriter {
             last: self.journal.last(),
             timeline: &self.timeline,
         };
-        // This commit also records how far the wall clock was set since the start.
+        // The commit also records by how much the wall clock has been adjusted since this process
+        // started. The next run needs that to convert the stored deadlines. The field notes the
+        // amount, so that only a further adjustment calls for another checkpoint.
         self.stored_clock_change = self.timeline.ahead();
         let growth = database::commit(database, &keys, &ending)?;
         self.content_changed(growth);
@@ -659,7 +665,7 @@ impl ReplicaWriter {
         }
 
         // redb refuses all work after an error, until the file is opened again. Opening may write
-        // to the file, so some reserved space is freed.
+        // to the file, so reserved space is freed for one commit that adds no data (0 bytes).
         self.database = OpenDatabase(None);
         self.volume.release_for(0);
         self.database = OpenDatabase(Some(builder().open(&self.file)?));
@@ -671,8 +677,8 @@ impl ReplicaWriter {
         self.pending = Pending::of(&mut journal, replay)?;
         self.journal = journal;
 
-        // The journal may still have a half-received snapshot of the last run, if the entry that
-        // discards it waits in `preface`. Then it was just read again.
+        // The last run may have left a half-received snapshot in the journal. While the entry that
+        // discards it still waits in `preface` to be written, the replay brings that snapshot back.
         if !self.preface.is_empty() {
             self.pending.abandon_snapshot();
         }
@@ -726,12 +732,15 @@ impl ReplicaWriter {
 
         // The compaction has run out of space. The recovery plans another one, which may use the
         // whole reserve, a file that holds space for this case. If no reserve is left, that one
-        // would have no more room, so it is cancelled.
+        // would have no more room, so it is cancelled. The recovery may shrink the reserve, so that
+        // is checked first.
         let has_reserve = self.volume.has_reserve();
         self.recover_if_full(result)?;
         if !has_reserve {
             self.next_compaction = None;
         }
+
+        // A further attempt is worthwhile once the volume has more usable space than now.
         self.failed_compaction = Some(self.volume.usable());
         Ok(())
     }
