@@ -92,6 +92,10 @@ pub mod gossip {
     pub mod rumors {
         pub use crate::proto::gossip::plumtree::{Flow, Plumtree as Rumors};
     }
+
+    pub mod runs {
+        pub use crate::proto::base::runs::{RunSet, gather, is_sane};
+    }
 }
 
 pub mod gossip_index {

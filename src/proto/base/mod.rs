@@ -20,6 +20,7 @@ pub(super) mod planted;
 pub mod protocol_version;
 pub mod replica_name;
 pub(crate) mod round_trip;
+pub(crate) mod runs;
 pub mod signature;
 pub mod sorted;
 pub mod time;

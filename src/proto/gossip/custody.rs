@@ -3,8 +3,8 @@
 
 use std::collections::VecDeque;
 
-use super::runs::BitWindow;
 use crate::proto::base::address::Addr;
+use crate::proto::base::runs::BitWindow;
 use crate::proto::base::time::Time;
 
 /// Maximum number of former neighbours whose messages are remembered. A peer that is cut off then

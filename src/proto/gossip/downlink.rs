@@ -6,9 +6,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::list::cost_of;
-use super::runs::count_of;
 use super::uplink::{GOSSIP_BYTES, LARGE, LONG_TRANSFER, SLOW_FACTOR, duration_of};
 use super::window::rate_of;
+use crate::proto::base::runs::count_of;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::message::{Runs, Tag};

@@ -9,9 +9,9 @@ use super::downlink::Inflow;
 use super::origins::OriginState;
 use super::owed::{BatchSize, MAX_OFFERED, MAX_OFFERED_EARLIER, Owed};
 use super::reconcile::Comparison;
-use super::runs::BitWindow;
 use super::uplink::{OfferRoom, SILENCE, WINDOW};
 use crate::proto::base::address::Addr;
+use crate::proto::base::runs::BitWindow;
 use crate::proto::base::time::Time;
 use crate::proto::message::burst::Burst;
 

@@ -27,11 +27,11 @@ use self::recent::RecentIndex;
 use super::index::{IdIndex, PLACEHOLDER};
 use super::message_log::{Header, LoggedMessage, MessageLog};
 use super::origins::{Amount, OfferedNumber, OriginState, OriginTable, clock_ahead};
-use super::runs::RunSet;
 use super::{AGE_ERROR, MAX_AGE, MAX_PAYLOAD};
 pub use crate::compat::proto::gossip_list::*;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
+use crate::proto::base::runs::{MAX_RUNS, RunSet};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
@@ -48,7 +48,7 @@ pub(super) const MAX_BYTES: usize = 64 << 20;
 /// publisher evicts only its own messages. Eviction goes by lowest incarnation and number, so all
 /// peers keep the same messages.
 pub(super) const MAX_MESSAGES_OF_PEER: usize = MAX_MESSAGES / 4;
-const _: () = assert!(MAX_MESSAGES_OF_PEER <= 2 * super::runs::MAX_RUNS);
+const _: () = assert!(MAX_MESSAGES_OF_PEER <= 2 * MAX_RUNS);
 /// Maximum bytes stored per publisher, overhead included. One flooding publisher costs each
 /// receiver under 20 MB.
 pub(super) const MAX_BYTES_OF_PEER: usize = MAX_BYTES / 4;

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::runs::{RunSet, without};
+use crate::proto::base::runs::{RunSet, without};
 use crate::proto::base::sorted::{SortedMap, sort_by_key};
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;

@@ -20,7 +20,6 @@
 //! - `logged` has the messages that an earlier run has logged.
 //! - `anti_entropy` finds lost messages. It compares two sets with `reconcile`, which walks the
 //!   trie in `index` (docs/design/gossip.md).
-//! - `runs` has compact sets of numbers.
 //!
 //! A message crosses a link at most once in each direction, and is delivered once.
 
@@ -53,7 +52,6 @@ mod publishing;
 mod receiving;
 pub mod reconcile;
 mod room;
-pub mod runs;
 pub(crate) mod uplink;
 mod way;
 mod window;

@@ -13,10 +13,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::runs::RunSet;
 use super::{AGE_ERROR, MAX_AGE};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
+use crate::proto::base::runs::RunSet;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;

@@ -10,9 +10,9 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::time::Duration;
 
 use super::list::MessageList;
-use super::runs::{BitWindow, count_of, gather, is_sane};
 use super::uplink::{GOSSIP_BYTES, LARGE};
 use crate::proto::base::bound::Bound;
+use crate::proto::base::runs::{BitWindow, count_of, gather, is_sane};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Backoff, Time};
 use crate::proto::message::signal::{Answer, Offer};

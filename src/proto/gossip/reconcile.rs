@@ -15,7 +15,7 @@
 use std::time::Duration;
 
 use super::index::{IdIndex, PLACEHOLDER, ShortId, print, short_id};
-use super::runs::BitWindow;
+use crate::proto::base::runs::BitWindow;
 use crate::proto::base::sorted::sort;
 use crate::proto::base::time::Time;
 use crate::proto::message::id::MessageId;

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use super::store::{MAX_KEY, StoreState};
 use super::write::{Version, Write};
 use crate::proto::base::replica_name::Replica;
+use crate::proto::base::runs;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::version_vector::{MAX_COUNT, VersionVector};
-use crate::proto::gossip::runs;
 use crate::proto::message::Runs;
 
 /// The state of a replica at one moment, without the versions that the receiver holds.

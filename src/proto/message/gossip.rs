@@ -8,6 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::proto::base::address::{Addr, Incarnation};
+pub use crate::proto::base::runs::Runs;
 use crate::proto::base::signature::Signature;
 
 /// Longest payload of a message in bytes: the same as the longest body of the HTTP API.
@@ -45,9 +46,6 @@ pub struct Gossip {
 /// Announcements name a message by this tag and its number, which takes a few bytes. A SHA-256 for
 /// each message would take 32.
 pub type Tag = [u8; 8];
-
-/// Runs of consecutive message numbers of one origin: `(first, how many)`, ascending.
-pub type Runs = Vec<(u64, u64)>;
 
 /// Number of parts into which a range of identities splits: one for each value of the next nibble.
 pub const FANOUT: usize = 16;

@@ -6,9 +6,9 @@ use rand::rngs::SmallRng;
 
 use super::*;
 use crate::proto::base::protocol_version::{VERSION_10, VERSION_15, VERSION_16};
+use crate::proto::base::runs::count_of;
 use crate::proto::gossip::MAX_AGE;
 use crate::proto::gossip::delivered::Undelivered;
-use crate::proto::gossip::runs::count_of;
 use crate::proto::gossip::uplink::LARGE;
 use crate::proto::machine::delivery::Audience;
 use crate::proto::machine::event::Event;

@@ -6,12 +6,13 @@
 
 use std::collections::VecDeque;
 
-use crate::proto::message::Runs;
+/// Runs of consecutive message numbers of one origin: `(first, how many)`, ascending.
+pub type Runs = Vec<(u64, u64)>;
 
 /// Maximum number of runs, so that gaps between numbers cannot grow the set without bound. It
 /// allows for every second message that a peer keeps of one publisher, because a comparison may
 /// find them in any order.
-pub(super) const MAX_RUNS: usize = 8_192;
+pub(crate) const MAX_RUNS: usize = 8_192;
 
 /// Consecutive numbers. Both ends are inclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +29,7 @@ pub struct RunSet {
 }
 
 impl RunSet {
-    pub(super) const EMPTY: &Self = &Self { runs: Vec::new() };
+    pub(crate) const EMPTY: &Self = &Self { runs: Vec::new() };
 
     pub fn contains(&self, number: u64) -> bool {
         // A number in the last run or beyond it needs no search.
@@ -42,12 +43,12 @@ impl RunSet {
     }
 
     /// The lowest number.
-    pub(super) fn first(&self) -> Option<u64> {
+    pub(crate) fn first(&self) -> Option<u64> {
         self.runs.first().map(|run| run.first)
     }
 
     /// The highest number.
-    pub(super) fn last(&self) -> Option<u64> {
+    pub(crate) fn last(&self) -> Option<u64> {
         self.runs.last().map(|run| run.last)
     }
 
@@ -92,7 +93,7 @@ impl RunSet {
     }
 
     /// The numbers of received runs that are not in the set. Both are runs `(first, how many)`.
-    pub(super) fn lacking(&self, runs: &[(u64, u64)]) -> impl Iterator<Item = (u64, u64)> {
+    pub(crate) fn lacking(&self, runs: &[(u64, u64)]) -> impl Iterator<Item = (u64, u64)> {
         let gaps = runs.iter().flat_map(|(first, many)| self.gaps(*first, *many));
         gaps.map(|(first, last)| (first, last - first + 1))
     }
@@ -151,13 +152,13 @@ pub fn gather(numbers: impl IntoIterator<Item = u64>) -> Runs {
     runs
 }
 
-pub(super) fn count_of(runs: &Runs) -> u64 {
+pub(crate) fn count_of(runs: &Runs) -> u64 {
     runs.iter().map(|(_, many)| many).sum()
 }
 
 /// The numbers of `runs` that are in none of `removed`. All runs are `(first, how many)`. Both
 /// lists ascend by their first numbers, and the runs of `removed` may overlap.
-pub(super) fn without(runs: &[(u64, u64)], removed: &[(u64, u64)]) -> Runs {
+pub(crate) fn without(runs: &[(u64, u64)], removed: &[(u64, u64)]) -> Runs {
     let mut left = Vec::new();
     let mut removed = removed.iter().peekable();
     // The end of the removed runs so far. One of them may reach into the next of `runs`.
@@ -182,7 +183,7 @@ pub(super) fn without(runs: &[(u64, u64)], removed: &[(u64, u64)]) -> Runs {
 }
 
 /// The lowest `count` numbers of some runs.
-pub(super) fn lowest(runs: &[(u64, u64)], mut count: u64) -> Runs {
+pub(crate) fn lowest(runs: &[(u64, u64)], mut count: u64) -> Runs {
     let mut lowest = Runs::new();
     for (first, many) in runs {
         let taken = count.min(*many);
@@ -197,7 +198,7 @@ pub(super) fn lowest(runs: &[(u64, u64)], mut count: u64) -> Runs {
 
 /// A sliding bitmap indexed by position in the message log. Bits before the window read as unset.
 #[derive(Clone, Debug, Default)]
-pub(super) struct BitWindow {
+pub(crate) struct BitWindow {
     /// Log position of the first bit of the first word, a multiple of 64.
     base: u64,
     words: VecDeque<u64>,
