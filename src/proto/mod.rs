@@ -2,9 +2,10 @@
 //! randomness (docs/architecture.md). So `proto` imports nothing from the rest of the crate.
 //!
 //! The folders are layers, and each imports only from those before it: `base`, `membership`,
-//! `message`, `machine`, `gossip`, `kv`, and then `peer` and `seed`.
+//! `message`, `machine`, `flow`, then `gossip` and `kv`, and then `peer` and `seed`.
 
 pub mod base;
+pub(crate) mod flow;
 pub mod gossip;
 pub mod kv;
 pub mod machine;

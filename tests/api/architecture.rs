@@ -187,8 +187,8 @@ fn is_below(module: &str, folder: &str) -> bool {
     module.strip_prefix(folder).is_some_and(|rest| rest.starts_with("::"))
 }
 
-/// A module and its children may import each other, because children add methods to its types. So each direction is left out
-/// once, and any other cycle is found.
+/// A module and its children may import each other, because children add methods to its types. So
+/// each direction is left out once, and any other cycle is found.
 #[test]
 fn imports_have_no_cycles() {
     for keeps_children in [true, false] {
@@ -210,7 +210,8 @@ fn imports_have_no_cycles() {
 fn no_code_uses_the_paths_of_earlier_releases() {
     let mut users = Vec::new();
     for (module, imports) in imports().iter().filter(|(module, _)| top(module) != "compat") {
-        // An old path, such as `proto::address`, names no file. So it counts as an import of `proto`.
+        // An old path, such as `proto::address`, names no file. So it counts as an import of
+        // `proto`.
         let old = imports.iter().filter(|other| top(other) == "compat" || *other == "proto");
         users.extend(old.map(|other| format!("{module} > {other}")));
     }
@@ -355,8 +356,8 @@ const LAYERS: [&[&str]; 7] = [
     &["membership"],
     &["message"],
     &["machine"],
-    &["gossip"],
-    &["kv"],
+    &["flow"],
+    &["gossip", "kv"],
     &["peer", "seed"],
 ];
 

@@ -9,15 +9,15 @@
 //! it works, but far more slowly than the others.
 
 use super::MAX_PAYLOAD;
-use super::downlink::Fetch;
 use super::link::Link;
 use super::list::{cost_of, share_of};
 use super::missing::RECHECK;
 use super::owed::{MAX_OFFERED, fits_offer};
 use super::plumtree::{Plumtree, PlumtreeTimer};
-use super::uplink::{LARGE, MAX_DELAY};
 use crate::proto::base::runs::{count_of, without};
 use crate::proto::base::time::Time;
+use crate::proto::flow::downlink::Fetch;
+use crate::proto::flow::{GOSSIP_BYTES, LARGE, MAX_DELAY};
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::id::tag;
@@ -218,7 +218,7 @@ impl Plumtree {
         if count > 0
             && let Some(link) = self.links.get_mut(&conn)
         {
-            link.inflow.fetches.push_back(Fetch::new(serial, now, *tag, wanted.clone(), cost));
+            link.inflow.fetches.push_back(new_fetch(serial, now, *tag, wanted.clone(), cost));
             self.counters.wants += count as u64;
         }
 
@@ -393,4 +393,12 @@ impl Plumtree {
         }
         wanted
     }
+}
+
+/// A fetch of messages that each have this cost in the list, in bytes.
+fn new_fetch(serial: u64, since: Time, tag: Tag, runs: Runs, cost: usize) -> Fetch {
+    let count = count_of(&runs) as usize;
+    let length_on_link = GOSSIP_BYTES + cost.saturating_sub(cost_of(0));
+    let is_bulk = count > 1 && count * length_on_link >= LARGE;
+    Fetch { serial, since, tag, runs, bytes: count * cost, is_bulk }
 }

@@ -6,21 +6,18 @@
 
 use std::time::Duration;
 
-use super::downlink::Awaited;
+use super::link::Awaited;
 use super::plumtree::Plumtree;
 use crate::proto::base::time::Time;
+use crate::proto::flow::PATIENCE;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::signal::Signal;
 use crate::proto::message::{Runs, Tag};
 
-/// Time for which the tree may take longer than another far link.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
 /// Number of round trips that are added to `PATIENCE`. TCP needs seven for a first megabyte, and
 /// the tree may cross twice.
 const PATIENCE_ROUND_TRIPS: u32 = 16;
-/// Bytes of a stream between two marks. Their receipts keep the stream going.
-pub(crate) const STREAM_BYTES: usize = 256 << 10;
 /// Maximum number of origins whose offers over one link are deferred at a time.
 const MAX_AWAITED: usize = 256;
 
@@ -63,7 +60,7 @@ impl Plumtree {
     ) -> bool {
         let patience = self.patience(conn);
         let Some(link) = self.links.get_mut(&conn) else { return false };
-        let awaited = &mut link.inflow.awaited;
+        let awaited = &mut link.awaited;
 
         // `patience` is None for a near link or a link of the tree, whose offers are not deferred.
         // An earlier wait ends then, and also if nothing is wanted.

@@ -5,14 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::MAX_AGE;
-use super::downlink::Inflow;
 use super::origins::OriginState;
 use super::owed::{BatchSize, MAX_OFFERED, MAX_OFFERED_EARLIER, Owed};
 use super::reconcile::Comparison;
-use super::uplink::{OfferRoom, SILENCE, WINDOW};
 use crate::proto::base::address::Addr;
 use crate::proto::base::runs::BitWindow;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
+use crate::proto::flow::downlink::Inflow;
+use crate::proto::flow::uplink::OfferRoom;
+use crate::proto::flow::{SILENCE, WINDOW};
+use crate::proto::message::Tag;
 use crate::proto::message::burst::Burst;
 
 /// The state of gossip over one link.
@@ -43,6 +46,8 @@ pub(super) struct Link {
     pub backpressure: Backpressure,
     pub owed: Owed,
     pub inflow: Inflow,
+    /// The origins whose offers over this link are left to the tree.
+    pub awaited: SortedMap<Tag, Awaited>,
     /// Messages received over the link that their origins did not sign.
     pub forged: u32,
     /// Messages received over the link that may be genuine, but that this peer can never check.
@@ -66,6 +71,14 @@ pub(super) struct Link {
     /// Time of the last answer to a ping, and of that ping.
     pub answered: Time,
     pub answered_ping: Time,
+}
+
+/// Offered messages of one origin that this peer expects over the tree instead (`crossing`).
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Awaited {
+    /// The last number that is awaited.
+    pub last: u64,
+    pub since: Time,
 }
 
 /// Limits pushes to a neighbour that reads slowly, and is of a release without offers.

@@ -35,6 +35,7 @@ use crate::proto::base::runs::{MAX_RUNS, RunSet};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
+use crate::proto::flow::MAX_UNCONFIRMED;
 use crate::proto::message::burst::Burst;
 use crate::proto::message::id::{MessageId, message_id, published};
 use crate::proto::message::signal::Evicted;
@@ -49,6 +50,7 @@ pub(super) const MAX_BYTES: usize = 64 << 20;
 /// peers keep the same messages.
 pub(super) const MAX_MESSAGES_OF_PEER: usize = MAX_MESSAGES / 4;
 const _: () = assert!(MAX_MESSAGES_OF_PEER <= 2 * MAX_RUNS);
+const _: () = assert!(MAX_MESSAGES_OF_PEER == 4 * MAX_UNCONFIRMED);
 /// Maximum bytes stored per publisher, overhead included. One flooding publisher costs each
 /// receiver under 20 MB.
 pub(super) const MAX_BYTES_OF_PEER: usize = MAX_BYTES / 4;

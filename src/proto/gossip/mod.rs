@@ -6,10 +6,10 @@
 //! - `delivering` gives messages to the program. `delivered` has those that wait for that, and the
 //!   order of the deliveries.
 //! - `way` chooses how a message crosses a link. `owed` is the queue of those that cannot be pushed
-//!   at once. `uplink` counts the bytes under way, and `window` sets how many a link may have.
-//!   `offers` sends from the queue when the uplink has room (docs/design/slow-links.md).
+//!   at once. `offers` sends from the queue when `flow` finds room on the uplink
+//!   (docs/design/slow-links.md).
 //! - `crossing` lets large payloads enter a region only once (docs/design/distance.md).
-//! - `answers` requests offered messages as far as `room` allows, and `downlink` follows them on
+//! - `answers` requests offered messages as far as `room` allows, and `flow` follows them on
 //!   their way. `missing` has the other sources of each. `missed` reports the messages that a slow
 //!   or absent peer did not get.
 //! - `hand_over` passes on a peer's messages when it leaves. `custody` records which of them other
@@ -27,12 +27,11 @@ mod answers;
 mod anti_entropy;
 pub(crate) mod authenticity;
 mod bursts;
-pub(crate) mod crossing;
+mod crossing;
 mod custody;
 #[doc(hidden)]
 pub mod delivered;
 mod delivering;
-pub(crate) mod downlink;
 pub(crate) mod hand_over;
 pub(crate) mod history;
 pub mod index;
@@ -52,14 +51,11 @@ mod publishing;
 mod receiving;
 pub mod reconcile;
 mod room;
-pub(crate) mod uplink;
 mod way;
-mod window;
 
 use std::time::Duration;
 
 pub use crate::compat::proto::gossip::*;
-use crate::proto::machine::Conn;
 pub use crate::proto::message::gossip::{MAX_AGE, MAX_PAYLOAD};
 
 /// Maximum difference between the ages that two peers measure for one message. Ages exclude time in
@@ -68,17 +64,6 @@ pub const AGE_ERROR: Duration = Duration::from_secs(300);
 /// Time after which a peer no longer waits for a neighbour that defers every offer, in addition to
 /// the time that the neighbour needs to pass a full backlog on.
 pub(crate) const MAX_STALL: Duration = Duration::from_secs(10);
-
-/// The links over which data can be sent at the moment. The store uses them too.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct OpenPaths {
-    /// Links over which gossip is pushed.
-    pub eager: Vec<Conn>,
-    /// Links to all neighbours.
-    pub all: Vec<Conn>,
-    /// Links whose queues are full.
-    pub congested: Vec<Conn>,
-}
 
 /// Counters of gossip since the start of this process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

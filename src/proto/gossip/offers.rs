@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
-use super::crossing::STREAM_BYTES;
 use super::link::Link;
 use super::origins::{Amount, rate_cost};
 use super::owed::{Debt, MAX_OFFERED, NextBatch, fits_offer, is_batch};
 use super::plumtree::Plumtree;
-use super::uplink::{LARGE, OfferRoom, Traffic};
 use crate::proto::base::runs::count_of;
 use crate::proto::base::time::Time;
+use crate::proto::flow::uplink::{OfferRoom, Traffic};
+use crate::proto::flow::{LARGE, STREAM_BYTES};
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::order::{Cargo, MAX_HOPS, MAX_NOTICES, Notice, Ordered};

@@ -10,11 +10,11 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::time::Duration;
 
 use super::list::MessageList;
-use super::uplink::{GOSSIP_BYTES, LARGE};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::runs::{BitWindow, count_of, gather, is_sane};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Backoff, Time};
+use crate::proto::flow::{GOSSIP_BYTES, LARGE};
 use crate::proto::message::signal::{Answer, Offer};
 use crate::proto::message::{Runs, Tag};
 

@@ -27,11 +27,11 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
+use super::Counters;
 use super::authenticity::{Author, UnverifiedMessages};
 use super::bursts::OpenBurst;
 use super::custody::Custody;
 use super::delivered::{Arrival, Deliveries, Undelivered};
-use super::downlink::{DownlinkRate, Inflow};
 use super::link::{Announcement, Backpressure, Edge, Link};
 use super::list::{MessageList, share_of};
 use super::logged::Logged;
@@ -41,9 +41,7 @@ use super::origins::OriginState;
 use super::owed::{Debt, Owed};
 use super::parent_watch::{ParentWatch, WatchStep};
 use super::reconcile::Comparison;
-use super::uplink::{GOSSIP_BYTES, LARGE, MAX_DELAY, Mode, Payloads, Uplink};
 use super::way::{Ahead, Situation, Way};
-use super::{Counters, OpenPaths};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::limits::Limit;
@@ -56,6 +54,9 @@ use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::base::version_vector::VersionVector;
+use crate::proto::flow::downlink::{DownlinkRate, Inflow};
+use crate::proto::flow::uplink::{Mode, Payloads, Uplink};
+use crate::proto::flow::{GOSSIP_BYTES, LARGE, MAX_DELAY, OpenPaths};
 use crate::proto::machine::config::{Overlay, PeerConfig};
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, Remote};
@@ -477,6 +478,7 @@ impl Plumtree {
                 },
                 owed: Owed::new(&self.list),
                 inflow: Inflow::default(),
+                awaited: SortedMap::new(),
                 forged: 0,
                 unprovable: 0,
                 // A peer that can report whether it checks signatures is assumed to check.

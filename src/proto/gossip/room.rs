@@ -25,10 +25,10 @@ use super::link::Link;
 use super::list::{MAX_BYTES, MAX_BYTES_OF_PEER, MAX_MESSAGES_OF_PEER, cost_of, share_of};
 use super::owed::OwedRange;
 use super::plumtree::{ANNOUNCE_INTERVAL, Plumtree, PlumtreeTimer};
-use super::uplink::LARGE;
 use super::{MAX_PAYLOAD, MAX_STALL};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
+use crate::proto::flow::LARGE;
 use crate::proto::machine::Conn;
 use crate::proto::message::Tag;
 

@@ -20,8 +20,7 @@ use crate::proto::base::replica_name::Replica;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
-use crate::proto::gossip::downlink::LEAST_RATE;
-use crate::proto::gossip::uplink::duration_of;
+use crate::proto::flow::{LEAST_RATE, duration_of};
 use crate::proto::machine::Conn;
 use crate::proto::message::StoreSync;
 

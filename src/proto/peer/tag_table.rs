@@ -22,7 +22,7 @@ use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Alarm, earliest};
 use crate::proto::base::version_vector::VersionVector;
-use crate::proto::gossip::OpenPaths;
+use crate::proto::flow::OpenPaths;
 use crate::proto::machine::Conn;
 use crate::proto::membership::registry::{Registry, Status};
 use crate::proto::membership::tags::{MAX_TAGS, TagMap, size_of};

@@ -19,8 +19,8 @@ use super::{
     Write, expiry,
 };
 use crate::proto::base::sorted::{SortedMap, SortedSet};
-use crate::proto::gossip::crossing::STREAM_BYTES;
-use crate::proto::gossip::uplink::{LARGE, Traffic, Uplink};
+use crate::proto::flow::uplink::{Traffic, Uplink};
+use crate::proto::flow::{LARGE, STREAM_BYTES};
 use crate::proto::kv::durability::DeferredAction;
 use crate::proto::message::Breach;
 use crate::proto::message::signal::Exchange;

@@ -15,8 +15,8 @@ use super::{
 };
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::version_vector::Dot;
-use crate::proto::gossip::downlink::{LEAST_RATE, fetch_rate};
-use crate::proto::gossip::uplink::{LARGE, MAX_DELAY, SLOW_FACTOR, duration_of};
+use crate::proto::flow::downlink::fetch_rate;
+use crate::proto::flow::{LARGE, LEAST_RATE, MAX_DELAY, SLOW_FACTOR, duration_of};
 use crate::proto::kv::store::StoreState;
 use crate::proto::message::Message;
 use crate::proto::message::signal::Exchange;

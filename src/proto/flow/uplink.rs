@@ -16,8 +16,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::list::MAX_MESSAGES_OF_PEER;
-use super::window::{FrameSize, MAX_CWND, MeasuredRate, Window, rate_of};
+use super::window::{FrameSize, MAX_CWND, MeasuredRate, Window};
+use super::{
+    GOSSIP_BYTES, LARGE, LONG_TRANSFER, MAX_DELAY, MAX_UNCONFIRMED, SILENCE, SLOW_FACTOR, WINDOW,
+    duration_of, rate_of,
+};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::round_trip::LOCAL;
 use crate::proto::base::sorted::SortedMap;
@@ -29,25 +32,13 @@ use crate::proto::message::order::Ordered;
 use crate::proto::message::signal::{Exchange, Intake, Signal};
 use crate::proto::message::{Envelope, Gossip};
 
-/// Approximate bytes of a gossip message without its payload and its signature.
-pub(super) const GOSSIP_BYTES: usize = 40;
-/// Bytes from which a payload is offered and not pushed. An offer costs a round trip and some
-/// hundred bytes.
-pub(crate) const LARGE: usize = 8 << 10;
-/// Bytes under way on one link below which it gets another offer. They fill a local link.
-pub(super) const WINDOW: usize = 32 << 10;
 /// Bytes of offered payloads under way on all links below which another offer is made. So one large
 /// payload is enough, and its receiver passes it on before a second copy can fill the uplink.
 const SHARED_WINDOW: usize = LARGE;
-/// Bytes from which a transfer shows the rate of its link. A rate limiter may let fewer through at
-/// once.
-pub(super) const LONG_TRANSFER: u64 = 24 << 10;
 /// Bytes under way on one link above which nothing more is pushed over it. A link gets that many
 /// only once it has carried them in a moment (`FrameSize`), because no unordered message can pass
 /// what is in a socket.
 const PUSH_WINDOW: usize = 256 << 10;
-/// Delay of a receipt or an answer, beyond the round trips, after which nothing more is pushed.
-pub(crate) const MAX_DELAY: Duration = Duration::from_millis(100);
 /// Number of round trips that are added to each wait.
 const ROUND_TRIPS: u32 = 4;
 /// Pushed bytes after which a mark follows, if `MAX_DELAY` has passed since the last mark. Each
@@ -71,11 +62,6 @@ const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 const ASSUMED_RATE: u64 = 1_250_000;
 /// Time for which a measured rate or delay of a link counts.
 const RATE_LIFETIME: Duration = Duration::from_secs(10);
-/// A neighbour is slow if the median rate is more than this many times its own.
-pub(crate) const SLOW_FACTOR: u32 = 4;
-/// Time without a receipt or an answer after which a neighbour is slow, in addition to
-/// `SLOW_FACTOR` times the duration of its transfer.
-pub(super) const SILENCE: Duration = Duration::from_secs(1);
 
 /// How a new payload goes over a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,7 +126,7 @@ enum Rank {
 
 /// The bytes by which an offer over a link may be longer than `WINDOW`.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct OfferRoom {
+pub(crate) struct OfferRoom {
     /// For messages of any size.
     pub bytes: usize,
     /// Further bytes for small messages.
@@ -149,7 +135,7 @@ pub(super) struct OfferRoom {
 
 /// A finished transfer of offered payloads.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Transfer {
+pub(crate) struct Transfer {
     pub ended: Time,
     /// Its duration without the round trip.
     pub took: Duration,
@@ -194,7 +180,7 @@ struct Outflow {
     window: Window,
     /// Whether the neighbour is in another region than this peer's nearest one.
     is_far: bool,
-    /// Whether the neighbour wants large payloads without offers (`crossing`).
+    /// Whether the neighbour wants large payloads without offers (`gossip::crossing`).
     is_stream: bool,
     /// The neighbour's last report of how fast it takes payloads, and the time of that report.
     intake: Intake,
@@ -281,9 +267,9 @@ impl Outflow {
     }
 
     /// Whether as many messages are under way as the neighbour has room for after it has asked for
-    /// offers (`room`).
+    /// offers (`gossip::room`).
     fn has_too_many(&self) -> bool {
-        self.marked_count >= MAX_MESSAGES_OF_PEER / 4
+        self.marked_count >= MAX_UNCONFIRMED
     }
 
     /// The bytes by which a batch of small messages may be longer. On a fast link their receiver is
@@ -435,11 +421,6 @@ impl Outflow {
             offered_in,
         });
     }
-}
-
-/// The time that this many bytes take at a rate in bytes a second.
-pub(crate) fn duration_of(bytes: u64, rate: u64) -> Duration {
-    Duration::from_micros(bytes.saturating_mul(1_000_000) / rate.max(1))
 }
 
 /// The links whose neighbours are much slower than the others, and the rate of those others.
@@ -657,7 +638,7 @@ impl Uplink {
         self.links.get(&conn).is_some_and(|link| link.is_far)
     }
 
-    pub(super) fn offer_room(&self, conn: Conn) -> OfferRoom {
+    pub(crate) fn offer_room(&self, conn: Conn) -> OfferRoom {
         let Some(link) = self.links.get(&conn) else { return OfferRoom::default() };
         OfferRoom { bytes: link.offer_room() as usize, extra_for_small: link.batch_room() as usize }
     }
@@ -856,7 +837,7 @@ impl Uplink {
         }
     }
 
-    pub(super) fn last_transfer(&self) -> Transfer {
+    pub(crate) fn last_transfer(&self) -> Transfer {
         self.last_transfer
     }
 

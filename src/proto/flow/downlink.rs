@@ -5,11 +5,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::list::cost_of;
-use super::uplink::{GOSSIP_BYTES, LARGE, LONG_TRANSFER, SLOW_FACTOR, duration_of};
-use super::window::rate_of;
-use crate::proto::base::runs::count_of;
-use crate::proto::base::sorted::SortedMap;
+use super::{LEAST_RATE, LONG_TRANSFER, SLOW_FACTOR, duration_of, rate_of};
 use crate::proto::base::time::Time;
 use crate::proto::message::{Runs, Tag};
 
@@ -18,9 +14,6 @@ use crate::proto::message::{Runs, Tag};
 const FETCH_SILENCE: Duration = Duration::from_secs(1);
 /// Maximum duration of a fetch. It allows for the largest message at 70 kbit/s.
 const MAX_FETCH: Duration = Duration::from_secs(120);
-/// Bytes a second that a neighbour is assumed to reach unless a fetch from it has taken long: 1
-/// Mbit/s.
-pub(crate) const LEAST_RATE: u64 = 125_000;
 /// Time of fetching over which the rate is averaged.
 const RATE_SPAN: Duration = Duration::from_secs(2);
 /// Least time by which the fetched bytes are divided.
@@ -33,7 +26,7 @@ pub(crate) fn fetch_rate(bytes: u64, time: Duration) -> u64 {
 
 /// The requested messages of one offer.
 #[derive(Clone, Debug)]
-pub(super) struct Fetch {
+pub(crate) struct Fetch {
     /// The serial of the answer that requested them.
     pub serial: u64,
     pub since: Time,
@@ -46,27 +39,9 @@ pub(super) struct Fetch {
     pub is_bulk: bool,
 }
 
-impl Fetch {
-    /// A fetch of messages that each have this cost in the list, in bytes.
-    pub fn new(serial: u64, since: Time, tag: Tag, runs: Runs, cost: usize) -> Self {
-        let count = count_of(&runs) as usize;
-        let length_on_link = GOSSIP_BYTES + cost.saturating_sub(cost_of(0));
-        let is_bulk = count > 1 && count * length_on_link >= LARGE;
-        Self { serial, since, tag, runs, bytes: count * cost, is_bulk }
-    }
-}
-
-/// Offered messages of one origin that this peer expects over the tree instead (`crossing`).
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Awaited {
-    /// The last number that is awaited.
-    pub last: u64,
-    pub since: Time,
-}
-
 /// The receiving side of one link.
 #[derive(Debug, Default)]
-pub(super) struct Inflow {
+pub(crate) struct Inflow {
     pub fetches: VecDeque<Fetch>,
     /// Number of answers that were sent.
     pub answers: u64,
@@ -82,8 +57,6 @@ pub(super) struct Inflow {
     pub last_fast: Time,
     /// Whether this peer has requested a stream.
     pub is_stream: bool,
-    /// The origins whose offers over this link are left to the tree.
-    pub awaited: SortedMap<Tag, Awaited>,
 }
 
 impl Inflow {
@@ -174,7 +147,7 @@ impl Inflow {
 
 /// The rate of all fetches together, while there are any.
 #[derive(Debug, Default)]
-pub(super) struct DownlinkRate {
+pub(crate) struct DownlinkRate {
     bytes: u64,
     time: Duration,
     /// The time up to which `time` is counted.

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use super::rate_of;
 use crate::proto::base::round_trip::is_longer;
 use crate::proto::base::time::Time;
 
@@ -22,11 +23,6 @@ const GAIN: u64 = 2;
 const FRAME_GROWTH: u64 = 4;
 /// Time that a frame may take on a thin link.
 const FRAME_TIME: Duration = Duration::from_secs(1);
-
-/// Bytes a second.
-pub(super) fn rate_of(bytes: u64, time: Duration) -> u64 {
-    u64::try_from(u128::from(bytes) * 1_000_000 / time.as_micros().max(1)).unwrap_or(u64::MAX)
-}
 
 /// A rate in bytes a second, and the time at which it was measured.
 #[derive(Clone, Copy, Debug, Default)]

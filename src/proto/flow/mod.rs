@@ -1,0 +1,58 @@
+//! Flow control, which gossip and the store share (docs/design/slow-links.md).
+
+pub(crate) mod downlink;
+pub(crate) mod uplink;
+mod window;
+
+use std::time::Duration;
+
+use crate::proto::machine::Conn;
+
+/// Approximate bytes of a gossip message without its payload and its signature.
+pub(crate) const GOSSIP_BYTES: usize = 40;
+/// Bytes from which a payload is offered and not pushed. An offer costs a round trip and some
+/// hundred bytes.
+pub(crate) const LARGE: usize = 8 << 10;
+/// Bytes under way on one link below which it gets another offer. They fill a local link.
+pub(crate) const WINDOW: usize = 32 << 10;
+/// Bytes from which a transfer shows the rate of its link. A rate limiter may let fewer through at
+/// once.
+const LONG_TRANSFER: u64 = 24 << 10;
+/// Delay of a receipt or an answer, beyond the round trips, after which nothing more is pushed.
+pub(crate) const MAX_DELAY: Duration = Duration::from_millis(100);
+/// A neighbour is slow if the median rate is more than this many times its own.
+pub(crate) const SLOW_FACTOR: u32 = 4;
+/// Time without a receipt or an answer after which a neighbour is slow, in addition to
+/// `SLOW_FACTOR` times the duration of its transfer.
+pub(crate) const SILENCE: Duration = Duration::from_secs(1);
+/// Bytes a second that a neighbour is assumed to reach unless a fetch from it has taken long: 1
+/// Mbit/s.
+pub(crate) const LEAST_RATE: u64 = 125_000;
+/// Bytes of a stream between two marks. Their receipts keep the stream going.
+pub(crate) const STREAM_BYTES: usize = 256 << 10;
+/// Time for which the tree may take longer than another far link.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
+/// Maximum number of payloads that wait for their receipt on one link. A neighbour has room for so
+/// many messages after it has asked for offers (`gossip::room`).
+pub(crate) const MAX_UNCONFIRMED: usize = 4_096;
+
+/// Bytes a second.
+fn rate_of(bytes: u64, time: Duration) -> u64 {
+    u64::try_from(u128::from(bytes) * 1_000_000 / time.as_micros().max(1)).unwrap_or(u64::MAX)
+}
+
+/// The time that this many bytes take at a rate in bytes a second.
+pub(crate) fn duration_of(bytes: u64, rate: u64) -> Duration {
+    Duration::from_micros(bytes.saturating_mul(1_000_000) / rate.max(1))
+}
+
+/// The links over which data can be sent at the moment.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct OpenPaths {
+    /// Links over which gossip is pushed.
+    pub eager: Vec<Conn>,
+    /// Links to all neighbours.
+    pub all: Vec<Conn>,
+    /// Links whose queues are full.
+    pub congested: Vec<Conn>,
+}
