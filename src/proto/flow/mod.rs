@@ -1,6 +1,10 @@
 //! Flow control, which gossip and the store share (docs/design/slow-links.md).
 
 pub(crate) mod downlink;
+pub(crate) mod outflow;
+pub(crate) mod payloads;
+mod receipts;
+pub(crate) mod scheduler;
 pub(crate) mod uplink;
 mod window;
 

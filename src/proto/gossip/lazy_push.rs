@@ -15,7 +15,7 @@ use crate::proto::base::limits::Limit;
 use crate::proto::base::runs::{count_of, gather, is_sane, lowest, without};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
-use crate::proto::flow::uplink::Mode;
+use crate::proto::flow::outflow::Mode;
 use crate::proto::flow::{GOSSIP_BYTES, LARGE, MAX_DELAY};
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;

@@ -1,6 +1,6 @@
 //! Chooses the way by which a new message crosses a link (docs/design/slow-links.md).
 
-use crate::proto::flow::uplink::Mode;
+use crate::proto::flow::outflow::Mode;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Way {

@@ -10,7 +10,7 @@ use super::request::{KeyChange, Reply, StoreChange, StoreError};
 use super::shown::Shown;
 use super::write::Write;
 use crate::proto::base::version_vector::VersionVector;
-use crate::proto::flow::uplink::Payloads;
+use crate::proto::flow::payloads::Payloads;
 use crate::proto::machine::operator::OperatorReply;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, DiskRoom};

@@ -39,7 +39,7 @@ use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
 use crate::proto::flow::OpenPaths;
-use crate::proto::flow::uplink::Payloads;
+use crate::proto::flow::payloads::Payloads;
 use crate::proto::machine::config::StoreConfig;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::operator::OperatorReply;

@@ -19,7 +19,8 @@ use super::{
     Write, expiry,
 };
 use crate::proto::base::sorted::{SortedMap, SortedSet};
-use crate::proto::flow::uplink::{Traffic, Uplink};
+use crate::proto::flow::outflow::Traffic;
+use crate::proto::flow::uplink::Uplink;
 use crate::proto::flow::{LARGE, STREAM_BYTES};
 use crate::proto::kv::durability::DeferredAction;
 use crate::proto::message::Breach;

@@ -1,0 +1,402 @@
+//! The sending side of one link: the payloads under way on it, its measurements, and the verdicts
+//! that follow from those alone.
+//!
+//! A link *crawls* if it takes seconds for a few kilobytes. Offers belong to one of two *lanes*:
+//! messages and writes ([`Traffic`]).
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::window::{FrameSize, MAX_CWND, MeasuredRate, Window};
+use super::{
+    LARGE, LONG_TRANSFER, MAX_DELAY, MAX_UNCONFIRMED, SILENCE, SLOW_FACTOR, WINDOW, duration_of,
+};
+use crate::proto::base::bound::Bound;
+use crate::proto::base::round_trip::LOCAL;
+use crate::proto::base::time::Time;
+use crate::proto::message::signal::Intake;
+
+/// Bytes of offered payloads under way on all links below which another offer is made. So one large
+/// payload is enough, and its receiver passes it on before a second copy can fill the uplink.
+pub(super) const SHARED_WINDOW: usize = LARGE;
+/// Bytes under way on one link above which nothing more is pushed over it. A link gets that many
+/// only once it has carried them in a moment (`FrameSize`), because no unordered message can pass
+/// what is in a socket.
+const PUSH_WINDOW: usize = 256 << 10;
+/// Number of round trips that are added to each wait.
+const ROUND_TRIPS: u32 = 4;
+/// Time for which an unanswered offer keeps its share of the window.
+const OFFER_HOLD: Duration = Duration::from_millis(50);
+/// Time without an offer after which a link counts as *passed over*. It then comes before those
+/// that accept every offer.
+const MAX_PASSED_OVER: Duration = Duration::from_millis(500);
+/// Time after which an unanswered offer is repeated.
+const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Bytes a second that are assumed until a rate is measured: 10 Mbit/s.
+pub(super) const ASSUMED_RATE: u64 = 1_250_000;
+/// Time for which a measured rate or delay of a link counts.
+pub(super) const RATE_LIFETIME: Duration = Duration::from_secs(10);
+
+/// How a new payload goes over a link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// The other side has sent no signal, so it takes no offers. All payloads are pushed.
+    Unpaced,
+    /// Small payloads are pushed. Large ones are offered, or streamed if the neighbour has
+    /// requested that.
+    Open,
+    /// A pushed payload would wait, or the neighbour wants no pushes. All payloads are offered.
+    BackedUp,
+}
+
+/// The two parts that share the uplink.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Traffic {
+    #[default]
+    Messages,
+    Writes,
+}
+
+/// Payloads that wait for their receipt.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Mark {
+    pub serial: u64,
+    /// Bytes sent over the link up to this mark.
+    pub total: u64,
+    /// Number of payloads since the mark before.
+    pub count: usize,
+    pub at: Time,
+    /// The lane of the offer in which the neighbour has accepted them, if it has.
+    pub offered_in: Option<Traffic>,
+}
+
+/// An offer that waits for its answer.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OpenOffer {
+    pub bytes: u64,
+    /// The time at which it was first made. A repetition does not change that.
+    pub since: Time,
+}
+
+/// The bytes that a link takes of the window that all links share.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Load {
+    pub bytes: u64,
+    /// The time at which some of them stop counting.
+    pub until: Time,
+}
+
+/// The place of a link in the order of offers. The least comes first: by variant, and then by the
+/// earlier time.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Rank {
+    /// It has had no offer for long, since this time.
+    PassedOver(Time),
+    /// Its neighbour has accepted every offer since this time.
+    Accepting(Time),
+    /// Any other link, with the time of its last offer.
+    Other(Time),
+}
+
+/// The sending side of one link.
+#[derive(Debug, Default)]
+pub(super) struct Outflow {
+    /// Bytes of payloads: sent, followed by a mark, and confirmed.
+    pub sent: u64,
+    pub marked: u64,
+    pub confirmed: u64,
+    /// Number of payloads that are followed by no mark, and by a mark without a receipt.
+    pub unmarked_count: usize,
+    pub marked_count: usize,
+    /// Bytes of unordered messages that have been pushed since the last receipt.
+    pub passed: usize,
+    pub marks: VecDeque<Mark>,
+    pub last_mark: Time,
+    pub last_receipt: Time,
+    /// Whether that receipt was late. None before the first one.
+    pub was_late: Option<bool>,
+    /// The time until which an overdue receipt or answer counts.
+    pub crawls_until: Time,
+    pub frame: FrameSize,
+    /// The serial of the last mark.
+    pub serial: u64,
+    /// Whether a receipt was requested in this turn.
+    pub wants_receipt: bool,
+    /// The serial of the last answer that was served.
+    pub served: u64,
+    /// The lane of an offer that was served in this turn.
+    pub served_in: Option<Traffic>,
+    pub offer: Option<OpenOffer>,
+    pub last_offer: Time,
+    /// Whether the link had been passed over before its last offer.
+    pub was_passed_over: bool,
+    /// Whether the last offer was a batch of small messages.
+    pub is_batch: bool,
+    /// The time since which the neighbour has accepted every offer.
+    pub accepts_since: Option<Time>,
+    pub window: Window,
+    /// Whether the neighbour is in another region than this peer's nearest one.
+    pub is_far: bool,
+    /// Whether the neighbour wants large payloads without offers (`gossip::crossing`).
+    pub is_stream: bool,
+    /// The neighbour's last report of how fast it takes payloads, and the time of that report.
+    pub intake: Intake,
+    pub intake_at: Time,
+    /// The rate of the last long transfer that the neighbour has accepted.
+    pub served_rate: MeasuredRate,
+}
+
+impl Outflow {
+    /// The time that every wait for this neighbour has to allow for its distance.
+    pub fn round_trips(&self) -> Duration {
+        self.window.round_trip().saturating_mul(ROUND_TRIPS)
+    }
+
+    pub fn cwnd(&self) -> u64 {
+        self.window.cwnd()
+    }
+
+    /// The bytes by which an offer may be longer. One that the tree makes needless has to keep up
+    /// with the tree, although its own link carries nothing.
+    pub fn offer_room(&self) -> u64 {
+        if self.is_far && !self.is_stream { MAX_CWND } else { self.cwnd() }
+    }
+
+    pub fn under_way(&self) -> u64 {
+        self.marked - self.confirmed
+    }
+
+    /// The time since which a receipt or an answer is awaited.
+    fn waits_since(&self) -> Option<Time> {
+        let receipt = self.marks.front().map(|mark| mark.at.max(self.last_receipt));
+        let answer = self.offer.map(|offer| offer.since);
+        receipt.into_iter().chain(answer).min()
+    }
+
+    /// Whether the oldest mark, or else the open offer, has waited for longer than the distance
+    /// explains.
+    fn is_late(&self, now: Time) -> bool {
+        let since = self.marks.front().map(|mark| mark.at).or(self.waits_since());
+        since.is_some_and(|since| now.since(since) > MAX_DELAY + self.round_trips())
+    }
+
+    /// Whether a receipt or an answer is awaited for seconds, although few bytes are under way.
+    fn is_overdue(&self, now: Time) -> bool {
+        let limit = SILENCE + self.round_trips();
+        self.under_way() < LONG_TRANSFER
+            && self.waits_since().is_some_and(|since| now.since(since) > limit)
+    }
+
+    /// Whether the link takes seconds for a few kilobytes, or did so lately. It then gets only
+    /// offers: it would take a minute for its window, and most of that would be copies of what the
+    /// neighbour has by then.
+    pub fn crawls(&self, now: Time) -> bool {
+        now < self.crawls_until || self.is_overdue(now)
+    }
+
+    /// Closes the open offer. If its answer was overdue, the link counts as crawling. But the
+    /// neighbour may only have paused, so a receipt is requested: a prompt one ends the crawling.
+    pub fn end_offer(&mut self, now: Time) {
+        if self.is_overdue(now) {
+            self.crawls_until = now + RATE_LIFETIME;
+            self.wants_receipt = true;
+        }
+        self.offer = None;
+    }
+
+    pub fn mode(&self, now: Time, is_congested: bool) -> Mode {
+        let push_window = self.frame.bytes().clamp(WINDOW, PUSH_WINDOW);
+        let is_full = is_congested
+            || self.has_too_many()
+            || Bound::PushWindow.is_exceeded(self.beyond_cwnd(), push_window);
+
+        if is_full || self.is_late(now) || self.crawls(now) || self.intake.is_backlogged {
+            Mode::BackedUp
+        } else {
+            Mode::Open
+        }
+    }
+
+    /// Whether so little is under way that the link can take another offer, or the next part of a
+    /// stream.
+    pub fn has_room(&self) -> bool {
+        !self.has_too_many() && !Bound::OfferWindow.is_reached(self.beyond_cwnd(), WINDOW)
+    }
+
+    /// Whether as many messages are under way as the neighbour has room for after it has asked for
+    /// offers (`gossip::room`).
+    fn has_too_many(&self) -> bool {
+        self.marked_count >= MAX_UNCONFIRMED
+    }
+
+    /// The bytes by which a batch of small messages may be longer. On a fast link their receiver is
+    /// the limit, and it needs work for as long as its answer may wait for a processor.
+    pub fn batch_room(&self) -> u64 {
+        let rate = self.served_rate.rate.saturating_sub(ASSUMED_RATE);
+        ((rate as f64 * OFFER_HOLD.as_secs_f64()) as u64).min(PUSH_WINDOW as u64)
+    }
+
+    /// Bytes under way beyond those that the length of the link holds.
+    fn beyond_cwnd(&self) -> usize {
+        usize::try_from(self.under_way().saturating_sub(self.cwnd())).unwrap_or(usize::MAX)
+    }
+
+    /// The time from which an offer may be made. An open offer is repeated only after its timeout.
+    /// None while the link has no room.
+    pub fn ready_at(&self) -> Option<Time> {
+        if !self.has_room() {
+            return None;
+        }
+        match self.offer {
+            Some(_) => Some(self.last_offer + OFFER_TIMEOUT + self.round_trips()),
+            None => Some(Time::default()),
+        }
+    }
+
+    /// The bytes with which this link keeps the uplink busy, and until when. The sum over all links
+    /// decides whether another offer is made. `rate` is the expected rate in bytes a second. None
+    /// if the link has no offer or transfer that still counts.
+    pub fn load(&self, now: Time, rate: u64) -> Option<Load> {
+        // An unanswered offer counts for a moment, because its transfer may begin soon. One to
+        // another region does not count: most of those are deferred, so no transfer follows.
+        let offer = match self.offer {
+            Some(offer) if !self.is_far => {
+                Some(Load { bytes: offer.bytes, until: offer.since + OFFER_HOLD })
+            }
+            _ => None,
+        };
+
+        // Offered payloads are under way while the mark that was sent behind them awaits its
+        // receipt. They count for one and a half times as long as they should take at `rate`. A
+        // longer transfer is limited by its receiver, and leaves the uplink to others.
+        let transfer = self.marks.iter().find(|mark| mark.offered_in.is_some()).map(|mark| {
+            let began = mark.at.max(self.last_receipt);
+            let expected = duration_of(self.under_way(), rate).mul_f64(1.5);
+            Load { bytes: self.under_way(), until: began + expected + OFFER_HOLD }
+        });
+
+        // Add up those that still count, allowing for the distance. The sum changes when the first
+        // one ends.
+        let total = [offer, transfer]
+            .into_iter()
+            .flatten()
+            .map(|load| Load { until: load.until + self.round_trips(), ..load })
+            .filter(|load| now < load.until)
+            .reduce(|one, other| Load {
+                bytes: one.bytes + other.bytes,
+                until: one.until.min(other.until),
+            })?;
+        Some(Load { bytes: self.shared_part_of(total.bytes, rate), ..total })
+    }
+
+    /// How many of the `bytes` that are offered or under way on this link count against
+    /// `SHARED_WINDOW`.
+    fn shared_part_of(&self, bytes: u64, rate: u64) -> u64 {
+        // On a fast link, a batch of small messages is limited by its receiver and not by the
+        // uplink.
+        if self.is_batch && self.batch_room() > 0 {
+            return 0;
+        }
+
+        // On a short and thin link, the cwnd shows only the burst that a rate limiter has once let
+        // through.
+        let is_fast = duration_of(WINDOW as u64, self.served_rate.rate) <= LOCAL;
+        if self.is_short() && !is_fast && !self.is_batch {
+            return bytes.saturating_sub(self.window.needed_for(rate));
+        }
+
+        // Long links share a whole `WINDOW`, because their cwnds grow by the bytes beyond them. So
+        // do fast ones, which would otherwise stand idle while one receiver answers. And so do
+        // batches.
+        bytes.saturating_sub(self.cwnd()) / (WINDOW / SHARED_WINDOW) as u64
+    }
+
+    fn is_short(&self) -> bool {
+        self.window.round_trip() < LOCAL
+    }
+
+    /// The place of this link in the order of offers. If all links took turns, a full uplink would
+    /// delay all of them alike. This way it delays the last ones, and they find other sources.
+    ///
+    /// With `keeps_order`, a link does not come first for having had no offer for long.
+    pub fn rank(&self, now: Time, keeps_order: bool) -> Rank {
+        if !keeps_order && self.is_passed_over(now) {
+            return Rank::PassedOver(self.last_offer);
+        }
+        match self.accepts_since {
+            Some(since) => Rank::Accepting(since),
+            None => Rank::Other(self.last_offer),
+        }
+    }
+
+    pub fn is_passed_over(&self, now: Time) -> bool {
+        now.since(self.last_offer) > MAX_PASSED_OVER
+    }
+
+    /// Bytes a second at which the neighbour takes payloads. None without a recent measurement. The
+    /// neighbour reports its rate only once it has fetched messages, so this peer's own measurement
+    /// stands in until then.
+    pub fn rate(&self, now: Time) -> Option<u64> {
+        let MeasuredRate { rate, at } = if self.is_stream {
+            self.window.full_rate?
+        } else if self.intake.rate == 0 {
+            self.served_rate
+        } else {
+            MeasuredRate { rate: self.intake.rate, at: self.intake_at }
+        };
+        (rate > 0 && now.since(at) < RATE_LIFETIME).then_some(rate)
+    }
+
+    /// Whether the neighbour's rate is far below the `median` of all neighbours, or a receipt or an
+    /// answer takes much longer than that median allows.
+    pub fn is_slow(&self, now: Time, median: u64) -> bool {
+        // No link to another region is as fast as a local one.
+        let expected = if self.is_far { median.min(ASSUMED_RATE) } else { median };
+        let has_low_rate =
+            self.rate(now).is_some_and(|rate| rate < expected / u64::from(SLOW_FACTOR));
+
+        let transfer = duration_of(self.under_way(), expected).saturating_mul(SLOW_FACTOR);
+        let limit = SILENCE + self.round_trips() + transfer;
+        has_low_rate || self.waits_since().is_some_and(|since| now.since(since) > limit)
+    }
+
+    /// Records a new mark behind all payloads that were sent. It waits for its receipt from now on.
+    pub fn add_mark(&mut self, now: Time, offered_in: Option<Traffic>) {
+        // The link was idle, so the measurement of its rate begins here.
+        if self.marks.is_empty() {
+            self.window.begin(now, self.confirmed);
+        }
+
+        self.serial += 1;
+        let count = std::mem::take(&mut self.unmarked_count);
+        self.marked_count += count;
+        self.marks.push_back(Mark {
+            serial: self.serial,
+            total: self.sent,
+            count,
+            at: now,
+            offered_in,
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_large_payload_fills_the_shared_window_only_on_a_thin_link() {
+        let now = Time::from_millis(1_000);
+        for (rate, fills) in [(0, true), (ASSUMED_RATE, true), (10 * ASSUMED_RATE, false)] {
+            let link = Outflow {
+                offer: Some(OpenOffer { bytes: 16_000, since: now }),
+                served_rate: MeasuredRate { rate, at: now },
+                ..Outflow::default()
+            };
+            let load = link.load(now, rate).unwrap().bytes;
+            assert_eq!(load >= SHARED_WINDOW as u64, fills, "{rate} bytes a second");
+            let of_batch = Outflow { is_batch: true, ..link }.load(now, rate).unwrap().bytes;
+            assert!(of_batch < SHARED_WINDOW as u64);
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Marks and their receipts, which show what a link has carried, and how fast.
+//!
+//! A socket accepts megabytes before its link has carried them. So payloads are followed by a
+//! `Signal::Mark`, and count as under way until its receipt arrives.
+
+use super::outflow::{Outflow, RATE_LIFETIME};
+use super::uplink::{Transfer, Uplink};
+use super::window::MeasuredRate;
+use super::{LARGE, LONG_TRANSFER, MAX_DELAY, SILENCE, rate_of};
+use crate::proto::base::time::Time;
+use crate::proto::machine::Conn;
+use crate::proto::machine::turn::PeerTurn;
+use crate::proto::message::signal::Signal;
+
+impl Uplink {
+    /// Ends a turn with the marks that are due. A mark follows payloads, and requests a receipt for
+    /// them.
+    pub fn send_marks(&mut self, turn: &mut PeerTurn<'_>) {
+        for conn in self.unmarked.drain(..) {
+            let Some(link) = self.links.get_mut(&conn) else { continue };
+            let offered_in = link.served_in.take();
+            let wants_receipt = std::mem::take(&mut link.wants_receipt);
+
+            // A served offer is followed by a mark even if no payload was sent, because that ends
+            // the neighbour's wait. Such a mark repeats the last serial.
+            if wants_receipt || link.sent > link.marked {
+                link.add_mark(turn.now, offered_in);
+            } else if offered_in.is_none() {
+                continue;
+            }
+
+            link.marked = link.sent;
+            link.last_mark = turn.now;
+            turn.send(conn, mark_of(link));
+        }
+    }
+
+    /// Repeats the marks whose receipts are long overdue, or whose neighbours may take pushes
+    /// again.
+    pub fn repeat_marks(&mut self, turn: &mut PeerTurn<'_>) {
+        for (conn, link) in &self.links {
+            let waits = !link.marks.is_empty() || link.intake.is_backlogged;
+            if waits && turn.now.since(link.last_mark) > SILENCE {
+                turn.send(*conn, mark_of(link));
+            }
+        }
+    }
+
+    /// Requests a receipt for all that was sent over a link.
+    pub fn request_receipt(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.wants_receipt = true;
+            self.unmarked.push(conn);
+            self.send_marks(turn);
+        }
+    }
+
+    /// Whether a mark waits for its receipt.
+    pub fn awaits_receipt(&self, conn: Conn) -> bool {
+        self.links.get(&conn).is_some_and(|link| !link.marks.is_empty())
+    }
+
+    /// Handles a neighbour's receipt for a *mark*, the signal that this peer sends behind payloads.
+    /// The payloads up to the mark with this serial have arrived, and no longer count as under way.
+    /// The time that they took updates the link's rate, its window and the size of its frames.
+    pub fn confirm(&mut self, now: Time, conn: Conn, serial: u64) {
+        let is_choked = self.is_choked(now);
+        let Some(link) = self.links.get_mut(&conn) else { return };
+
+        while let Some(mark) = link.marks.front().copied()
+            && mark.serial <= serial
+        {
+            // The link was busy with earlier payloads until their receipt.
+            let began = mark.at.max(link.last_receipt);
+            let bytes = mark.total - link.confirmed;
+            let rate = rate_of(bytes, now.since(began));
+            let was_late = now.since(mark.at) > MAX_DELAY + link.round_trips();
+            link.frame.confirm(bytes, now.since(began), was_late);
+
+            // Only a long transfer shows the rate. A rate limiter may let a short one through at
+            // once.
+            let was_offered = mark.offered_in.is_some();
+            if was_offered {
+                self.last_transfer =
+                    Transfer { ended: now, took: now.since(began + link.window.round_trip()) };
+                if bytes >= LONG_TRANSFER {
+                    link.served_rate = MeasuredRate { rate, at: now };
+                }
+            }
+
+            // A link *crawls* if it takes seconds for a few kilobytes, and then gets no pushes. A
+            // prompt receipt or a fair rate ends that. If most links crawl (`is_choked`), they also
+            // take turns, with one transfer at a time.
+            if !was_late || rate >= LARGE as u64 {
+                link.crawls_until = now;
+            } else if now.since(mark.at) > SILENCE + link.round_trips() {
+                link.crawls_until = now + RATE_LIFETIME;
+                // The neighbour may only have paused during these pushes. So a further mark is
+                // sent: a prompt receipt for it ends the crawling, and the wait for a turn.
+                if is_choked && bytes > 0 && !was_offered {
+                    link.wants_receipt = true;
+                    self.unmarked.push(conn);
+                }
+            }
+
+            link.marks.pop_front();
+            link.confirmed = mark.total;
+            link.marked_count -= mark.count;
+            link.last_receipt = now;
+            link.was_late = Some(was_late);
+            link.window.confirm(now, link.confirmed, was_late);
+
+            // Each receipt renews the bytes with which unordered messages may pass the link's
+            // queue.
+            link.passed = 0;
+        }
+    }
+}
+
+fn mark_of(link: &Outflow) -> Signal {
+    Signal::Mark { serial: link.serial, served: link.served }
+}

@@ -1,0 +1,217 @@
+//! Chooses the link that gets the next offer, and follows each offer until its answer.
+//!
+//! Gossip and the store make an offer only while little is under way. A large payload thus goes to
+//! one neighbour after another at the full rate, and each passes it on meanwhile
+//! (docs/design/slow-links.md).
+
+use std::time::Duration;
+
+use super::outflow::{ASSUMED_RATE, OpenOffer, Outflow, SHARED_WINDOW, Traffic};
+use super::uplink::{Pace, Uplink};
+use super::{SILENCE, SLOW_FACTOR};
+use crate::proto::base::bound::Bound;
+use crate::proto::base::time::Time;
+use crate::proto::machine::Conn;
+use crate::proto::machine::turn::PeerTurn;
+
+/// Number of offers that are served in their order between two of such a link. On a slow uplink one
+/// transfer takes as long as `MAX_PASSED_OVER`, so all links would take turns otherwise.
+const SERVED_IN_ORDER: u32 = 3;
+/// Time without an offer after which a link comes first during a stop, for one link at a time.
+const TRIAL_INTERVAL: Duration = Duration::from_secs(4);
+
+/// The result of [`Uplink::next_offer`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NextOffer {
+    /// Over this link, which has room for this many bytes because of its length.
+    Now(Traffic, Conn, usize),
+    /// Not before this time. None if only a receipt or an answer can make room.
+    Wait(Option<Time>),
+}
+
+/// A link that could take an offer of this lane now, if the shared window has room.
+struct ReadyLink<'a> {
+    lane: Traffic,
+    conn: Conn,
+    link: &'a Outflow,
+}
+
+impl Uplink {
+    /// Serves one neighbour for as long as it keeps up. At a stop, a second copy of anything would
+    /// only take time.
+    pub fn prefer_one_neighbour(&mut self, now: Time) {
+        self.next_trial = Some(now + TRIAL_INTERVAL);
+    }
+
+    /// Chooses the link for the next offer, or finds the time at which there may be room for one.
+    /// The candidates are the links for which payloads are queued. Each comes with its *lane*
+    /// (messages or writes), and the time before which it gets no offer.
+    pub fn next_offer(
+        &self,
+        now: Time,
+        candidates: impl Iterator<Item = (Traffic, Conn, Time)>,
+    ) -> NextOffer {
+        // Find the candidates whose own link is ready. `later` is the first time at which the
+        // choice may change.
+        let mut ready = Vec::new();
+        let mut later = None;
+        for (lane, conn, not_before) in candidates.filter(|(_, conn, _)| self.is_open(*conn)) {
+            let Some(link) = self.links.get(&conn) else { continue };
+            let Some(ready_at) = link.ready_at().map(|at| at.max(not_before)) else { continue };
+            if self.awaits_turn(now, lane, conn) {
+                // Most links are very slow, so they take turns, and one is being served. Check
+                // again later.
+                keep_earlier(&mut later, now + SILENCE);
+            } else if ready_at <= now {
+                ready.push(ReadyLink { lane, conn, link });
+            } else {
+                keep_earlier(&mut later, ready_at);
+            }
+        }
+        if ready.is_empty() {
+            return NextOffer::Wait(later);
+        }
+
+        self.retain_within_shared_window(now, &mut ready, &mut later);
+
+        // Messages and writes alternate. Within a lane, neighbours that accept offers come first.
+        // So that no link starves, one that has had no offer for long may jump that order: after
+        // every few served offers, or at the time of `next_trial` if this peer is stopping.
+        let keeps_order = match self.next_trial {
+            Some(trial) => now < trial,
+            None => self.served_in_order < SERVED_IN_ORDER,
+        };
+        let first = ready
+            .into_iter()
+            .min_by_key(|ready| (ready.lane == self.last_lane, ready.link.rank(now, keeps_order)));
+        match first {
+            Some(ReadyLink { lane, conn, link }) => {
+                NextOffer::Now(lane, conn, usize::try_from(link.offer_room()).unwrap_or(0))
+            }
+            None => NextOffer::Wait(later),
+        }
+    }
+
+    /// Removes the links from `ready` that get no offer now, because other offers and transfers
+    /// fill the window that all links share. A transfer counts only for as long as it should take.
+    /// So the higher the rate that is assumed for it, the sooner a waiting link gets its offer.
+    /// `later` is lowered to the time at which one of them stops counting.
+    fn retain_within_shared_window(
+        &self,
+        now: Time,
+        ready: &mut Vec<ReadyLink<'_>>,
+        later: &mut Option<Time>,
+    ) {
+        let pace = self.pace(now);
+        let mut has_room_at = |rate| self.has_shared_room(now, &pace, rate, later);
+        let slow = |rate| rate / u64::from(SLOW_FACTOR);
+
+        let [for_late, for_unmeasured, for_prompt] = if self.is_stopping() {
+            // A stopping peer needs only one copy of each payload, so it serves one neighbour for
+            // as long as that keeps up. All links wait for as long as a slow neighbour would take.
+            [has_room_at(slow(pace.rate)); 3]
+        } else {
+            // `pace.rate` is the median of the measured rates. Only long transfers show a rate, so
+            // it may be that of a single, very slow neighbour. That must not hold up faster links.
+            // So a link whose last receipt was prompt assumes at least `ASSUMED_RATE`, and a link
+            // that has had no receipt yet assumes at least a part of it.
+            [
+                has_room_at(pace.rate),
+                has_room_at(pace.rate.max(slow(ASSUMED_RATE))),
+                has_room_at(pace.rate.max(ASSUMED_RATE)),
+            ]
+        };
+
+        // Slow neighbours need no share of the window, because they leave most of the uplink
+        // unused.
+        ready.retain(|ready| {
+            let has_room = match ready.link.was_late {
+                Some(true) => for_late,
+                None => for_unmeasured,
+                Some(false) => for_prompt,
+            };
+            has_room || pace.is_slow(ready.conn)
+        });
+    }
+
+    /// Whether the window that all links share has room for an offer, if transfers are expected to
+    /// reach this rate. Slow neighbours take no share of it. `later` is lowered to the time at
+    /// which some load ends.
+    fn has_shared_room(&self, now: Time, pace: &Pace, rate: u64, later: &mut Option<Time>) -> bool {
+        let counted = self.links.iter().filter(|(conn, _)| !pace.is_slow(**conn));
+        let mut bytes = 0;
+        for load in counted.filter_map(|(_, link)| link.load(now, rate)) {
+            bytes += load.bytes;
+            keep_earlier(later, load.until);
+        }
+        !Bound::OfferWindow.is_reached(bytes as usize, SHARED_WINDOW)
+    }
+
+    /// Records an offer of this many bytes, which the caller sends. It stays open until the
+    /// neighbour answers. `lane` is whether it offers messages or writes, which alternate.
+    /// `is_batch` if the bytes are those of small messages.
+    pub fn begin_offer(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        lane: Traffic,
+        conn: Conn,
+        bytes: usize,
+        is_batch: bool,
+    ) {
+        let now = turn.now;
+        self.last_lane = lane;
+        let Some(link) = self.links.get_mut(&conn) else { return };
+
+        // An offer that is still open has timed out, and this one repeats it. The wait counts from
+        // the first one.
+        if link.offer.is_some() {
+            turn.timed_out("answer to an offer");
+        }
+        let since = link.offer.map_or(now, |offer| offer.since);
+        link.offer = Some(OpenOffer { bytes: bytes as u64, since });
+        link.is_batch = is_batch;
+
+        // A link that has had no offer for long may jump the order of offers only now and then. So
+        // it is noted whether this is such a link.
+        link.was_passed_over = link.is_passed_over(now);
+        link.last_offer = now;
+
+        // A stopping peer serves one neighbour. But at intervals another one gets an offer, to show
+        // whether it is faster (a *trial*). If a trial was due, this offer counts as it.
+        if self.next_trial.is_some_and(|at| at <= now) {
+            self.next_trial = Some(now + TRIAL_INTERVAL);
+        }
+    }
+
+    /// Ends an offer that was not accepted.
+    pub fn end_offer(&mut self, now: Time, conn: Conn) {
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.end_offer(now);
+            link.accepts_since = None;
+            if link.wants_receipt {
+                self.unmarked.push(conn);
+            }
+        }
+    }
+
+    /// Ends an offer whose payloads are sent in this turn. `serial` is that of the answer, if it
+    /// has one.
+    pub fn serve_offer(&mut self, now: Time, lane: Traffic, conn: Conn, serial: Option<u64>) {
+        let Some(link) = self.links.get_mut(&conn) else { return };
+        link.end_offer(now);
+
+        // These decide the order of the next offers (`rank`).
+        link.accepts_since.get_or_insert(link.last_offer);
+        self.served_in_order =
+            if link.was_passed_over { 0 } else { self.served_in_order.saturating_add(1) };
+
+        // The mark at the end of this turn shows the neighbour that its answer is served.
+        link.served_in = Some(lane);
+        link.served = serial.unwrap_or(link.served);
+        self.unmarked.push(conn);
+    }
+}
+
+fn keep_earlier(earliest: &mut Option<Time>, at: Time) {
+    *earliest = Some(earliest.map_or(at, |earliest| earliest.min(at)));
+}
