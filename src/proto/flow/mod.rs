@@ -10,6 +10,10 @@ mod window;
 
 use std::time::Duration;
 
+use self::downlink::{Downlink, Inflow};
+use self::uplink::Uplink;
+use crate::proto::base::round_trip::RoundTrip;
+use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 
 /// Approximate bytes of a gossip message without its payload and its signature.
@@ -59,4 +63,43 @@ pub(crate) struct OpenPaths {
     pub all: Vec<Conn>,
     /// Links whose queues are full.
     pub congested: Vec<Conn>,
+}
+
+/// All that a peer measures of its links, in both directions.
+#[derive(Debug, Default)]
+pub(crate) struct Flow {
+    pub uplink: Uplink,
+    pub downlink: Downlink,
+}
+
+impl Flow {
+    /// Adds a link. Unless the neighbour's protocol version `takes_offers`, the uplink gets the
+    /// link only with that neighbour's first signal.
+    pub fn link_up(&mut self, conn: Conn, takes_offers: bool) {
+        self.downlink.links.insert(conn, Inflow::default());
+        if takes_offers {
+            self.uplink.add(conn);
+        }
+    }
+
+    pub fn link_down(&mut self, conn: Conn) {
+        self.uplink.remove(conn);
+        self.downlink.links.remove(&conn);
+    }
+
+    pub fn set_round_trip(&mut self, conn: Conn, round_trip: RoundTrip) {
+        if let Some(least) = round_trip.least()
+            && let Some(link) = self.uplink.links.get_mut(&conn)
+        {
+            link.window.set_round_trip(least);
+        }
+        if let Some(link) = self.downlink.links.get_mut(&conn) {
+            link.round_trip = round_trip.smoothed();
+        }
+    }
+
+    /// Whether payloads are on their way from or to this peer, so that a ping may wait behind them.
+    pub fn is_busy(&self, now: Time) -> bool {
+        self.uplink.is_busy() || self.downlink.is_receiving(now)
+    }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::outflow::{ASSUMED_RATE, OpenOffer, Outflow, SHARED_WINDOW, Traffic};
 use super::uplink::{Pace, Uplink};
-use super::{SILENCE, SLOW_FACTOR};
+use super::{Flow, SILENCE, SLOW_FACTOR};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
@@ -36,13 +36,7 @@ struct ReadyLink<'a> {
     link: &'a Outflow,
 }
 
-impl Uplink {
-    /// Serves one neighbour for as long as it keeps up. At a stop, a second copy of anything would
-    /// only take time.
-    pub fn prefer_one_neighbour(&mut self, now: Time) {
-        self.next_trial = Some(now + TRIAL_INTERVAL);
-    }
-
+impl Flow {
     /// Chooses the link for the next offer, or finds the time at which there may be room for one.
     /// The candidates are the links for which payloads are queued. Each comes with its *lane*
     /// (messages or writes), and the time before which it gets no offer.
@@ -55,10 +49,11 @@ impl Uplink {
         // choice may change.
         let mut ready = Vec::new();
         let mut later = None;
-        for (lane, conn, not_before) in candidates.filter(|(_, conn, _)| self.is_open(*conn)) {
-            let Some(link) = self.links.get(&conn) else { continue };
+        for (lane, conn, not_before) in candidates.filter(|(_, conn, _)| self.uplink.is_open(*conn))
+        {
+            let Some(link) = self.uplink.links.get(&conn) else { continue };
             let Some(ready_at) = link.ready_at().map(|at| at.max(not_before)) else { continue };
-            if self.awaits_turn(now, lane, conn) {
+            if self.uplink.awaits_turn(now, lane, conn) {
                 // Most links are very slow, so they take turns, and one is being served. Check
                 // again later.
                 keep_earlier(&mut later, now + SILENCE);
@@ -77,13 +72,13 @@ impl Uplink {
         // Messages and writes alternate. Within a lane, neighbours that accept offers come first.
         // So that no link starves, one that has had no offer for long may jump that order: after
         // every few served offers, or at the time of `next_trial` if this peer is stopping.
-        let keeps_order = match self.next_trial {
+        let keeps_order = match self.uplink.next_trial {
             Some(trial) => now < trial,
-            None => self.served_in_order < SERVED_IN_ORDER,
+            None => self.uplink.served_in_order < SERVED_IN_ORDER,
         };
-        let first = ready
-            .into_iter()
-            .min_by_key(|ready| (ready.lane == self.last_lane, ready.link.rank(now, keeps_order)));
+        let first = ready.into_iter().min_by_key(|ready| {
+            (ready.lane == self.uplink.last_lane, ready.link.rank(now, keeps_order))
+        });
         match first {
             Some(ReadyLink { lane, conn, link }) => {
                 NextOffer::Now(lane, conn, usize::try_from(link.offer_room()).unwrap_or(0))
@@ -103,10 +98,10 @@ impl Uplink {
         later: &mut Option<Time>,
     ) {
         let pace = self.pace(now);
-        let mut has_room_at = |rate| self.has_shared_room(now, &pace, rate, later);
+        let mut has_room_at = |rate| self.uplink.has_shared_room(now, &pace, rate, later);
         let slow = |rate| rate / u64::from(SLOW_FACTOR);
 
-        let [for_late, for_unmeasured, for_prompt] = if self.is_stopping() {
+        let [for_late, for_unmeasured, for_prompt] = if self.uplink.is_stopping() {
             // A stopping peer needs only one copy of each payload, so it serves one neighbour for
             // as long as that keeps up. All links wait for as long as a slow neighbour would take.
             [has_room_at(slow(pace.rate)); 3]
@@ -132,6 +127,14 @@ impl Uplink {
             };
             has_room || pace.is_slow(ready.conn)
         });
+    }
+}
+
+impl Uplink {
+    /// Serves one neighbour for as long as it keeps up. At a stop, a second copy of anything would
+    /// only take time.
+    pub fn prefer_one_neighbour(&mut self, now: Time) {
+        self.next_trial = Some(now + TRIAL_INTERVAL);
     }
 
     /// Whether the window that all links share has room for an offer, if transfers are expected to

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use super::outflow::{ASSUMED_RATE, Mode, Outflow, RATE_LIFETIME, Traffic};
-use super::{LARGE, WINDOW, duration_of};
+use super::{Flow, LARGE, WINDOW, duration_of};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
@@ -59,8 +59,6 @@ pub(crate) struct Uplink {
     held_back: Vec<Conn>,
     /// Links that need a mark at the end of this turn.
     pub(super) unmarked: Vec<Conn>,
-    /// Bytes a second at which this peer has lately fetched messages.
-    own_rate: Option<u64>,
     /// When a neighbour that has had no offer for long next gets one, to show whether it is faster
     /// (a *trial*). None unless this peer is stopping.
     pub(super) next_trial: Option<Time>,
@@ -81,7 +79,7 @@ impl Uplink {
         self.next_trial.is_some()
     }
 
-    pub fn remove(&mut self, conn: Conn) {
+    pub(super) fn remove(&mut self, conn: Conn) {
         self.links.remove(&conn);
         self.set_congested(conn, false);
     }
@@ -95,12 +93,6 @@ impl Uplink {
         self.links.get(&conn).map_or(Mode::Unpaced, |link| link.mode(now, self.is_congested(conn)))
     }
 
-    pub fn set_round_trip(&mut self, conn: Conn, least: Duration) {
-        if let Some(link) = self.links.get_mut(&conn) {
-            link.window.set_round_trip(least);
-        }
-    }
-
     pub fn set_return_delay(&mut self, conn: Conn, delay: Duration) {
         if let Some(link) = self.links.get_mut(&conn) {
             link.frame.return_delay = delay;
@@ -108,7 +100,7 @@ impl Uplink {
     }
 
     /// Whether payloads are offered or under way, so that a ping may wait behind them.
-    pub fn is_busy(&self) -> bool {
+    pub(super) fn is_busy(&self) -> bool {
         self.links.keys().any(|conn| self.is_link_busy(*conn))
     }
 
@@ -229,10 +221,6 @@ impl Uplink {
         })
     }
 
-    pub fn set_own_rate(&mut self, rate: u64) {
-        self.own_rate = Some(rate);
-    }
-
     pub fn set_intake(&mut self, now: Time, conn: Conn, intake: Intake) {
         if let Some(link) = self.links.get_mut(&conn) {
             link.intake = intake;
@@ -242,24 +230,6 @@ impl Uplink {
 
     pub fn last_transfer(&self) -> Transfer {
         self.last_transfer
-    }
-
-    /// Compares the neighbours: finds their median rate, and those that are much slower.
-    pub fn pace(&self, now: Time) -> Pace {
-        let reported = self.links.values().filter_map(|link| link.rate(now));
-        let mut rates: Vec<u64> = reported.chain(self.own_rate).collect();
-        rates.sort_unstable();
-        let rate = rates.get(rates.len() / 2).copied().unwrap_or(ASSUMED_RATE);
-
-        let slow = self.links.iter().filter(|(_, link)| link.is_slow(now, rate));
-        let mut slow: Vec<Conn> = slow.map(|(conn, _)| *conn).collect();
-
-        // If most neighbours seem slow, the cause is at this peer.
-        if 2 * slow.len() > self.links.len() {
-            slow.clear();
-        }
-
-        Pace { rate, slow }
     }
 
     /// Whether most links crawl, so that the cause is at this peer.
@@ -286,5 +256,26 @@ impl Uplink {
         crawling.flat_map(|link| &link.marks).any(|mark| {
             mark.offered_in == Some(lane) && mark.count > 0 && now < mark.at + RATE_LIFETIME
         })
+    }
+}
+
+impl Flow {
+    /// Compares the neighbours: finds their median rate, and those that are much slower. The
+    /// rate of this peer's own downlink enters that median too.
+    pub fn pace(&self, now: Time) -> Pace {
+        let reported = self.uplink.links.values().filter_map(|link| link.rate(now));
+        let mut rates: Vec<u64> = reported.chain(self.downlink.rate()).collect();
+        rates.sort_unstable();
+        let rate = rates.get(rates.len() / 2).copied().unwrap_or(ASSUMED_RATE);
+
+        let slow = self.uplink.links.iter().filter(|(_, link)| link.is_slow(now, rate));
+        let mut slow: Vec<Conn> = slow.map(|(conn, _)| *conn).collect();
+
+        // If most neighbours seem slow, the cause is at this peer.
+        if 2 * slow.len() > self.uplink.links.len() {
+            slow.clear();
+        }
+
+        Pace { rate, slow }
     }
 }

@@ -1,15 +1,13 @@
 //! Handles the signals of neighbours, and answers their offers so that each message is fetched
 //! once.
 //!
-//! An offered message is requested unless it is here or on its way (`downlink`). A peer defers an
-//! offer if it has no room for the messages (`room`), or if its downlink is busy
+//! An offered message is requested unless it is here or on its way (`flow::downlink`). A peer
+//! defers an offer if it has no room for the messages (`room`), or if its downlink is busy
 //! (docs/design/slow-links.md).
 //!
-//! A *fetch* is the transfer of the messages that one answer has requested. A neighbour *limps* if
-//! it works, but far more slowly than the others.
+//! A *fetch* is the transfer of the messages that one answer has requested.
 
 use super::MAX_PAYLOAD;
-use super::link::Link;
 use super::list::{cost_of, share_of};
 use super::missing::RECHECK;
 use super::owed::{MAX_OFFERED, fits_offer};
@@ -17,18 +15,12 @@ use super::plumtree::{Plumtree, PlumtreeTimer};
 use crate::proto::base::runs::{count_of, without};
 use crate::proto::base::time::Time;
 use crate::proto::flow::downlink::Fetch;
-use crate::proto::flow::{GOSSIP_BYTES, LARGE, MAX_DELAY};
+use crate::proto::flow::{GOSSIP_BYTES, LARGE};
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::id::tag;
 use crate::proto::message::signal::{Answer, Intake, Offer, Signal};
 use crate::proto::message::{Breach, Runs, Tag};
-
-/// Number of links with long fetches at which offers are deferred. Many transfers over a slow
-/// downlink would lose most of their packets. One alone may be limited by its sender.
-const MAX_LONG_FETCHES: usize = 2;
-/// Maximum number of fetches under way over one link.
-const MAX_FETCHES_OF_LINK: usize = 16;
 
 impl Plumtree {
     /// Handles a signal, with which a neighbour controls the flow of payloads over its link.
@@ -43,14 +35,14 @@ impl Plumtree {
             return Ok(());
         }
         // Any signal shows that the neighbour understands signals, and so takes offers.
-        self.uplink.add(conn);
+        self.flow.uplink.add(conn);
 
         match signal {
             // `Hello` has no further content. The peer handles `Busy` and `RoundTrip` itself. Only
             // earlier releases send `Fetching`, which is ignored.
             Signal::Hello | Signal::Busy | Signal::RoundTrip(_) | Signal::Fetching(..) => {}
             // The neighbour wants large payloads without offers, or no longer does.
-            Signal::Stream(is_wanted) => self.uplink.set_stream(conn, is_wanted),
+            Signal::Stream(is_wanted) => self.flow.uplink.set_stream(conn, is_wanted),
             // A mark follows payloads, so those have arrived. The receipt confirms that, and
             // reports how fast this peer can take more (`intake`).
             Signal::Mark { serial, served } => {
@@ -58,8 +50,8 @@ impl Plumtree {
                 turn.send(conn, Signal::Receipt(serial, self.intake(turn.now, conn)));
             }
             Signal::Receipt(serial, intake) => {
-                self.uplink.confirm(turn.now, conn, serial);
-                self.uplink.set_intake(turn.now, conn, intake);
+                self.flow.uplink.confirm(turn.now, conn, serial);
+                self.flow.uplink.set_intake(turn.now, conn, intake);
             }
             Signal::Offer(offer) => return self.on_offer(turn, conn, &offer),
             Signal::Answer(answer) => return self.on_answer(turn, conn, &answer),
@@ -76,29 +68,11 @@ impl Plumtree {
         Ok(())
     }
 
-    /// Notes that a part of a message has arrived over a link.
-    pub(crate) fn arriving(&mut self, now: Time, conn: Conn, carries_writes: bool) {
-        if let Some(link) = self.links.get_mut(&conn) {
-            link.inflow.arriving = now;
-            link.inflow.carries_writes = carries_writes;
-        }
-    }
-
-    /// Whether offered or streamed payloads are on their way.
-    pub(crate) fn is_receiving(&self, now: Time) -> bool {
-        self.links.values().any(|link| link.is_receiving(now))
-    }
-
-    /// The last time at which messages have shown that a link is fast.
-    pub(crate) fn last_fast(&self, conn: Conn) -> Time {
-        self.links.get(&conn).map_or(Time::default(), |link| link.inflow.last_fast)
-    }
-
     /// Sets whether this peer lags. It then asks for offers, because pushes may bring a payload
     /// over each of its links.
     pub(crate) fn set_lagging(&mut self, turn: &mut PeerTurn<'_>, is_lagging: bool) {
-        let begins_to_lag = is_lagging && !self.is_lagging;
-        self.is_lagging = is_lagging;
+        let begins_to_lag = is_lagging && !self.flow.downlink.is_lagging;
+        self.flow.downlink.is_lagging = is_lagging;
 
         // A receipt carries that request. One is sent at once, because the next mark may wait
         // behind many seconds of pushes. Its serial 0 confirms no mark.
@@ -113,24 +87,15 @@ impl Plumtree {
     /// instead of pushes.
     fn intake(&self, now: Time, conn: Conn) -> Intake {
         // Short offers would carry less over a long link than pushes, so the lag would never end.
-        let lags =
-            self.is_lagging && self.links.get(&conn).is_some_and(|link| link.takes_long_offers);
+        let lags = self.flow.downlink.is_lagging
+            && self.links.get(&conn).is_some_and(|link| link.takes_long_offers);
         let is_backlogged = lags || self.is_backlogged(now, conn);
-        Intake { rate: self.downlink.get().unwrap_or(0), is_backlogged }
+        Intake { rate: self.flow.downlink.rate().unwrap_or(0), is_backlogged }
     }
 
-    /// Ends the *fetches* over a link, the transfers that this peer has requested in its answers to
-    /// offers. The neighbour has signalled that it has sent the messages for all answers up to the
-    /// serial `served`. The durations update the measured rate of this peer's downlink.
+    /// Ends the fetches over a link that the neighbour has served: those up to the serial `served`.
     fn end_fetches(&mut self, now: Time, conn: Conn, served: u64) {
-        // All links share the downlink, so it has been busy since the oldest fetch over any of them
-        // began.
-        let fetching = self.links.values().filter(|link| link.is_fetching(now));
-        let busy_since = fetching.filter_map(|link| Some(link.inflow.fetches.front()?.since)).min();
-
-        while let Some(link) = self.links.get_mut(&conn)
-            && let Some(fetch) = link.inflow.end_fetch(now, served, link.edge.last_push)
-        {
+        self.flow.end_fetches(now, conn, served, |fetch| {
             // The queues of the other links were paused, so that this batch of small messages is
             // passed on in one offer. It is whole now, so those pauses end `now`.
             if fetch.is_bulk {
@@ -138,17 +103,7 @@ impl Plumtree {
                     onward.owed.pause(&fetch.tag, now);
                 }
             }
-
-            // The time of a fetch from another region shows the distance, and not the downlink.
-            if fetch.bytes > 0 && !self.uplink.is_far(conn) {
-                self.downlink.add(now, busy_since.unwrap_or(now).min(fetch.since), fetch.bytes);
-            }
-        }
-
-        // This rate enters the median by which this peer judges whether a neighbour is slow.
-        if let Some(rate) = self.downlink.get() {
-            self.uplink.set_own_rate(rate);
-        }
+        });
     }
 
     /// Answers a neighbour's offer of messages, so that each message is fetched once. The answer
@@ -176,14 +131,7 @@ impl Plumtree {
             link.known.set(position);
         }
 
-        // Earlier fetches over this link are given up if they have fallen silent.
-        if !link.is_fetching(now) {
-            link.inflow.fetches.clear();
-        }
-
-        // Answers are numbered, so that the neighbour can signal which ones it has served.
-        link.inflow.answers += 1;
-        let serial = link.inflow.answers;
+        let Some(serial) = self.flow.downlink.begin_answer(now, conn) else { return Ok(()) };
 
         // This peer needs the messages that it has never had, unless they are on their way over
         // another link.
@@ -215,10 +163,10 @@ impl Plumtree {
                     .is_some_and(|first| (count - 1) * cost < self.room_for(now, tag, first)),
             "a peer requests more messages than it has room for"
         );
-        if count > 0
-            && let Some(link) = self.links.get_mut(&conn)
-        {
-            link.inflow.fetches.push_back(new_fetch(serial, now, *tag, wanted.clone(), cost));
+        if count > 0 {
+            self.flow
+                .downlink
+                .begin_fetch(conn, new_fetch(serial, now, *tag, wanted.clone(), cost));
             self.counters.wants += count as u64;
         }
 
@@ -246,7 +194,7 @@ impl Plumtree {
         let Some((first, _)) = needed.first() else { return Runs::new() };
         self.list.note_offered(now, &tag, *first);
 
-        if is_left_to_tree || self.is_downlink_busy(now, conn) {
+        if is_left_to_tree || self.flow.is_downlink_busy(now, conn) {
             return Runs::new();
         }
         self.fetchable(now, &tag, needed, cost)
@@ -272,65 +220,14 @@ impl Plumtree {
         (takes_long_offers && seen > offered_span).then(|| vec![(first, seen)])
     }
 
-    /// The fetches of an origin's messages that are under way, each with its link. Those from a
-    /// neighbour that limps do not count, so the messages are also requested from the next one that
-    /// has them.
-    fn fetches_of(&self, now: Time, tag: &Tag) -> impl Iterator<Item = (Conn, &Fetch)> {
-        let links = self
-            .links
-            .iter()
-            .filter(move |(conn, link)| link.is_fetching(now) && !self.limps(now, **conn, link));
-        let fetches =
-            links.flat_map(|(conn, link)| link.inflow.fetches.iter().map(|fetch| (*conn, fetch)));
-        fetches.filter(move |(_, fetch)| fetch.tag == *tag)
-    }
-
-    /// Whether the fetches over a link are slow by any measure, and the other links show that the
-    /// cause is not here.
-    fn limps(&self, now: Time, conn: Conn, link: &Link) -> bool {
-        let inflow = &link.inflow;
-        if inflow.is_overdue(now) && self.is_small_and_outrun(conn, link) {
-            return true;
-        }
-
-        // A large fetch gets the time for its distance too.
-        let now = now.saturating_sub(self.uplink.round_trips(conn));
-        if !inflow.is_overdue(now) {
-            return false;
-        }
-
-        // Either nothing arrives, and this link's pings wait in a queue that the other links do not
-        // have. Or another link has just been much faster.
-        let is_request_queued = !inflow.is_arriving(now)
-            && link.round_trip > Some(self.healthy_round_trip(self.uplink.distance(conn)));
-        let mut others = self.links.iter().filter(|(other, _)| **other != conn);
-        is_request_queued || others.any(|(_, other)| inflow.is_behind(now, &other.inflow))
-    }
-
-    /// Whether the fetches over a link are small, and another link has answered a later ping
-    /// promptly. A second copy of them costs little. So that ping is proof enough, however far this
-    /// link seems.
-    fn is_small_and_outrun(&self, conn: Conn, link: &Link) -> bool {
-        let fetches = &link.inflow.fetches;
-        let Some(oldest) = fetches.front() else { return false };
-        let is_small = fetches.iter().map(|fetch| fetch.bytes).sum::<usize>() < LARGE;
-
-        let mut others = self.links.iter().filter(|(other, _)| **other != conn);
-        is_small
-            && others.any(|(_, other)| {
-                let is_later = oldest.since < other.answered_ping;
-                is_later && other.answered.since(other.answered_ping) <= MAX_DELAY
-            })
-    }
-
     /// The numbers of an origin that are on their way, over any link but `except`. The runs ascend,
     /// and may overlap.
     pub(super) fn under_way(&self, now: Time, tag: &Tag, except: Option<Conn>) -> Runs {
         // A request after an announcement counts only while its answer seems to arrive.
         let requested = self.missing.requested(tag).filter(|(conn, _)| {
-            self.links.get(conn).is_some_and(|link| link.inflow.is_answering(now))
+            self.flow.downlink.link(*conn).is_some_and(|link| link.is_answering(now))
         });
-        let fetched = self.fetches_of(now, tag).map(|(conn, fetch)| (conn, &fetch.runs));
+        let fetched = self.flow.fetches_of(now, tag).map(|(conn, fetch)| (conn, &fetch.runs));
 
         let mut runs: Runs = fetched
             .chain(requested)
@@ -340,23 +237,6 @@ impl Plumtree {
             .collect();
         runs.sort_unstable();
         runs
-    }
-
-    /// Whether a further fetch over this link would only slow down those that are under way.
-    fn is_downlink_busy(&self, now: Time, conn: Conn) -> bool {
-        let Some(offering) = self.links.get(&conn) else { return true };
-
-        // A fetch counts if it takes long, unless its sender is the limit: it is much slower than
-        // the offering neighbour.
-        let long = self.links.iter().filter(|(other, link)| {
-            let limit = MAX_DELAY + self.uplink.round_trips(**other);
-            let is_long =
-                link.inflow.fetches.front().is_some_and(|fetch| now.since(fetch.since) > limit);
-            is_long
-                && link.is_fetching(now)
-                && !link.inflow.is_much_slower_than(now, &offering.inflow)
-        });
-        offering.inflow.fetches.len() >= MAX_FETCHES_OF_LINK || long.count() >= MAX_LONG_FETCHES
     }
 
     /// The lowest of the `needed` messages that this peer can request now. They have to fit the
@@ -369,7 +249,7 @@ impl Plumtree {
         // The fetches under way will take their part of the room and of the rate.
         let mut reserved = 0;
         let mut within_rate = self.list.within_rate(now, tag);
-        for (_, fetch) in self.fetches_of(now, tag) {
+        for (_, fetch) in self.flow.fetches_of(now, tag) {
             let count = count_of(&fetch.runs);
             reserved += fetch.bytes.max(count as usize * least_cost);
             within_rate = within_rate.saturating_sub(count);

@@ -111,7 +111,7 @@ impl Plumtree {
         }
 
         let Some(link) = self.links.get_mut(&conn) else { return };
-        let is_busy = self.uplink.is_congested(conn) || self.owing.contains(&conn);
+        let is_busy = self.flow.uplink.is_congested(conn) || self.owing.contains(&conn);
         if is_busy || link.comparison.confirmations >= MAX_CONFIRMATIONS {
             return;
         }
@@ -367,7 +367,7 @@ impl Plumtree {
     /// The receiver can decline an offer: other neighbours may find the same messages missing, and
     /// it may have dropped those that it got before.
     fn must_offer_lacking(&self, conn: Conn, lacking: &[u64]) -> bool {
-        if !self.uplink.has(conn) {
+        if !self.flow.uplink.has(conn) {
             return false;
         }
 
@@ -485,7 +485,7 @@ impl Plumtree {
         // An earlier release has a lower rate limit for each origin, and might refuse the message.
         // If it takes no offers, it cannot set the pace itself. So the message waits while it is so
         // recent that gossip may still deliver it.
-        let takes_offers = self.uplink.has(conn);
+        let takes_offers = self.flow.uplink.has(conn);
         !takes_offers
             && link.is_too_fast(now, self.list.origin(entry.origin_index()), takes_offers)
             && !is_settled(now, entry)
@@ -509,7 +509,7 @@ impl Plumtree {
         // then of no use: the other side has dropped this message, or it is on its way. If it is
         // really missing, the next message shows the gap, and the other side requests it.
         let origin = entry.origin_index();
-        let takes_offers = self.uplink.has(conn);
+        let takes_offers = self.flow.uplink.has(conn);
         let is_flooded =
             takes_offers && self.list.has_turned_over(origin, now.saturating_sub(EXPIRE_INTERVAL));
 

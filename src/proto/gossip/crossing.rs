@@ -24,11 +24,11 @@ const MAX_AWAITED: usize = 256;
 impl Plumtree {
     /// Requests streams over the far links of the tree, and ends the others.
     pub(super) fn update_streams(&mut self, turn: &mut PeerTurn<'_>) {
-        for (conn, link) in &mut self.links {
+        for (conn, link) in &self.links {
             let is_of_tree = link.edge.eager || self.tree.parent == Some(*conn);
-            let wants_stream = is_of_tree && self.uplink.is_far(*conn);
-            if link.inflow.is_stream != wants_stream {
-                link.inflow.is_stream = wants_stream;
+            let wants_stream = is_of_tree && self.flow.uplink.is_far(*conn);
+            let has_changed = self.flow.downlink.set_stream(*conn, wants_stream);
+            if has_changed {
                 turn.send(*conn, Signal::Stream(wants_stream));
             }
         }
@@ -36,15 +36,15 @@ impl Plumtree {
 
     /// How long offers over a link are deferred in favour of the tree. None if they are not.
     pub(crate) fn patience(&self, conn: Conn) -> Option<Duration> {
-        if !self.uplink.is_far(conn) {
+        if !self.flow.uplink.is_far(conn) {
             return None;
         }
-        let link = self.links.get(&conn)?;
-        let is_of_tree = link.inflow.is_stream || link.edge.wants_push;
+        let is_of_tree =
+            self.flow.downlink.link(conn)?.is_stream || self.links.get(&conn)?.edge.wants_push;
         if is_of_tree {
             return None;
         }
-        Some(PATIENCE + self.uplink.longest_round_trip() * PATIENCE_ROUND_TRIPS)
+        Some(PATIENCE + self.flow.uplink.longest_round_trip() * PATIENCE_ROUND_TRIPS)
     }
 
     /// Whether this peer defers an offer from another region over a link outside the broadcast

@@ -60,7 +60,7 @@ impl Plumtree {
 
     /// Whether a neighbour has a missing message for this peer, and transfers are moving.
     pub(crate) fn is_coming(&self, now: Time, tag: Tag, number: u64) -> bool {
-        if !self.is_receiving(now) {
+        if !self.flow.downlink.is_receiving(now) {
             return false;
         }
         if self.list.origin_of(&tag).is_some_and(|origin| origin.is_offered(now, number)) {

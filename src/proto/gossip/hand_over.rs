@@ -35,10 +35,10 @@ impl Plumtree {
             peer: link.peer,
             known: link.known.clone(),
             sent: link.sent.clone(),
-            arrived_before: if self.uplink.awaits_receipt(conn) {
+            arrived_before: if self.flow.uplink.awaits_receipt(conn) {
                 Time::default()
             } else {
-                link.answered_ping
+                self.flow.downlink.link(conn)?.answered_ping
             },
             // With a short history, equal digests show nothing about older messages.
             synced_before: if link.history < MAX_AGE { 0 } else { link.backpressure.synced_before },
@@ -200,7 +200,7 @@ impl Plumtree {
         let due: Vec<u64> = due.collect();
         self.custody.open = Some(open);
 
-        let takes_offers = self.uplink.has(conn);
+        let takes_offers = self.flow.uplink.has(conn);
         if takes_offers {
             self.owe_lacking(turn.now, conn, &due, Debt::Offer);
         } else {

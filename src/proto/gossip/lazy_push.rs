@@ -154,22 +154,16 @@ impl Plumtree {
         first_gaps.map(|(first, _)| first).min()
     }
 
-    /// The longest round trip that a distance or a queue at this peer explains. A queue on all
-    /// links is this peer's own. A long one on a single link shows a neighbour that limps.
-    pub(super) fn healthy_round_trip(&self, distance: Duration) -> Duration {
-        let quickest = self.links.values().filter_map(|link| link.round_trip).min();
-        quickest.unwrap_or_default().max(distance) + MAX_DELAY
-    }
-
     /// The wait for a message that is expected over one of the links that are `chosen`. It is a few
     /// round trips of the slowest link. But a round trip counts only as far as the distance of the
     /// chosen links explains it, so that a neighbour that limps does not lengthen the wait.
     fn graft_delay(&self, chosen: impl Fn(Conn, &Link) -> bool) -> Duration {
         let links = self.links.iter().filter(|(conn, link)| chosen(**conn, link));
-        let distance = links.map(|(conn, _)| self.uplink.distance(*conn)).max().unwrap_or_default();
+        let distance =
+            links.map(|(conn, _)| self.flow.uplink.distance(*conn)).max().unwrap_or_default();
 
-        let slowest = self.links.values().filter_map(|link| link.round_trip).max();
-        let slowest = slowest.unwrap_or(FIRST_ROUND_TRIP).min(self.healthy_round_trip(distance));
+        let slowest = self.flow.downlink.slowest_round_trip().unwrap_or(FIRST_ROUND_TRIP);
+        let slowest = slowest.min(self.flow.downlink.healthy_round_trip(distance));
         let delay = slowest.saturating_mul(GRAFT_ROUND_TRIPS);
         delay.clamp(MIN_GRAFT_DELAY, MAX_GRAFT_DELAY)
     }
@@ -191,9 +185,9 @@ impl Plumtree {
             }
         }
 
-        let parent = self.tree.parent.and_then(|parent| self.links.get(&parent));
+        let parent = self.tree.parent.and_then(|parent| self.flow.downlink.link(parent));
         let is_parent_silent =
-            parent.is_none_or(|parent| now.since(parent.edge.last_push) > PARENT_SILENCE);
+            parent.is_none_or(|parent| now.since(parent.last_message) > PARENT_SILENCE);
         for (conn, wanted) in wants {
             self.send_wants(turn, conn, wanted);
 
@@ -217,7 +211,7 @@ impl Plumtree {
     /// Chooses the missing messages of an origin that are requested now, and the link for each.
     /// `delay` is a few round trips.
     fn take_due_requests(&mut self, now: Time, tag: Tag, delay: Duration) -> Vec<(Conn, Runs)> {
-        let is_answering = |conn| self.links.get(&conn).map(|link| link.inflow.is_answering(now));
+        let is_answering = |conn| self.flow.downlink.link(conn).map(|link| link.is_answering(now));
         self.missing.update(now, tag, self.list.seen(&tag), is_answering);
 
         // Nothing is requested while the origin's backlog here leaves no room.
@@ -229,7 +223,7 @@ impl Plumtree {
         // A prompt neighbour is asked first. Small differences are noise, and leave the order of
         // the announcements.
         let slowness = |conn| {
-            let round_trip = self.links.get(&conn).and_then(|link| link.round_trip);
+            let round_trip = self.flow.downlink.link(conn).and_then(|link| link.round_trip);
             round_trip.unwrap_or_default().as_millis() / MAX_DELAY.as_millis()
         };
         let under_way = self.under_way(now, &tag, None);
@@ -296,7 +290,7 @@ impl Plumtree {
             // them for their rate. With offers it sets the pace itself.
             if let Some(link) = link {
                 let is_behind_owed = link.owed.origins().contains_key(tag);
-                let takes_offers = self.uplink.has(conn);
+                let takes_offers = self.flow.uplink.has(conn);
                 let is_too_fast = takes_offers
                     && link.is_too_fast(turn.now, self.list.origin(index), takes_offers);
                 has_to_wait |= is_behind_owed || is_too_fast;
@@ -317,7 +311,7 @@ impl Plumtree {
         let is_bulk = link.takes_long_offers
             && positions.len() > 1
             && self.length_on_link(&positions) >= LARGE;
-        if has_to_wait || is_bulk || self.uplink.mode(turn.now, conn) == Mode::BackedUp {
+        if has_to_wait || is_bulk || self.flow.uplink.mode(turn.now, conn) == Mode::BackedUp {
             self.owe_lacking(turn.now, conn, &positions, Debt::Offer);
         } else {
             self.send_messages(turn, conn, &positions, false);
@@ -331,7 +325,7 @@ impl Plumtree {
         let wants_dropped =
             runs.first().is_some_and(|(first, _)| *first < self.list.lowest_held(index));
         if wants_dropped
-            && self.uplink.has(conn)
+            && self.flow.uplink.has(conn)
             && let Some(evicted) = self.list.evicted_of(turn.now, index, None)
         {
             turn.send(conn, Signal::Evicted(evicted));
@@ -374,7 +368,7 @@ impl Plumtree {
         for position in positions {
             let has_room =
                 !Bound::Answered.is_reached(sent, MAX_OFFERED) && bytes < MAX_ANSWER_BYTES;
-            if !has_room || self.uplink.is_congested(conn) {
+            if !has_room || self.flow.uplink.is_congested(conn) {
                 break;
             }
 

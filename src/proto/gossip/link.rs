@@ -12,7 +12,6 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::runs::BitWindow;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
-use crate::proto::flow::downlink::Inflow;
 use crate::proto::flow::uplink::OfferRoom;
 use crate::proto::flow::{SILENCE, WINDOW};
 use crate::proto::message::Tag;
@@ -45,7 +44,6 @@ pub(super) struct Link {
     pub announce: Vec<Announcement>,
     pub backpressure: Backpressure,
     pub owed: Owed,
-    pub inflow: Inflow,
     /// The origins whose offers over this link are left to the tree.
     pub awaited: SortedMap<Tag, Awaited>,
     /// Messages received over the link that their origins did not sign.
@@ -67,10 +65,15 @@ pub(super) struct Link {
     /// The last burst that was received, and the last one that was sent.
     pub received_burst: Option<Arc<Burst>>,
     pub sent_burst: Option<Arc<Burst>>,
+    pub shown: Shown,
+}
+
+/// Copies of two facts of flow control, which decide nothing here. They are only for the released
+/// `Plumtree::flow`, whose signature has no access to their owner.
+#[derive(Debug, Default)]
+pub(super) struct Shown {
+    pub is_congested: bool,
     pub round_trip: Option<Duration>,
-    /// Time of the last answer to a ping, and of that ping.
-    pub answered: Time,
-    pub answered_ping: Time,
 }
 
 /// Offered messages of one origin that this peer expects over the tree instead (`crossing`).
@@ -151,16 +154,6 @@ impl Link {
         self.owed.is_due(position) && !self.known.get(position)
     }
 
-    /// Whether offered messages are on their way over this link.
-    pub fn is_fetching(&self, now: Time) -> bool {
-        self.inflow.is_fetching(now, self.edge.last_push, self.round_trip.unwrap_or_default())
-    }
-
-    /// Whether offered or streamed payloads are on their way over this link.
-    pub fn is_receiving(&self, now: Time) -> bool {
-        self.is_fetching(now) || self.inflow.is_streaming(now, self.round_trip.unwrap_or_default())
-    }
-
     /// Whether a message was not pushed, and the other side may still lack it.
     pub fn has_not_fetched(&self, position: u64) -> bool {
         let is_withheld = self.backpressure.withheld.get(position) && !self.known.get(position);
@@ -178,8 +171,6 @@ pub(super) struct Edge {
     pub wants_push: bool,
     /// Time until which the other side pushes in place of a silent parent.
     pub grafted_until: Option<Time>,
-    /// Time at which the other side last sent a message.
-    pub last_push: Time,
 }
 
 /// A message to announce, unless the other side gets it first.

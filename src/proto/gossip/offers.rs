@@ -1,4 +1,4 @@
-//! Sends the messages that this peer owes (`owed`) as the windows of their links open (`uplink`).
+//! Sends the messages that this peer owes (`owed`) as the windows of their links open (`flow`).
 //!
 //! A short queue is pushed. A long one is offered, so that the neighbour takes only what it has
 //! room for, and what it does not get elsewhere (docs/design/slow-links.md).
@@ -68,7 +68,7 @@ impl Plumtree {
         let interval = newest.received().since(self.list.entry(before)?.received());
 
         let copies = self.links.values().filter(|link| link.sent.get(position)).count();
-        let transfer = self.uplink.last_transfer();
+        let transfer = self.flow.uplink.last_transfer();
         let can_fill_uplink = interval < transfer.took.saturating_mul(FILLING_COPIES);
         if copies < PROMPT_COPIES || !can_fill_uplink {
             return None;
@@ -84,7 +84,7 @@ impl Plumtree {
 
     /// Number of the messages that a link owes, and the bytes that are owed or unconfirmed.
     pub(crate) fn backlog_of(&self, conn: Conn) -> (usize, usize) {
-        let mut backlog = Amount { count: 0, bytes: self.uplink.under_way(conn) as usize };
+        let mut backlog = Amount { count: 0, bytes: self.flow.uplink.under_way(conn) as usize };
         for (tag, range) in self.links.get(&conn).into_iter().flat_map(|link| link.owed.origins()) {
             let owed = self.list.held_between(tag, range.numbers());
             backlog.count += owed.count;
@@ -115,7 +115,9 @@ impl Plumtree {
     /// Sends the owed messages that need no offer, over the links that have room.
     pub(crate) fn push_owed(&mut self, turn: &mut PeerTurn<'_>) {
         for conn in self.owing.iter().copied().collect::<Vec<_>>() {
-            while self.uplink.can_stream(conn) && !self.uplink.needs_offers(turn.now, conn) {
+            while self.flow.uplink.can_stream(conn)
+                && !self.flow.uplink.needs_offers(turn.now, conn)
+            {
                 let may_go_on = self.push_batch(turn, conn);
                 if !may_go_on {
                     break;
@@ -132,13 +134,13 @@ impl Plumtree {
         // A neighbour in another region may have requested a *stream*: it then takes large messages
         // without offers too.
         let now = turn.now;
-        let is_stream = self.uplink.is_stream(conn);
+        let is_stream = self.flow.uplink.is_stream(conn);
         let next = self.links.get_mut(&conn).and_then(|link| link.owed.next_origin(now, is_stream));
         let Some((tag, range)) = next else { return false };
 
         // The batches of a stream have a fixed limit. Small messages may exceed it by the link's
         // window.
-        let mut room = self.uplink.offer_room(conn);
+        let mut room = self.flow.uplink.offer_room(conn);
         if is_stream {
             room = OfferRoom { bytes: STREAM_BYTES, extra_for_small: room.bytes };
         }
@@ -171,7 +173,7 @@ impl Plumtree {
         // The bytes count against the link's window at once, so that the caller sees whether a
         // further batch fits.
         let sent = self.send_messages(turn, conn, &positions, false);
-        self.uplink.end_part(turn, &mut self.sent);
+        self.flow.uplink.end_part(turn, &mut self.sent);
         if let Some(link) = self.links.get_mut(&conn) {
             link.owed.skip_known(&self.list, &link.known, tag);
             link.owed.pause(&tag, now + pause);
@@ -198,7 +200,8 @@ impl Plumtree {
         while let Some(link) = self.links.get_mut(&conn)
             && let Some((tag, _)) = link.owed.next_origin(turn.now, true)
         {
-            if let Some(offer) = self.next_batch(turn, conn, tag, self.uplink.offer_room(conn)) {
+            if let Some(offer) = self.next_batch(turn, conn, tag, self.flow.uplink.offer_room(conn))
+            {
                 return self.send_offer(turn, conn, offer);
             }
         }
@@ -251,7 +254,7 @@ impl Plumtree {
     fn send_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, offer: Offer) {
         self.name_next_in_line(turn, conn, offer.tag);
         let bytes = offer.bytes as usize;
-        self.uplink.begin_offer(turn, Traffic::Messages, conn, bytes, is_batch(&offer));
+        self.flow.uplink.begin_offer(turn, Traffic::Messages, conn, bytes, is_batch(&offer));
         self.counters.announced += count_of(&offer.runs);
         turn.send(conn, Signal::Offer(offer));
     }
@@ -261,7 +264,7 @@ impl Plumtree {
     /// of progress.
     fn name_next_in_line(&self, turn: &mut PeerTurn<'_>, conn: Conn, offered: Tag) {
         let Some(link) = self.links.get(&conn) else { return };
-        if !link.takes_long_offers || !self.uplink.is_passed_over(turn.now, conn) {
+        if !link.takes_long_offers || !self.flow.uplink.is_passed_over(turn.now, conn) {
             return;
         }
 
@@ -313,7 +316,7 @@ impl Plumtree {
         if !fits_offer(wanted) || !fits_offer(declined) {
             return Err(Breach);
         }
-        self.uplink.set_intake(turn.now, conn, *intake);
+        self.flow.uplink.set_intake(turn.now, conn, *intake);
 
         let mut wanted_positions = self.positions_of(tag, wanted);
         let declined_positions = self.positions_of(tag, declined);
@@ -330,7 +333,7 @@ impl Plumtree {
         // that it was lost.
         wanted_positions.retain(|position| link.owes(*position) || !link.sent.get(*position));
         if wanted.is_empty() {
-            self.uplink.end_offer(turn.now, conn);
+            self.flow.uplink.end_offer(turn.now, conn);
         } else {
             // If most links of this peer are very slow, they carry one transfer at a time. A link
             // that has to wait for its turn gets no payloads now, and they are offered again.
@@ -339,11 +342,11 @@ impl Plumtree {
             // would count the bytes that it has requested, and take the empty transfer for a fast
             // one.
             let has_to_wait = link.takes_long_offers
-                && self.uplink.awaits_turn(turn.now, Traffic::Messages, conn);
+                && self.flow.uplink.awaits_turn(turn.now, Traffic::Messages, conn);
             if !has_to_wait {
                 self.send_messages(turn, conn, &wanted_positions, true);
             }
-            self.uplink.serve_offer(turn.now, Traffic::Messages, conn, Some(*serial));
+            self.flow.uplink.serve_offer(turn.now, Traffic::Messages, conn, Some(*serial));
         }
 
         // The sent and declined messages leave the queue at once, so that a publisher that waits

@@ -32,7 +32,7 @@ use super::authenticity::{Author, UnverifiedMessages};
 use super::bursts::OpenBurst;
 use super::custody::Custody;
 use super::delivered::{Arrival, Deliveries, Undelivered};
-use super::link::{Announcement, Backpressure, Edge, Link};
+use super::link::{Announcement, Backpressure, Edge, Link, Shown};
 use super::list::{MessageList, share_of};
 use super::logged::Logged;
 use super::missed::MissedMessages;
@@ -47,18 +47,16 @@ use crate::proto::base::bound::Bound;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::Flaw;
 use crate::proto::base::protocol_version::{Ability, ProtocolVersion};
-use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::runs::BitWindow;
 use crate::proto::base::signature::Signing;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::base::version_vector::VersionVector;
-use crate::proto::flow::downlink::{DownlinkRate, Inflow};
 use crate::proto::flow::outflow::Mode;
 use crate::proto::flow::payloads::Payloads;
 use crate::proto::flow::uplink::Uplink;
-use crate::proto::flow::{GOSSIP_BYTES, LARGE, MAX_DELAY, OpenPaths};
+use crate::proto::flow::{self, GOSSIP_BYTES, LARGE, MAX_DELAY, OpenPaths};
 use crate::proto::machine::config::{Overlay, PeerConfig};
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, Remote};
@@ -291,8 +289,7 @@ pub struct Plumtree {
     pub(super) links: SortedMap<Conn, Link>,
     pub(super) tree: TreePosition,
     pub(super) missing: Missing,
-    pub(crate) uplink: Uplink,
-    pub(super) downlink: DownlinkRate,
+    pub(crate) flow: flow::Flow,
     /// The links to which messages are owed.
     pub(super) owing: SortedSet<Conn>,
     /// The origins whose messages wait for their delivery.
@@ -301,8 +298,6 @@ pub struct Plumtree {
     pub(super) undelivered_at_trim: SortedMap<Tag, Undelivered>,
     /// Time for which this peer waits for a neighbour that defers every offer.
     pub(super) stall_limit: Duration,
-    /// Whether this peer lags (`peer::lag`).
-    pub(super) is_lagging: bool,
     /// The time until which the last comparisons have used up their share of the processor.
     pub(super) compared_until: Time,
     pub(super) missed: MissedMessages,
@@ -336,13 +331,11 @@ impl Plumtree {
             links: SortedMap::new(),
             tree: TreePosition::default(),
             missing: Missing::default(),
-            uplink: Uplink::default(),
-            downlink: DownlinkRate::default(),
+            flow: flow::Flow::default(),
             owing: SortedSet::new(),
             undelivered: SortedMap::new(),
             undelivered_at_trim: SortedMap::new(),
             stall_limit: Duration::MAX,
-            is_lagging: false,
             compared_until: Time::default(),
             missed: MissedMessages::default(),
             custody: Custody::default(),
@@ -423,8 +416,8 @@ impl Plumtree {
             since: link.since,
             pushes: link.edge.eager,
             parent: self.tree.parent == Some(conn),
-            congested: self.uplink.is_congested(conn),
-            round_trip: link.round_trip,
+            congested: link.shown.is_congested,
+            round_trip: link.shown.round_trip,
         })
     }
 
@@ -447,9 +440,7 @@ impl Plumtree {
         version: Option<ProtocolVersion>,
     ) {
         let has = |ability| version.is_some_and(|version| version.has(ability));
-        if has(Ability::TakesOffers) {
-            self.uplink.add(conn);
-        }
+        self.flow.link_up(conn, has(Ability::TakesOffers));
 
         // The bitmaps of the link are indexed by log position, and begin at the oldest held
         // message.
@@ -465,12 +456,7 @@ impl Plumtree {
                 guest: version.is_none(),
                 history: self.history,
                 comparison: Comparison::default(),
-                edge: Edge {
-                    eager: true,
-                    wants_push: true,
-                    grafted_until: None,
-                    last_push: Time::default(),
-                },
+                edge: Edge { eager: true, wants_push: true, grafted_until: None },
                 gathered: Vec::new(),
                 announce: Vec::new(),
                 backpressure: Backpressure {
@@ -479,7 +465,6 @@ impl Plumtree {
                     synced_before: start,
                 },
                 owed: Owed::new(&self.list),
-                inflow: Inflow::default(),
                 awaited: SortedMap::new(),
                 forged: 0,
                 unprovable: 0,
@@ -490,16 +475,14 @@ impl Plumtree {
                 takes_bursts: has(Ability::TakesBursts),
                 received_burst: None,
                 sent_burst: None,
-                round_trip: None,
-                answered: Time::default(),
-                answered_ping: Time::default(),
+                shown: Shown::default(),
             },
         );
     }
 
     pub(crate) fn link_down(&mut self, conn: Conn) {
         self.links.remove(&conn);
-        self.uplink.remove(conn);
+        self.flow.link_down(conn);
         self.missing.link_down(conn);
         self.owing.remove(&conn);
         self.timers.cancel(&PlumtreeTimer::Confirm(conn));
@@ -599,33 +582,18 @@ impl Plumtree {
         }
     }
 
-    /// Notes the answer to a ping, which has taken this long.
-    pub(crate) fn ping_answered(&mut self, now: Time, conn: Conn, took: Duration) {
+    /// Sets the round trip that the status of a link shows.
+    pub(crate) fn show_round_trip(&mut self, conn: Conn, round_trip: Option<Duration>) {
         if let Some(link) = self.links.get_mut(&conn) {
-            let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-            link.answered = now;
-            link.answered_ping = Time::from_micros(now.micros().saturating_sub(micros));
+            link.shown.round_trip = round_trip;
         }
-    }
-
-    pub(crate) fn set_round_trip(&mut self, conn: Conn, round_trip: RoundTrip) {
-        if let Some(least) = round_trip.least() {
-            self.uplink.set_round_trip(conn, least);
-        }
-        if let Some(link) = self.links.get_mut(&conn) {
-            link.round_trip = round_trip.smoothed();
-        }
-    }
-
-    /// Whether payloads are on their way from or to this peer, so that a ping may wait behind them.
-    pub(crate) fn is_busy(&self, now: Time) -> bool {
-        self.uplink.is_busy() || self.is_receiving(now)
     }
 
     /// Records that the queue of a link has filled up or emptied.
     pub(crate) fn set_congested(&mut self, conn: Conn, congested: bool) {
         if let Some(link) = self.links.get_mut(&conn) {
-            self.uplink.set_congested(conn, congested);
+            self.flow.uplink.set_congested(conn, congested);
+            link.shown.is_congested = congested;
             link.backpressure.own_push_budget = OWN_PUSH_BUDGET;
         }
     }
@@ -638,7 +606,7 @@ impl Plumtree {
         OpenPaths {
             eager: eager.map(|(conn, _)| *conn).collect(),
             all: links.map(|(conn, _)| *conn).collect(),
-            congested: self.uplink.congested().to_vec(),
+            congested: self.flow.uplink.congested().to_vec(),
         }
     }
 
@@ -646,8 +614,8 @@ impl Plumtree {
     fn takes_pushes(&self, now: Time, conn: Conn, link: &Link) -> bool {
         let is_of_tree = link.edge.eager || self.tree.parent == Some(conn);
         is_of_tree
-            && !self.uplink.is_congested(conn)
-            && self.uplink.mode(now, conn) != Mode::BackedUp
+            && !self.flow.uplink.is_congested(conn)
+            && self.flow.uplink.mode(now, conn) != Mode::BackedUp
     }
 
     /// Reports own messages that the list has dropped before a slow neighbour could request them.
@@ -722,7 +690,7 @@ impl Plumtree {
 
         // Small messages that were fetched as one large batch are passed on as one batch too.
         let bytes = gossip.payload.len();
-        let source = from.and_then(|conn| self.links.get(&conn));
+        let source = from.and_then(|conn| self.flow.downlink.link(conn));
         let message = NewMessage {
             from,
             tag,
@@ -731,7 +699,7 @@ impl Plumtree {
             bytes,
             is_unordered: entry
                 .is_some_and(|entry| entry.origin.unordered.contains(&gossip.number)),
-            is_of_batch: bytes < LARGE && source.is_some_and(|link| link.inflow.is_bulk(&tag)),
+            is_of_batch: bytes < LARGE && source.is_some_and(|link| link.is_bulk(&tag)),
         };
         let push = self.choose_links(turn, &message);
 
@@ -843,7 +811,7 @@ impl Plumtree {
 
             let is_parent = self.tree.parent == Some(*conn);
             let is_eager = link.edge.eager || is_parent;
-            match message.choose_way(turn, &mut self.uplink, *conn, link, is_eager, origin) {
+            match message.choose_way(turn, &mut self.flow.uplink, *conn, link, is_eager, origin) {
                 way @ (Way::Queue | Way::Offer) => {
                     let debt = if way == Way::Queue { Debt::Push } else { Debt::Offer };
                     // The message waits in the link's queue. If it has arrived in a batch, it waits
@@ -914,7 +882,7 @@ impl Plumtree {
     /// peer chooses another one. A parent that answers is only idle. In both cases the checks end.
     fn watch_parent(&mut self, turn: &mut PeerTurn<'_>) {
         let Some(conn) = self.tree.parent else { return };
-        let Some(link) = self.links.get(&conn) else { return };
+        let Some(link) = self.flow.downlink.link(conn) else { return };
         let round_trip = link.round_trip.unwrap_or_default();
 
         // The answer to the ping may wait behind a large message. So a parent whose payloads are

@@ -36,10 +36,9 @@ impl Plumtree {
         // earlier releases then.
         let own = self.list.origin_of(&self.author.tag());
         own.is_some_and(|own| own.is_at_earlier_rate(now))
-            && self
-                .links
-                .iter()
-                .any(|(conn, link)| !link.guest && !link.takes_bursts && !self.uplink.has(*conn))
+            && self.links.iter().any(|(conn, link)| {
+                !link.guest && !link.takes_bursts && !self.flow.uplink.has(*conn)
+            })
     }
 
     /// Publishes a message of this peer: adds it to the list, queues it for its delivery here, and

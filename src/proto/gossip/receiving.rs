@@ -77,18 +77,11 @@ impl Plumtree {
         (gossip, past): (Gossip, Option<VersionVector>),
         members: &impl KnownMembers,
     ) -> Result<(), Breach> {
-        let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
+        let Some(link) = self.links.get(&conn) else { return Ok(()) };
         let from = Remote { conn, addr: link.peer };
 
-        // Any message shows that the link works, even a duplicate.
-        link.edge.last_push = turn.now;
-
-        // A neighbour in another region may send large messages without offers (a *stream*). While
-        // they keep arriving, the link counts as busy with a transfer.
         let is_large = gossip.payload.len() >= LARGE;
-        if link.inflow.is_stream && is_large {
-            link.inflow.arriving = turn.now;
-        }
+        self.flow.downlink.message_arrived(turn.now, conn, is_large);
 
         // While small messages come often from the parent in the tree, a short silence shows that
         // it hangs. The timer checks for that.

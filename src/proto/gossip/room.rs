@@ -57,7 +57,7 @@ impl Plumtree {
     /// Decides which neighbours are left behind, and passes to the list which messages are still
     /// needed. It runs regularly while there is a backlog.
     pub(super) fn review_backlogs(&mut self, now: Time) {
-        let pace = self.uplink.pace(now);
+        let pace = self.flow.pace(now);
         self.stall_limit = MAX_STALL + pace.duration_of(MAX_BYTES_OF_PEER / 2);
         for (conn, link) in &mut self.links {
             if self.owing.contains(conn) && pace.is_slow(*conn) {
@@ -230,7 +230,7 @@ impl Plumtree {
         // Some neighbour lacks it. That one may seem slow only because this peer's own uplink is,
         // so the message is safe only once a neighbour that is not slow has it. A guest does not
         // count, because it may be gone before the message has arrived.
-        let pace = self.uplink.pace(now);
+        let pace = self.flow.pace(now);
         let mut fast =
             self.links.iter().filter(|(conn, link)| !link.guest && !pace.is_slow(**conn));
         !fast.any(|(_, link)| link.known.get(position))

@@ -49,7 +49,7 @@ impl PeerMachine {
         // An eager link belongs to the tree, and normally gets pushes. It gets offers while too
         // much is under way on it, or while its neighbour lacks earlier writes.
         let is_eager = self.gossip.flow(conn).is_some_and(|flow| flow.pushes || flow.parent);
-        let is_backed_up = self.gossip.uplink.mode(now, conn) == Mode::BackedUp;
+        let is_backed_up = self.gossip.flow.uplink.mode(now, conn) == Mode::BackedUp;
         let is_catching_up = is_eager && writes > 0 && self.replica.needs_offers(conn);
         let mode = if is_backed_up || is_catching_up {
             "offered"
@@ -120,18 +120,18 @@ impl PeerMachine {
         // defers it if too many messages wait for their delivery here, so it first gets their
         // present state.
         self.share_undelivered();
-        let had_signals = self.gossip.uplink.has(conn);
+        let had_signals = self.gossip.flow.uplink.has(conn);
         let turn = &mut self.cx.turn();
         let result = self.gossip.on_signal(turn, conn, signal);
 
         // Only some builds with protocol version 10 understand offers. A neighbour's first signal
         // shows that it does, so the replica can offer it writes from now on.
-        if !had_signals && self.gossip.uplink.has(conn) {
+        if !had_signals && self.gossip.flow.uplink.has(conn) {
             self.replica.offer_to(turn, conn);
         }
 
         // The signal may have begun or ended a stream, over which writes are sent without offers.
-        self.replica.set_stream(conn, self.gossip.uplink.is_stream(conn));
+        self.replica.set_stream(conn, self.gossip.flow.uplink.is_stream(conn));
         result
     }
 
@@ -146,7 +146,7 @@ impl PeerMachine {
     pub(super) fn round_trip_measured(&mut self, link: Remote, took: Duration) {
         let now = self.cx.now();
         let is_quiet = self.pings.is_quiet(now, link.conn, took);
-        self.gossip.ping_answered(now, link.conn, took);
+        self.gossip.flow.downlink.ping_answered(now, link.conn, took);
         self.replica.ping_answered(&mut self.cx.turn(), link.conn, took);
 
         // If the link's round trip has become longer, the neighbour is sent the new value. The
@@ -173,7 +173,8 @@ impl PeerMachine {
         let result = change(&mut estimate);
         let least = estimate.least()?;
 
-        self.gossip.set_round_trip(link.conn, estimate);
+        self.gossip.flow.set_round_trip(link.conn, estimate);
+        self.gossip.show_round_trip(link.conn, estimate.smoothed());
         self.tree.set_round_trip(cx, link, least);
         cx.limits.set_round_trip(cx.now(), link.addr, least);
         self.overlay.set_round_trip(cx, link.addr, estimate);
@@ -261,12 +262,13 @@ impl PeerMachine {
         let conn = link.conn;
         match &message {
             ReplicaMessage::Exchange(Exchange::Decline(_)) => {
-                self.gossip.uplink.end_offer(self.cx.now(), conn)
+                self.gossip.flow.uplink.end_offer(self.cx.now(), conn)
             }
             // The accepted writes go in a frame that fits the rate of the link. It is sized only
             // now, because that rate may have become known while the offer waited behind payloads.
             ReplicaMessage::Exchange(Exchange::Accept(_)) => {
-                self.replica.fit_frame(conn, self.gossip.uplink.frame_bytes(self.cx.now(), conn));
+                self.replica
+                    .fit_frame(conn, self.gossip.flow.uplink.frame_bytes(self.cx.now(), conn));
             }
             ReplicaMessage::Exchange(Exchange::Offer(_)) => self.rate_source_of_writes(link),
             // The neighbour requests a new snapshot. The replica sends only a few at a time, but
@@ -292,13 +294,13 @@ impl PeerMachine {
     /// Passes the replica what it needs to accept or decline a neighbour's offer of writes: when
     /// the link was last fast, and how long to wait for a better source.
     fn rate_source_of_writes(&mut self, Remote { conn, addr: peer }: Remote) {
-        self.replica.note_fast(conn, self.gossip.last_fast(conn));
+        self.replica.note_fast(conn, self.gossip.flow.downlink.last_fast(conn));
 
         // A new replica that knows no rates yet would fetch a whole snapshot from a slow member.
         let is_avoided =
             self.cx.is_starting && self.cx.is_slow(&peer) && !self.replica.knows_rate(conn);
         let patience = self.gossip.patience(conn).or(is_avoided.then_some(PATIENCE));
-        self.replica.set_patience(conn, patience, self.gossip.uplink.round_trips(conn));
+        self.replica.set_patience(conn, patience, self.gossip.flow.uplink.round_trips(conn));
     }
 
     /// Ends a turn: counts the payloads that it has sent, and uses the room that is left on the
@@ -309,9 +311,9 @@ impl PeerMachine {
         // room.
         let gossip = &mut self.gossip;
         let turn = &mut self.cx.turn();
-        gossip.uplink.count(turn.now, &mut gossip.sent);
-        gossip.uplink.count(turn.now, self.replica.sent());
-        gossip.uplink.send_marks(turn);
+        gossip.flow.uplink.count(turn.now, &mut gossip.sent);
+        gossip.flow.uplink.count(turn.now, self.replica.sent());
+        gossip.flow.uplink.send_marks(turn);
 
         if self.cx.own.is_leaving() {
             return;
@@ -340,17 +342,17 @@ impl PeerMachine {
         let replica = &mut self.replica;
 
         // These payloads are sent without asking: writes over long links, and queued messages.
-        replica.feed_streams(turn, &mut gossip.uplink);
+        replica.feed_streams(turn, &mut gossip.flow.uplink);
         gossip.push_owed(turn);
 
         // The others are first *offered*, and sent if the neighbour accepts. The uplink chooses the
         // link for each offer, and alternates between messages and writes.
         loop {
             let owing = gossip.owing_links().chain(replica.owing_links());
-            match gossip.uplink.next_offer(turn.now, owing) {
+            match gossip.flow.next_offer(turn.now, owing) {
                 NextOffer::Now(Traffic::Messages, conn, _) => gossip.make_offer(turn, conn),
                 NextOffer::Now(Traffic::Writes, conn, window) => {
-                    replica.make_offer(turn, &mut gossip.uplink, conn, window)
+                    replica.make_offer(turn, &mut gossip.flow.uplink, conn, window)
                 }
                 NextOffer::Wait(at) => return at,
             }
@@ -364,7 +366,7 @@ impl PeerMachine {
             Some(Session::Neighbour(peer)) => {
                 self.overlay.mark_received(&mut self.cx, &peer);
                 self.silence.reset(now);
-                self.gossip.arriving(now, conn, self.replica.is_source(conn));
+                self.gossip.flow.downlink.part_arrived(now, conn, self.replica.is_source(conn));
                 self.replica.arriving(now, conn, bytes);
                 self.pings.part_arrived(&mut self.cx, conn);
             }

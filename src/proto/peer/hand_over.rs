@@ -267,7 +267,7 @@ impl HandOver {
             // Before version 12, a peer answers no such question, and closes its links when it
             // begins to stop. So a pong shows that it stays, and a receipt shows which payloads
             // have reached it.
-            own.gossip.uplink.request_receipt(&mut cx.turn(), conn);
+            own.gossip.flow.uplink.request_receipt(&mut cx.turn(), conn);
             ping(cx, vec![conn]);
         }
     }

@@ -89,7 +89,7 @@ impl PeerMachine {
         self.gossip.set_congested(conn, false);
 
         // Only a link without offers has left messages out meanwhile.
-        if !self.gossip.uplink.has(conn) {
+        if !self.gossip.flow.uplink.has(conn) {
             self.gossip.begin_sync(&mut self.cx.turn(), conn, true);
         }
 
@@ -495,7 +495,7 @@ impl PeerMachine {
             // without asking first. So a peer that is still receiving declines, or it would get
             // messages twice.
             Base(Message::AntiEntropy(AntiEntropy::Digest { .. }))
-                if self.gossip.is_receiving(cx.now()) =>
+                if self.gossip.flow.downlink.is_receiving(cx.now()) =>
             {
                 cx.turn().send(conn, Envelope::SyncDeclined);
                 self.close_on_purpose(conn);
@@ -754,14 +754,15 @@ impl PeerMachine {
         // The ping shows the queue in the direction from the neighbour, in which receipts wait too.
         let cx = &mut self.cx;
         self.pings.ping_received(cx.now(), conn, number);
-        self.gossip.uplink.set_return_delay(conn, self.pings.last_delay(conn));
+        self.gossip.flow.uplink.set_return_delay(conn, self.pings.last_delay(conn));
 
         let (mut turn, clocks) = cx.turn_with_clocks();
         clocks.observe_ping(&mut turn, peer, number);
         turn.note(Severity::Debug, "ping received", vec![("from", peer.to_string())]);
 
         // The pong may wait behind payloads. The neighbour must not take that wait for distance.
-        if self.gossip.is_busy(cx.now()) && cx.connections.has(conn, Ability::TakesDelayHints) {
+        if self.gossip.flow.is_busy(cx.now()) && cx.connections.has(conn, Ability::TakesDelayHints)
+        {
             cx.turn().send(conn, Signal::Busy);
         }
         cx.turn().send(conn, Message::Pong(number));

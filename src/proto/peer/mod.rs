@@ -674,7 +674,12 @@ impl PeerMachine {
         debug_assert!(cx.neighbours.len() <= cx.config.topology.max_links, "too many links");
         debug_assert_eq!(self.authority.seeds().is_some(), cx.config.network.has_seeds());
         debug_assert!(
-            self.gossip.uplink.congested().iter().all(|conn| self.gossip.flow(*conn).is_some()),
+            self.gossip
+                .flow
+                .uplink
+                .congested()
+                .iter()
+                .all(|conn| self.gossip.flow(*conn).is_some()),
             "a link that has ended counts as congested"
         );
         debug_assert!(!cx.neighbours.contains_key(&cx.me()), "a peer is its own neighbour");
@@ -815,12 +820,12 @@ impl PeerMachine {
         // Each part checks for what is overdue: a neighbour's message, a receipt for payloads, or a
         // neighbour's registration with the seeds.
         self.detector.watch_silent_neighbours(cx);
-        self.gossip.uplink.repeat_marks(&mut cx.turn());
+        self.gossip.flow.uplink.repeat_marks(&mut cx.turn());
         self.silence.check(cx, &self.authority);
         self.overlay.unlink_unregistered(cx);
         self.authority.ping_round(cx, &mut self.detector);
 
-        self.pings.wake(cx, self.gossip.is_busy(cx.now()));
+        self.pings.wake(cx, self.gossip.flow.is_busy(cx.now()));
 
         // Hub and full overlays save messages, so they leave out the probe of a random member.
         if cx.is_scale_free() {

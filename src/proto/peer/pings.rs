@@ -134,8 +134,9 @@ impl Pings {
 
             // A ping shows the true round trip only if neither it nor its pong can wait behind
             // payloads.
-            let are_links_empty = !waits.iter().any(|wait| gossip.uplink.is_link_busy(wait.conn));
-            if are_links_empty && !gossip.is_receiving(cx.now()) {
+            let are_links_empty =
+                !waits.iter().any(|wait| gossip.flow.uplink.is_link_busy(wait.conn));
+            if are_links_empty && !gossip.flow.downlink.is_receiving(cx.now()) {
                 self.quiet_ping = Some(cx.now());
                 ping(cx, waits.iter().map(|wait| wait.conn).collect());
             }
@@ -147,7 +148,7 @@ impl Pings {
             }
         }
 
-        gossip.uplink.hold_back(waits.iter().map(|wait| wait.conn).collect());
+        gossip.flow.uplink.hold_back(waits.iter().map(|wait| wait.conn).collect());
         waits.iter().map(|wait| wait.until).min()
     }
 

@@ -320,7 +320,7 @@ impl PeerMachine {
     /// Updates which links lead to other regions, and chooses the parent in the tree of gossip.
     fn choose_parent(&mut self) {
         let far = if self.cx.is_scale_free() { self.cx.neighbours.far_links() } else { Vec::new() };
-        self.gossip.uplink.set_far(&far);
+        self.gossip.flow.uplink.set_far(&far);
         self.tree.choose_parent(&mut self.cx, &mut self.gossip);
     }
 

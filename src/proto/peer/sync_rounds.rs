@@ -86,7 +86,7 @@ impl SyncRounds {
         // lacks without asking first. So a peer that is still receiving dials none, or it would get
         // messages twice.
         let wants_random_partner = wants_random_partner(cx, detector);
-        let is_busy = gossip.is_receiving(cx.now()) || cx.is_behind_neighbours();
+        let is_busy = gossip.flow.downlink.is_receiving(cx.now()) || cx.is_behind_neighbours();
         let has_called = wants_random_partner && !is_busy && call_random_member(cx, detector);
         let random_partners = usize::from(has_called);
 

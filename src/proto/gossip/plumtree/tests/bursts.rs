@@ -178,7 +178,7 @@ fn a_message_with_a_wrong_signature_of_its_own_is_not_sent_once_another_burst_hi
 #[test]
 fn a_peer_of_an_earlier_release_is_pushed_no_more_than_it_accepts() {
     let (mut origin, _) = peer(1, &[NEW, OLD]);
-    origin.plumtree.uplink.add(OLD);
+    origin.plumtree.flow.uplink.add(OLD);
     (0..3_200).for_each(|_| origin.publish(10));
     assert_eq!(origin.pushed(NEW), 3_200);
     assert!((100..500).contains(&origin.pushed(OLD)), "{}", origin.pushed(OLD));
@@ -189,6 +189,6 @@ fn a_publisher_keeps_to_the_rate_of_a_neighbour_that_takes_no_offers() {
     let (mut origin, _) = peer(1, &[NEW, OLD]);
     (0..501).for_each(|_| origin.publish(10));
     assert!(origin.plumtree.is_over_rate(origin.now));
-    origin.plumtree.uplink.add(OLD);
+    origin.plumtree.flow.uplink.add(OLD);
     assert!(!origin.plumtree.is_over_rate(origin.now));
 }
