@@ -364,7 +364,7 @@ impl Flow {
         let is_request_queued = !link.is_arriving(now)
             && link.round_trip > Some(self.downlink.healthy_round_trip(self.uplink.distance(conn)));
         let mut others = self.downlink.links.iter().filter(|(other, _)| **other != conn);
-        is_request_queued || others.any(|(_, other)| link.is_behind(now, &other))
+        is_request_queued || others.any(|(_, other)| link.is_behind(now, other))
     }
 
     /// Whether a further fetch over this link would only slow down those that are under way.
@@ -376,7 +376,7 @@ impl Flow {
         let long = self.downlink.links.iter().filter(|(other, link)| {
             let limit = MAX_DELAY + self.uplink.round_trips(**other);
             let is_long = link.fetches.front().is_some_and(|fetch| now.since(fetch.since) > limit);
-            is_long && link.is_fetching(now) && !link.is_much_slower_than(now, &offering)
+            is_long && link.is_fetching(now) && !link.is_much_slower_than(now, offering)
         });
         offering.fetches.len() >= MAX_FETCHES_OF_LINK || long.count() >= MAX_LONG_FETCHES
     }

@@ -14,8 +14,8 @@ use super::owed::{MAX_OFFERED, fits_offer};
 use super::plumtree::{Plumtree, PlumtreeTimer};
 use crate::proto::base::runs::{count_of, without};
 use crate::proto::base::time::Time;
-use crate::proto::flow::downlink::Fetch;
-use crate::proto::flow::{GOSSIP_BYTES, LARGE};
+use crate::proto::flow::downlink::{Downlink, Fetch};
+use crate::proto::flow::{Flow, GOSSIP_BYTES, LARGE};
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::id::tag;
@@ -28,6 +28,7 @@ impl Plumtree {
     pub(crate) fn on_signal(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
         conn: Conn,
         signal: Signal,
     ) -> Result<(), Breach> {
@@ -35,26 +36,29 @@ impl Plumtree {
             return Ok(());
         }
         // Any signal shows that the neighbour understands signals, and so takes offers.
-        self.flow.uplink.add(conn);
+        flow.uplink.add(conn);
 
         match signal {
             // `Hello` has no further content. The peer handles `Busy` and `RoundTrip` itself. Only
             // earlier releases send `Fetching`, which is ignored.
             Signal::Hello | Signal::Busy | Signal::RoundTrip(_) | Signal::Fetching(..) => {}
             // The neighbour wants large payloads without offers, or no longer does.
-            Signal::Stream(is_wanted) => self.flow.uplink.set_stream(conn, is_wanted),
+            Signal::Stream(is_wanted) => flow.uplink.set_stream(conn, is_wanted),
             // A mark follows payloads, so those have arrived. The receipt confirms that, and
             // reports how fast this peer can take more (`intake`).
             Signal::Mark { serial, served } => {
-                self.end_fetches(turn.now, conn, served);
-                turn.send(conn, Signal::Receipt(serial, self.intake(turn.now, conn)));
+                self.end_fetches(turn.now, flow, conn, served);
+                turn.send(
+                    conn,
+                    Signal::Receipt(serial, self.intake(turn.now, &flow.downlink, conn)),
+                );
             }
             Signal::Receipt(serial, intake) => {
-                self.flow.uplink.confirm(turn.now, conn, serial);
-                self.flow.uplink.set_intake(turn.now, conn, intake);
+                flow.uplink.confirm(turn.now, conn, serial);
+                flow.uplink.set_intake(turn.now, conn, intake);
             }
-            Signal::Offer(offer) => return self.on_offer(turn, conn, &offer),
-            Signal::Answer(answer) => return self.on_answer(turn, conn, &answer),
+            Signal::Offer(offer) => return self.on_offer(turn, flow, conn, &offer),
+            Signal::Answer(answer) => return self.on_answer(turn, &mut flow.uplink, conn, &answer),
             // The neighbour has dropped messages. They are reported as missed unless another one
             // sends them.
             Signal::Evicted(evicted) => {
@@ -70,32 +74,37 @@ impl Plumtree {
 
     /// Sets whether this peer lags. It then asks for offers, because pushes may bring a payload
     /// over each of its links.
-    pub(crate) fn set_lagging(&mut self, turn: &mut PeerTurn<'_>, is_lagging: bool) {
-        let begins_to_lag = is_lagging && !self.flow.downlink.is_lagging;
-        self.flow.downlink.is_lagging = is_lagging;
+    pub(crate) fn set_lagging(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        downlink: &mut Downlink,
+        is_lagging: bool,
+    ) {
+        let begins_to_lag = is_lagging && !downlink.is_lagging;
+        downlink.is_lagging = is_lagging;
 
         // A receipt carries that request. One is sent at once, because the next mark may wait
         // behind many seconds of pushes. Its serial 0 confirms no mark.
         if begins_to_lag {
             for (conn, _) in self.links.iter().filter(|(_, link)| link.takes_long_offers) {
-                turn.send(*conn, Signal::Receipt(0, self.intake(turn.now, *conn)));
+                turn.send(*conn, Signal::Receipt(0, self.intake(turn.now, downlink, *conn)));
             }
         }
     }
 
     /// The report for a neighbour of how fast this peer fetches, and whether it wants offers
     /// instead of pushes.
-    fn intake(&self, now: Time, conn: Conn) -> Intake {
+    fn intake(&self, now: Time, downlink: &Downlink, conn: Conn) -> Intake {
         // Short offers would carry less over a long link than pushes, so the lag would never end.
-        let lags = self.flow.downlink.is_lagging
-            && self.links.get(&conn).is_some_and(|link| link.takes_long_offers);
+        let lags =
+            downlink.is_lagging && self.links.get(&conn).is_some_and(|link| link.takes_long_offers);
         let is_backlogged = lags || self.is_backlogged(now, conn);
-        Intake { rate: self.flow.downlink.rate().unwrap_or(0), is_backlogged }
+        Intake { rate: downlink.rate().unwrap_or(0), is_backlogged }
     }
 
     /// Ends the fetches over a link that the neighbour has served: those up to the serial `served`.
-    fn end_fetches(&mut self, now: Time, conn: Conn, served: u64) {
-        self.flow.end_fetches(now, conn, served, |fetch| {
+    fn end_fetches(&mut self, now: Time, flow: &mut Flow, conn: Conn, served: u64) {
+        flow.end_fetches(now, conn, served, |fetch| {
             // The queues of the other links were paused, so that this batch of small messages is
             // passed on in one offer. It is whole now, so those pauses end `now`.
             if fetch.is_bulk {
@@ -113,6 +122,7 @@ impl Plumtree {
     fn on_offer(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
         conn: Conn,
         offer: &Offer,
     ) -> Result<(), Breach> {
@@ -131,14 +141,14 @@ impl Plumtree {
             link.known.set(position);
         }
 
-        let Some(serial) = self.flow.downlink.begin_answer(now, conn) else { return Ok(()) };
+        let Some(serial) = flow.downlink.begin_answer(now, conn) else { return Ok(()) };
 
         // This peer needs the messages that it has never had, unless they are on their way over
         // another link.
         let is_own = *tag == self.author.tag();
         let lacking =
             if is_own { Runs::new() } else { self.list.seen(tag).lacking(runs).collect() };
-        let needed = without(&lacking, &self.under_way(now, tag, Some(conn)));
+        let needed = without(&lacking, &self.under_way(now, flow, tag, Some(conn)));
         let first_needed = needed.first().map(|(first, _)| *first);
 
         // If this peer lacks messages that the neighbour has dropped, they are reported as missed
@@ -150,7 +160,7 @@ impl Plumtree {
         // The offer names only the sum of its bytes, so each message is assumed to have the average
         // cost.
         let cost = (offer.bytes / count_of(runs).max(1)).min(cost_of(MAX_PAYLOAD) as u64) as usize;
-        let wanted = self.choose_wanted(now, conn, *tag, &needed, cost);
+        let wanted = self.choose_wanted(now, flow, conn, *tag, &needed, cost);
 
         // If the messages that are on their way from others fail to arrive, they can be requested
         // from this neighbour.
@@ -164,16 +174,14 @@ impl Plumtree {
             "a peer requests more messages than it has room for"
         );
         if count > 0 {
-            self.flow
-                .downlink
-                .begin_fetch(conn, new_fetch(serial, now, *tag, wanted.clone(), cost));
+            flow.downlink.begin_fetch(conn, new_fetch(serial, now, *tag, wanted.clone(), cost));
             self.counters.wants += count as u64;
         }
 
         // If this peer has all offered messages, it also declines the next ones that it has, which
         // saves further offers. The answer also reports how fast it can take payloads.
         let declined = self.seen_beyond(conn, offer).unwrap_or_else(|| without(runs, &needed));
-        let intake = self.intake(now, conn);
+        let intake = self.intake(now, &flow.downlink, conn);
         turn.send(conn, Signal::Answer(Answer { tag: *tag, serial, intake, wanted, declined }));
         Ok(())
     }
@@ -183,21 +191,22 @@ impl Plumtree {
     fn choose_wanted(
         &mut self,
         now: Time,
+        flow: &Flow,
         conn: Conn,
         tag: Tag,
         needed: &Runs,
         cost: usize,
     ) -> Runs {
         // This comes first, because an offer without needed messages ends a wait for the tree.
-        let is_left_to_tree = self.leaves_to_tree(now, conn, tag, needed);
+        let is_left_to_tree = self.leaves_to_tree(now, flow, conn, tag, needed);
 
         let Some((first, _)) = needed.first() else { return Runs::new() };
         self.list.note_offered(now, &tag, *first);
 
-        if is_left_to_tree || self.flow.is_downlink_busy(now, conn) {
+        if is_left_to_tree || flow.is_downlink_busy(now, conn) {
             return Runs::new();
         }
-        self.fetchable(now, &tag, needed, cost)
+        self.fetchable(now, flow, &tag, needed, cost)
     }
 
     /// The messages to decline if this peer has seen all offered ones, and the next ones too: one
@@ -222,12 +231,18 @@ impl Plumtree {
 
     /// The numbers of an origin that are on their way, over any link but `except`. The runs ascend,
     /// and may overlap.
-    pub(super) fn under_way(&self, now: Time, tag: &Tag, except: Option<Conn>) -> Runs {
+    pub(super) fn under_way(
+        &self,
+        now: Time,
+        flow: &Flow,
+        tag: &Tag,
+        except: Option<Conn>,
+    ) -> Runs {
         // A request after an announcement counts only while its answer seems to arrive.
         let requested = self.missing.requested(tag).filter(|(conn, _)| {
-            self.flow.downlink.link(*conn).is_some_and(|link| link.is_answering(now))
+            flow.downlink.link(*conn).is_some_and(|link| link.is_answering(now))
         });
-        let fetched = self.flow.fetches_of(now, tag).map(|(conn, fetch)| (conn, &fetch.runs));
+        let fetched = flow.fetches_of(now, tag).map(|(conn, fetch)| (conn, &fetch.runs));
 
         let mut runs: Runs = fetched
             .chain(requested)
@@ -242,14 +257,14 @@ impl Plumtree {
     /// The lowest of the `needed` messages that this peer can request now. They have to fit the
     /// room that is left for their origin's messages that wait to be passed on or delivered. And
     /// they must not exceed the origin's rate limit. Each takes `cost` bytes of that room.
-    fn fetchable(&self, now: Time, tag: &Tag, needed: &Runs, cost: usize) -> Runs {
+    fn fetchable(&self, now: Time, flow: &Flow, tag: &Tag, needed: &Runs, cost: usize) -> Runs {
         // The list also limits the number of messages, so even an empty one takes some room.
         let least_cost = share_of(0);
 
         // The fetches under way will take their part of the room and of the rate.
         let mut reserved = 0;
         let mut within_rate = self.list.within_rate(now, tag);
-        for (_, fetch) in self.flow.fetches_of(now, tag) {
+        for (_, fetch) in flow.fetches_of(now, tag) {
             let count = count_of(&fetch.runs);
             reserved += fetch.bytes.max(count as usize * least_cost);
             within_rate = within_rate.saturating_sub(count);

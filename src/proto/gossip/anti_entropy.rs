@@ -38,6 +38,7 @@ use super::room::lowest_of;
 use crate::proto::base::sorted::{SortedMap, sort};
 use crate::proto::base::time::Time;
 use crate::proto::flow::LARGE;
+use crate::proto::flow::uplink::Uplink;
 use crate::proto::machine::Conn;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::turn::PeerTurn;
@@ -105,13 +106,13 @@ impl Plumtree {
 
     /// Sends a follow-up digest, because one round may not have sent all missing messages. None is
     /// sent while earlier messages still wait for this link.
-    pub(super) fn confirm_sync(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
+    pub(super) fn confirm_sync(&mut self, turn: &mut PeerTurn<'_>, uplink: &Uplink, conn: Conn) {
         if self.postpone_sync(turn.now, PlumtreeTimer::Confirm(conn)) {
             return;
         }
 
         let Some(link) = self.links.get_mut(&conn) else { return };
-        let is_busy = self.flow.uplink.is_congested(conn) || self.owing.contains(&conn);
+        let is_busy = uplink.is_congested(conn) || self.owing.contains(&conn);
         if is_busy || link.comparison.confirmations >= MAX_CONFIRMATIONS {
             return;
         }
@@ -265,6 +266,7 @@ impl Plumtree {
     pub(crate) fn on_sync_ranges(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        uplink: &Uplink,
         conn: Conn,
         ranges: &Ranges,
     ) -> Result<(), Breach> {
@@ -281,7 +283,7 @@ impl Plumtree {
         // milliseconds from which the other side wants no messages, or 0 if it has no such limit.
         let Findings { lacking, reply, cut, .. } = self.compare_step(turn.now, conn, ranges);
         let max_age = (ranges.floor > 0).then(|| Duration::from_millis(ranges.floor));
-        let lacking = self.sendable(turn.now, conn, lacking, &question, max_age);
+        let lacking = self.sendable(turn.now, uplink, conn, lacking, &question, max_age);
 
         let is_over = !reply.is_question();
         if !reply.is_empty() {
@@ -293,12 +295,12 @@ impl Plumtree {
 
         // Many messages, or those that were sent before, are offered, so that the other side can
         // decline them.
-        let is_offered = self.must_offer_lacking(conn, &lacking);
+        let is_offered = self.must_offer_lacking(uplink, conn, &lacking);
         let sent = if is_offered {
             self.owe_lacking(turn.now, conn, &lacking, Debt::Repair);
             lacking.len()
         } else {
-            self.send_messages(turn, conn, &lacking, true)
+            self.send_messages(turn, uplink, conn, &lacking, true)
         };
         self.counters.sync.sent += sent as u64;
         if let Some(link) = self.links.get_mut(&conn) {
@@ -366,8 +368,8 @@ impl Plumtree {
     /// Whether the messages that a comparison has found lacking are offered, and not sent at once.
     /// The receiver can decline an offer: other neighbours may find the same messages missing, and
     /// it may have dropped those that it got before.
-    fn must_offer_lacking(&self, conn: Conn, lacking: &[u64]) -> bool {
-        if !self.flow.uplink.has(conn) {
+    fn must_offer_lacking(&self, uplink: &Uplink, conn: Conn, lacking: &[u64]) -> bool {
+        if !uplink.has(conn) {
             return false;
         }
 
@@ -396,6 +398,7 @@ impl Plumtree {
     pub(super) fn sendable(
         &mut self,
         now: Time,
+        uplink: &Uplink,
         conn: Conn,
         mut lacking: Vec<u64>,
         question: &PendingQuestion,
@@ -418,11 +421,11 @@ impl Plumtree {
         let mut resent = 0;
         lacking.retain(|position| {
             let Some(entry) = self.list.entry(*position) else { return false };
-            if self.has_to_wait(now, conn, link, &entry, &first_withheld) {
+            if self.has_to_wait(now, uplink, conn, link, &entry, &first_withheld) {
                 return false;
             }
             if !link.sent.get(*position) {
-                return !self.is_left_to_gossip(now, conn, link, &entry);
+                return !self.is_left_to_gossip(now, uplink, conn, link, &entry);
             }
 
             // The message was sent before. It is lost only if it was sent before the question, and
@@ -466,6 +469,7 @@ impl Plumtree {
     fn has_to_wait(
         &self,
         now: Time,
+        uplink: &Uplink,
         conn: Conn,
         link: &Link,
         entry: &HeldMessage<'_>,
@@ -485,7 +489,7 @@ impl Plumtree {
         // An earlier release has a lower rate limit for each origin, and might refuse the message.
         // If it takes no offers, it cannot set the pace itself. So the message waits while it is so
         // recent that gossip may still deliver it.
-        let takes_offers = self.flow.uplink.has(conn);
+        let takes_offers = uplink.has(conn);
         !takes_offers
             && link.is_too_fast(now, self.list.origin(entry.origin_index()), takes_offers)
             && !is_settled(now, entry)
@@ -496,6 +500,7 @@ impl Plumtree {
     fn is_left_to_gossip(
         &self,
         now: Time,
+        uplink: &Uplink,
         conn: Conn,
         link: &Link,
         entry: &HeldMessage<'_>,
@@ -509,7 +514,7 @@ impl Plumtree {
         // then of no use: the other side has dropped this message, or it is on its way. If it is
         // really missing, the next message shows the gap, and the other side requests it.
         let origin = entry.origin_index();
-        let takes_offers = self.flow.uplink.has(conn);
+        let takes_offers = uplink.has(conn);
         let is_flooded =
             takes_offers && self.list.has_turned_over(origin, now.saturating_sub(EXPIRE_INTERVAL));
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::link::Awaited;
 use super::plumtree::Plumtree;
 use crate::proto::base::time::Time;
-use crate::proto::flow::PATIENCE;
+use crate::proto::flow::{Flow, PATIENCE};
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::signal::Signal;
@@ -23,11 +23,11 @@ const MAX_AWAITED: usize = 256;
 
 impl Plumtree {
     /// Requests streams over the far links of the tree, and ends the others.
-    pub(super) fn update_streams(&mut self, turn: &mut PeerTurn<'_>) {
+    pub(super) fn update_streams(&mut self, turn: &mut PeerTurn<'_>, flow: &mut Flow) {
         for (conn, link) in &self.links {
             let is_of_tree = link.edge.eager || self.tree.parent == Some(*conn);
-            let wants_stream = is_of_tree && self.flow.uplink.is_far(*conn);
-            let has_changed = self.flow.downlink.set_stream(*conn, wants_stream);
+            let wants_stream = is_of_tree && flow.uplink.is_far(*conn);
+            let has_changed = flow.downlink.set_stream(*conn, wants_stream);
             if has_changed {
                 turn.send(*conn, Signal::Stream(wants_stream));
             }
@@ -35,16 +35,16 @@ impl Plumtree {
     }
 
     /// How long offers over a link are deferred in favour of the tree. None if they are not.
-    pub(crate) fn patience(&self, conn: Conn) -> Option<Duration> {
-        if !self.flow.uplink.is_far(conn) {
+    pub(crate) fn patience(&self, flow: &Flow, conn: Conn) -> Option<Duration> {
+        if !flow.uplink.is_far(conn) {
             return None;
         }
         let is_of_tree =
-            self.flow.downlink.link(conn)?.is_stream || self.links.get(&conn)?.edge.wants_push;
+            flow.downlink.link(conn)?.is_stream || self.links.get(&conn)?.edge.wants_push;
         if is_of_tree {
             return None;
         }
-        Some(PATIENCE + self.flow.uplink.longest_round_trip() * PATIENCE_ROUND_TRIPS)
+        Some(PATIENCE + flow.uplink.longest_round_trip() * PATIENCE_ROUND_TRIPS)
     }
 
     /// Whether this peer defers an offer from another region over a link outside the broadcast
@@ -54,11 +54,12 @@ impl Plumtree {
     pub(super) fn leaves_to_tree(
         &mut self,
         now: Time,
+        flow: &Flow,
         conn: Conn,
         tag: Tag,
         wanted: &Runs,
     ) -> bool {
-        let patience = self.patience(conn);
+        let patience = self.patience(flow, conn);
         let Some(link) = self.links.get_mut(&conn) else { return false };
         let awaited = &mut link.awaited;
 

@@ -6,6 +6,7 @@
 use super::delivered::{Arrival, Deliveries};
 use super::plumtree::Plumtree;
 use crate::proto::base::time::Time;
+use crate::proto::flow::Flow;
 use crate::proto::machine::Conn;
 use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::delivery::{Audience, Delivered, Delivery, Incomplete};
@@ -59,21 +60,21 @@ impl Plumtree {
     }
 
     /// Whether a neighbour has a missing message for this peer, and transfers are moving.
-    pub(crate) fn is_coming(&self, now: Time, tag: Tag, number: u64) -> bool {
-        if !self.flow.downlink.is_receiving(now) {
+    pub(crate) fn is_coming(&self, now: Time, flow: &Flow, tag: Tag, number: u64) -> bool {
+        if !flow.downlink.is_receiving(now) {
             return false;
         }
         if self.list.origin_of(&tag).is_some_and(|origin| origin.is_offered(now, number)) {
             return true;
         }
 
-        let under_way = self.under_way(now, &tag, None);
+        let under_way = self.under_way(now, flow, &tag, None);
         under_way.iter().any(|(first, many)| (*first..first + many).contains(&number))
     }
 
     /// Whether a neighbour has dropped a missing message, and no other one is sending it.
-    pub(crate) fn is_gone(&self, now: Time, tag: Tag, number: u64) -> bool {
-        number < self.missed.dropped_below(&tag) && !self.is_coming(now, tag, number)
+    pub(crate) fn is_gone(&self, now: Time, flow: &Flow, tag: Tag, number: u64) -> bool {
+        number < self.missed.dropped_below(&tag) && !self.is_coming(now, flow, tag, number)
     }
 
     /// The first number from `number` on that is not that of a held, unordered message.

@@ -14,6 +14,8 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::runs::{self, gather};
 use crate::proto::base::sorted::{SortedMap, SortedSet, sort};
 use crate::proto::base::time::Time;
+use crate::proto::flow::Flow;
+use crate::proto::flow::uplink::Uplink;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::custody::MessageNumbers;
@@ -29,16 +31,16 @@ pub(crate) struct AskedMessages {
 impl Plumtree {
     /// What a link shows about the messages of its neighbour. Links deliver in order, so the
     /// answers to a ping and to all marks confirm what was sent before.
-    pub(super) fn evidence(&self, conn: Conn) -> Option<Evidence> {
+    pub(super) fn evidence(&self, flow: &Flow, conn: Conn) -> Option<Evidence> {
         let link = self.links.get(&conn)?;
         Some(Evidence {
             peer: link.peer,
             known: link.known.clone(),
             sent: link.sent.clone(),
-            arrived_before: if self.flow.uplink.awaits_receipt(conn) {
+            arrived_before: if flow.uplink.awaits_receipt(conn) {
                 Time::default()
             } else {
-                self.flow.downlink.link(conn)?.answered_ping
+                flow.downlink.link(conn)?.answered_ping
             },
             // With a short history, equal digests show nothing about older messages.
             synced_before: if link.history < MAX_AGE { 0 } else { link.backpressure.synced_before },
@@ -46,8 +48,8 @@ impl Plumtree {
     }
 
     /// Remembers which messages a neighbour has, before its link ends.
-    pub(crate) fn remember_holder(&mut self, conn: Conn) {
-        if let Some(evidence) = self.evidence(conn) {
+    pub(crate) fn remember_holder(&mut self, flow: &Flow, conn: Conn) {
+        if let Some(evidence) = self.evidence(flow, conn) {
             self.custody.remember(evidence);
         }
     }
@@ -120,13 +122,14 @@ impl Plumtree {
     pub(crate) fn pass_on_lacking(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        flow: &Flow,
         conn: Conn,
         asked: AskedMessages,
         lacking: &MessageNumbers,
         members: &impl KnownMembers,
     ) -> Result<(), Breach> {
         check(lacking)?;
-        let Some(evidence) = self.evidence(conn) else { return Ok(()) };
+        let Some(evidence) = self.evidence(flow, conn) else { return Ok(()) };
         let checks_signatures = self.links.get(&conn).is_some_and(|link| link.is_checked);
 
         // The stop does not wait for messages that the neighbour will never take: `evidence` shows
@@ -142,7 +145,7 @@ impl Plumtree {
 
         // The answer shows nothing about the messages that came after the question, so those still
         // have to be passed on too.
-        self.keep_open(turn, conn, |_, position| {
+        self.keep_open(turn, &flow.uplink, conn, |_, position| {
             position >= asked.before || lacking.contains(&position)
         });
         Ok(())
@@ -168,9 +171,9 @@ impl Plumtree {
     }
 
     /// Handles a sign of life from a neighbour that stays, and whose release answers no questions.
-    pub(crate) fn pass_on_unconfirmed(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        let Some(evidence) = self.evidence(conn) else { return };
-        self.keep_open(turn, conn, |plumtree, position| {
+    pub(crate) fn pass_on_unconfirmed(&mut self, turn: &mut PeerTurn<'_>, flow: &Flow, conn: Conn) {
+        let Some(evidence) = self.evidence(flow, conn) else { return };
+        self.keep_open(turn, &flow.uplink, conn, |plumtree, position| {
             // A neighbour that was only announced a message of another member has other sources.
             let entry = plumtree.list.entry(position);
             let is_own = entry.is_some_and(|entry| entry.origin.tag == plumtree.author.tag());
@@ -186,6 +189,7 @@ impl Plumtree {
     fn keep_open(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        uplink: &Uplink,
         conn: Conn,
         lacks: impl Fn(&Self, u64) -> bool,
     ) {
@@ -200,19 +204,19 @@ impl Plumtree {
         let due: Vec<u64> = due.collect();
         self.custody.open = Some(open);
 
-        let takes_offers = self.flow.uplink.has(conn);
+        let takes_offers = uplink.has(conn);
         if takes_offers {
             self.owe_lacking(turn.now, conn, &due, Debt::Offer);
         } else {
-            self.send_messages(turn, conn, &due, false);
+            self.send_messages(turn, uplink, conn, &due, false);
         }
     }
 
     /// Number of open messages that neither these neighbours nor a former one were known to have.
     /// That is all that a peer knows if no neighbour has answered.
-    pub(crate) fn count_only_here(&self, staying: &[Conn]) -> u64 {
+    pub(crate) fn count_only_here(&self, flow: &Flow, staying: &[Conn]) -> u64 {
         let present: Vec<Evidence> =
-            staying.iter().filter_map(|conn| self.evidence(*conn)).collect();
+            staying.iter().filter_map(|conn| self.evidence(flow, *conn)).collect();
         let holders = || present.iter().chain(&self.custody.former);
         self.open()
             .filter(|position| !holders().any(|holder| self.is_shown_by(holder, *position)))

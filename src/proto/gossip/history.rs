@@ -16,6 +16,7 @@ use super::missed::MAX_UNKNOWN_ORIGINS;
 use super::plumtree::Plumtree;
 use super::room::FIRST_COMPARISON;
 use crate::proto::base::sorted::SortedMap;
+use crate::proto::flow::Flow;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::Tag;
@@ -66,7 +67,7 @@ impl Plumtree {
     /// Drops the messages that are older than `history`, the time for which this peer is set to
     /// keep them, unless they are still needed. It runs regularly. With the full history it has
     /// nothing to do, because the list drops messages at `MAX_AGE` itself.
-    pub(super) fn trim_history(&mut self, turn: &PeerTurn<'_>) {
+    pub(super) fn trim_history(&mut self, turn: &PeerTurn<'_>, flow: &Flow) {
         if self.history >= MAX_AGE {
             return;
         }
@@ -76,7 +77,7 @@ impl Plumtree {
         let undelivered_then =
             std::mem::replace(&mut self.undelivered_at_trim, self.undelivered.clone());
         let neighbours: Vec<Evidence> =
-            self.links.keys().filter_map(|conn| self.evidence(*conn)).collect();
+            self.links.keys().filter_map(|conn| self.evidence(flow, *conn)).collect();
 
         let before = turn.now.saturating_sub(self.history + KEPT_LONGER);
         let old = self.list.iter().take_while(|(_, message)| message.received() < before);

@@ -16,7 +16,8 @@ use crate::proto::base::runs::{count_of, gather, is_sane, lowest, without};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::flow::outflow::Mode;
-use crate::proto::flow::{GOSSIP_BYTES, LARGE, MAX_DELAY};
+use crate::proto::flow::uplink::Uplink;
+use crate::proto::flow::{Flow, GOSSIP_BYTES, LARGE, MAX_DELAY};
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::signal::Signal;
@@ -51,6 +52,7 @@ impl Plumtree {
     pub(crate) fn on_have(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        flow: &Flow,
         conn: Conn,
         have: Vec<(Tag, Runs)>,
     ) -> Result<(), Breach> {
@@ -61,8 +63,9 @@ impl Plumtree {
         // The wait for a push allows for the round trips of the announcer, and of the links over
         // which messages are pushed. Other links do not count: they bring no push, and one that has
         // always been overloaded would look far away.
-        let wait_for_push = self
-            .graft_delay(|other, link| other == conn || link.edge.wants_push || link.edge.eager);
+        let wait_for_push = self.graft_delay(flow, |other, link| {
+            other == conn || link.edge.wants_push || link.edge.eager
+        });
 
         // A few bytes can name thousands of messages, so the lookups for one frame are limited.
         let mut unscanned = MAX_SCANNED;
@@ -119,6 +122,7 @@ impl Plumtree {
     pub(crate) fn request_gap(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        uplink: &Uplink,
         tag: Tag,
         numbers: std::ops::Range<u64>,
     ) {
@@ -132,7 +136,7 @@ impl Plumtree {
         // Announced messages will be requested from their announcers. Any neighbour may have the
         // others, so each is recorded as a source of them.
         let unannounced = self.missing.named(&tag).fold(gap, |gap, named| without(&gap, named));
-        for conn in self.paths(turn.now).all {
+        for conn in self.paths(turn.now, uplink).all {
             self.add_source(turn, conn, tag, unannounced.clone(), Duration::ZERO);
         }
     }
@@ -146,8 +150,8 @@ impl Plumtree {
     }
 
     /// The lowest missing number of an origin that is announced or on its way.
-    pub(super) fn lowest_expected(&self, now: Time, tag: &Tag) -> Option<u64> {
-        let under_way = self.under_way(now, tag, None);
+    pub(super) fn lowest_expected(&self, now: Time, flow: &Flow, tag: &Tag) -> Option<u64> {
+        let under_way = self.under_way(now, flow, tag, None);
         let seen = self.list.seen(tag);
         let runs = self.missing.named(tag).flatten().chain(&under_way);
         let first_gaps = runs.filter_map(|(first, many)| seen.gaps(*first, *many).next());
@@ -157,27 +161,31 @@ impl Plumtree {
     /// The wait for a message that is expected over one of the links that are `chosen`. It is a few
     /// round trips of the slowest link. But a round trip counts only as far as the distance of the
     /// chosen links explains it, so that a neighbour that limps does not lengthen the wait.
-    fn graft_delay(&self, chosen: impl Fn(Conn, &Link) -> bool) -> Duration {
+    fn graft_delay(&self, flow: &Flow, chosen: impl Fn(Conn, &Link) -> bool) -> Duration {
         let links = self.links.iter().filter(|(conn, link)| chosen(**conn, link));
-        let distance =
-            links.map(|(conn, _)| self.flow.uplink.distance(*conn)).max().unwrap_or_default();
+        let distance = links.map(|(conn, _)| flow.uplink.distance(*conn)).max().unwrap_or_default();
 
-        let slowest = self.flow.downlink.slowest_round_trip().unwrap_or(FIRST_ROUND_TRIP);
-        let slowest = slowest.min(self.flow.downlink.healthy_round_trip(distance));
+        let slowest = flow.downlink.slowest_round_trip().unwrap_or(FIRST_ROUND_TRIP);
+        let slowest = slowest.min(flow.downlink.healthy_round_trip(distance));
         let delay = slowest.saturating_mul(GRAFT_ROUND_TRIPS);
         delay.clamp(MIN_GRAFT_DELAY, MAX_GRAFT_DELAY)
     }
 
     /// Requests the announced messages of these origins that have not arrived in time. If the
     /// parent in the tree is silent, one announcer is also asked to push in its place for a while.
-    pub(super) fn request_missing(&mut self, turn: &mut PeerTurn<'_>, tags: Vec<Tag>) {
+    pub(super) fn request_missing(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
+        tags: Vec<Tag>,
+    ) {
         let now = turn.now;
-        let delay = self.graft_delay(|_, _| true);
+        let delay = self.graft_delay(flow, |_, _| true);
 
         // The requests of all origins are grouped by link, so that they share frames.
         let mut wants: SortedMap<Conn, Vec<(Tag, Runs)>> = SortedMap::new();
         for tag in tags {
-            for (conn, runs) in self.take_due_requests(now, tag, delay) {
+            for (conn, runs) in self.take_due_requests(now, flow, tag, delay) {
                 wants.entry(conn).or_default().push((tag, runs));
             }
             if let Some(at) = self.missing.next_check(now, &tag) {
@@ -185,7 +193,7 @@ impl Plumtree {
             }
         }
 
-        let parent = self.tree.parent.and_then(|parent| self.flow.downlink.link(parent));
+        let parent = self.tree.parent.and_then(|parent| flow.downlink.link(parent));
         let is_parent_silent =
             parent.is_none_or(|parent| now.since(parent.last_message) > PARENT_SILENCE);
         for (conn, wanted) in wants {
@@ -199,7 +207,7 @@ impl Plumtree {
                 link.edge.grafted_until = Some(now + GRAFTED_FOR);
             }
         }
-        self.update_edges(turn);
+        self.update_edges(turn, flow);
     }
 
     /// Whether some neighbour pushes in place of the parent, and has more than half of its time
@@ -210,12 +218,18 @@ impl Plumtree {
 
     /// Chooses the missing messages of an origin that are requested now, and the link for each.
     /// `delay` is a few round trips.
-    fn take_due_requests(&mut self, now: Time, tag: Tag, delay: Duration) -> Vec<(Conn, Runs)> {
-        let is_answering = |conn| self.flow.downlink.link(conn).map(|link| link.is_answering(now));
+    fn take_due_requests(
+        &mut self,
+        now: Time,
+        flow: &Flow,
+        tag: Tag,
+        delay: Duration,
+    ) -> Vec<(Conn, Runs)> {
+        let is_answering = |conn| flow.downlink.link(conn).map(|link| link.is_answering(now));
         self.missing.update(now, tag, self.list.seen(&tag), is_answering);
 
         // Nothing is requested while the origin's backlog here leaves no room.
-        let lowest = self.lowest_expected(now, &tag);
+        let lowest = self.lowest_expected(now, flow, &tag);
         if lowest.is_none_or(|first| self.room_for(now, &tag, first) == 0) {
             return Vec::new();
         }
@@ -223,10 +237,10 @@ impl Plumtree {
         // A prompt neighbour is asked first. Small differences are noise, and leave the order of
         // the announcements.
         let slowness = |conn| {
-            let round_trip = self.flow.downlink.link(conn).and_then(|link| link.round_trip);
+            let round_trip = flow.downlink.link(conn).and_then(|link| link.round_trip);
             round_trip.unwrap_or_default().as_millis() / MAX_DELAY.as_millis()
         };
-        let under_way = self.under_way(now, &tag, None);
+        let under_way = self.under_way(now, flow, &tag, None);
         self.missing.take_requests(now, tag, under_way, delay, slowness)
     }
 
@@ -262,6 +276,7 @@ impl Plumtree {
     pub(crate) fn on_want(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        uplink: &Uplink,
         conn: Conn,
         want: &[(Tag, Runs)],
     ) -> Result<(), Breach> {
@@ -283,14 +298,14 @@ impl Plumtree {
                 );
             }
             let Some(index) = self.list.by_tag(tag) else { continue };
-            self.answer_for_dropped(turn, conn, index, runs);
+            self.answer_for_dropped(turn, uplink, conn, index, runs);
 
             // The messages have to be queued if others of their origin are queued for this link, to
             // keep their order. The same holds if a neighbour of an earlier release would refuse
             // them for their rate. With offers it sets the pace itself.
             if let Some(link) = link {
                 let is_behind_owed = link.owed.origins().contains_key(tag);
-                let takes_offers = self.flow.uplink.has(conn);
+                let takes_offers = uplink.has(conn);
                 let is_too_fast = takes_offers
                     && link.is_too_fast(turn.now, self.list.origin(index), takes_offers);
                 has_to_wait |= is_behind_owed || is_too_fast;
@@ -311,21 +326,28 @@ impl Plumtree {
         let is_bulk = link.takes_long_offers
             && positions.len() > 1
             && self.length_on_link(&positions) >= LARGE;
-        if has_to_wait || is_bulk || self.flow.uplink.mode(turn.now, conn) == Mode::BackedUp {
+        if has_to_wait || is_bulk || uplink.mode(turn.now, conn) == Mode::BackedUp {
             self.owe_lacking(turn.now, conn, &positions, Debt::Offer);
         } else {
-            self.send_messages(turn, conn, &positions, false);
+            self.send_messages(turn, uplink, conn, &positions, false);
         }
         Ok(())
     }
 
     /// Sends a notice of evictions if a request begins below the held messages of the origin with
     /// this index. Without an answer the neighbour would go on waiting for them.
-    fn answer_for_dropped(&self, turn: &mut PeerTurn<'_>, conn: Conn, index: usize, runs: &Runs) {
+    fn answer_for_dropped(
+        &self,
+        turn: &mut PeerTurn<'_>,
+        uplink: &Uplink,
+        conn: Conn,
+        index: usize,
+        runs: &Runs,
+    ) {
         let wants_dropped =
             runs.first().is_some_and(|(first, _)| *first < self.list.lowest_held(index));
         if wants_dropped
-            && self.flow.uplink.has(conn)
+            && uplink.has(conn)
             && let Some(evicted) = self.list.evicted_of(turn.now, index, None)
         {
             turn.send(conn, Signal::Evicted(evicted));
@@ -359,6 +381,7 @@ impl Plumtree {
     pub(super) fn send_messages(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        uplink: &Uplink,
         conn: Conn,
         positions: &[u64],
         may_repeat: bool,
@@ -368,7 +391,7 @@ impl Plumtree {
         for position in positions {
             let has_room =
                 !Bound::Answered.is_reached(sent, MAX_OFFERED) && bytes < MAX_ANSWER_BYTES;
-            if !has_room || self.flow.uplink.is_congested(conn) {
+            if !has_room || uplink.is_congested(conn) {
                 break;
             }
 

@@ -12,7 +12,7 @@ use super::plumtree::Plumtree;
 use crate::proto::base::runs::count_of;
 use crate::proto::base::time::Time;
 use crate::proto::flow::outflow::Traffic;
-use crate::proto::flow::uplink::OfferRoom;
+use crate::proto::flow::uplink::{OfferRoom, Uplink};
 use crate::proto::flow::{LARGE, STREAM_BYTES};
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
@@ -37,8 +37,11 @@ struct Pacing {
 
 impl Plumtree {
     /// The links that need an offer, each with the time before which it gets none.
-    pub(crate) fn owing_links(&self) -> impl Iterator<Item = (Traffic, Conn, Time)> {
-        let pacing = if self.owing.is_empty() { None } else { self.pacing() };
+    pub(crate) fn owing_links(
+        &self,
+        uplink: &Uplink,
+    ) -> impl Iterator<Item = (Traffic, Conn, Time)> {
+        let pacing = if self.owing.is_empty() { None } else { self.pacing(uplink) };
         self.owing.iter().filter_map(move |conn| {
             let link = self.links.get(conn)?;
             let mut not_before = link.owed.ready_at()?;
@@ -61,14 +64,14 @@ impl Plumtree {
     /// A hub that sends copies as fast as it can is still busy when the next message comes. That
     /// one then spreads later, so even more neighbours need the hub. A pause for the time of one
     /// transfer lets them find other sources. It ends with the next message, or when that is due.
-    fn pacing(&self) -> Option<Pacing> {
+    fn pacing(&self, uplink: &Uplink) -> Option<Pacing> {
         let before = self.list.next_position().checked_sub(2)?;
         let position = before + 1;
         let newest = self.list.entry(position).filter(|newest| newest.bytes() >= LARGE)?;
         let interval = newest.received().since(self.list.entry(before)?.received());
 
         let copies = self.links.values().filter(|link| link.sent.get(position)).count();
-        let transfer = self.flow.uplink.last_transfer();
+        let transfer = uplink.last_transfer();
         let can_fill_uplink = interval < transfer.took.saturating_mul(FILLING_COPIES);
         if copies < PROMPT_COPIES || !can_fill_uplink {
             return None;
@@ -83,8 +86,8 @@ impl Plumtree {
     }
 
     /// Number of the messages that a link owes, and the bytes that are owed or unconfirmed.
-    pub(crate) fn backlog_of(&self, conn: Conn) -> (usize, usize) {
-        let mut backlog = Amount { count: 0, bytes: self.flow.uplink.under_way(conn) as usize };
+    pub(crate) fn backlog_of(&self, uplink: &Uplink, conn: Conn) -> (usize, usize) {
+        let mut backlog = Amount { count: 0, bytes: uplink.under_way(conn) as usize };
         for (tag, range) in self.links.get(&conn).into_iter().flat_map(|link| link.owed.origins()) {
             let owed = self.list.held_between(tag, range.numbers());
             backlog.count += owed.count;
@@ -113,12 +116,10 @@ impl Plumtree {
     }
 
     /// Sends the owed messages that need no offer, over the links that have room.
-    pub(crate) fn push_owed(&mut self, turn: &mut PeerTurn<'_>) {
+    pub(crate) fn push_owed(&mut self, turn: &mut PeerTurn<'_>, uplink: &mut Uplink) {
         for conn in self.owing.iter().copied().collect::<Vec<_>>() {
-            while self.flow.uplink.can_stream(conn)
-                && !self.flow.uplink.needs_offers(turn.now, conn)
-            {
-                let may_go_on = self.push_batch(turn, conn);
+            while uplink.can_stream(conn) && !uplink.needs_offers(turn.now, conn) {
+                let may_go_on = self.push_batch(turn, uplink, conn);
                 if !may_go_on {
                     break;
                 }
@@ -130,17 +131,17 @@ impl Plumtree {
     /// Pushes the next batch of the messages that are queued (*owed*) for a link. If the batch
     /// turns out to need an offer, which the neighbour answers first, it is offered instead.
     /// Returns whether a further batch may follow in this turn.
-    fn push_batch(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) -> bool {
+    fn push_batch(&mut self, turn: &mut PeerTurn<'_>, uplink: &mut Uplink, conn: Conn) -> bool {
         // A neighbour in another region may have requested a *stream*: it then takes large messages
         // without offers too.
         let now = turn.now;
-        let is_stream = self.flow.uplink.is_stream(conn);
+        let is_stream = uplink.is_stream(conn);
         let next = self.links.get_mut(&conn).and_then(|link| link.owed.next_origin(now, is_stream));
         let Some((tag, range)) = next else { return false };
 
         // The batches of a stream have a fixed limit. Small messages may exceed it by the link's
         // window.
-        let mut room = self.flow.uplink.offer_room(conn);
+        let mut room = uplink.offer_room(conn);
         if is_stream {
             room = OfferRoom { bytes: STREAM_BYTES, extra_for_small: room.bytes };
         }
@@ -157,7 +158,7 @@ impl Plumtree {
         let was_sent_before = positions.iter().any(|position| link.sent.get(*position));
         let is_small = is_batch(&batch);
         if has_gap || was_sent_before || (range.needs_offer() && is_small) {
-            self.send_offer(turn, conn, batch);
+            self.send_offer(turn, uplink, conn, batch);
             return false;
         }
 
@@ -172,8 +173,8 @@ impl Plumtree {
 
         // The bytes count against the link's window at once, so that the caller sees whether a
         // further batch fits.
-        let sent = self.send_messages(turn, conn, &positions, false);
-        self.flow.uplink.end_part(turn, &mut self.sent);
+        let sent = self.send_messages(turn, uplink, conn, &positions, false);
+        uplink.end_part(turn, &mut self.sent);
         if let Some(link) = self.links.get_mut(&conn) {
             link.owed.skip_known(&self.list, &link.known, tag);
             link.owed.pause(&tag, now + pause);
@@ -196,13 +197,12 @@ impl Plumtree {
     }
 
     /// Makes the next offer over a link. Origins of which nothing is owed any more are skipped.
-    pub(crate) fn make_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
+    pub(crate) fn make_offer(&mut self, turn: &mut PeerTurn<'_>, uplink: &mut Uplink, conn: Conn) {
         while let Some(link) = self.links.get_mut(&conn)
             && let Some((tag, _)) = link.owed.next_origin(turn.now, true)
         {
-            if let Some(offer) = self.next_batch(turn, conn, tag, self.flow.uplink.offer_room(conn))
-            {
-                return self.send_offer(turn, conn, offer);
+            if let Some(offer) = self.next_batch(turn, conn, tag, uplink.offer_room(conn)) {
+                return self.send_offer(turn, uplink, conn, offer);
             }
         }
         self.end_if_paid(turn, conn);
@@ -251,10 +251,16 @@ impl Plumtree {
         }
     }
 
-    fn send_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, offer: Offer) {
-        self.name_next_in_line(turn, conn, offer.tag);
+    fn send_offer(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        uplink: &mut Uplink,
+        conn: Conn,
+        offer: Offer,
+    ) {
+        self.name_next_in_line(turn, uplink, conn, offer.tag);
         let bytes = offer.bytes as usize;
-        self.flow.uplink.begin_offer(turn, Traffic::Messages, conn, bytes, is_batch(&offer));
+        uplink.begin_offer(turn, Traffic::Messages, conn, bytes, is_batch(&offer));
         self.counters.announced += count_of(&offer.runs);
         turn.send(conn, Signal::Offer(offer));
     }
@@ -262,9 +268,15 @@ impl Plumtree {
     /// Sends a neighbour that rarely gets an offer the messages that wait behind those of the
     /// origin `offered`, as notices. Their turn may come later than a delivery waits without a sign
     /// of progress.
-    fn name_next_in_line(&self, turn: &mut PeerTurn<'_>, conn: Conn, offered: Tag) {
+    fn name_next_in_line(
+        &self,
+        turn: &mut PeerTurn<'_>,
+        uplink: &Uplink,
+        conn: Conn,
+        offered: Tag,
+    ) {
         let Some(link) = self.links.get(&conn) else { return };
-        if !link.takes_long_offers || !self.flow.uplink.is_passed_over(turn.now, conn) {
+        if !link.takes_long_offers || !uplink.is_passed_over(turn.now, conn) {
             return;
         }
 
@@ -309,6 +321,7 @@ impl Plumtree {
     pub(super) fn on_answer(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        uplink: &mut Uplink,
         conn: Conn,
         answer: &Answer,
     ) -> Result<(), Breach> {
@@ -316,7 +329,7 @@ impl Plumtree {
         if !fits_offer(wanted) || !fits_offer(declined) {
             return Err(Breach);
         }
-        self.flow.uplink.set_intake(turn.now, conn, *intake);
+        uplink.set_intake(turn.now, conn, *intake);
 
         let mut wanted_positions = self.positions_of(tag, wanted);
         let declined_positions = self.positions_of(tag, declined);
@@ -333,7 +346,7 @@ impl Plumtree {
         // that it was lost.
         wanted_positions.retain(|position| link.owes(*position) || !link.sent.get(*position));
         if wanted.is_empty() {
-            self.flow.uplink.end_offer(turn.now, conn);
+            uplink.end_offer(turn.now, conn);
         } else {
             // If most links of this peer are very slow, they carry one transfer at a time. A link
             // that has to wait for its turn gets no payloads now, and they are offered again.
@@ -341,12 +354,12 @@ impl Plumtree {
             // stops waiting. An earlier release (without long offers) gets the payloads anyway: it
             // would count the bytes that it has requested, and take the empty transfer for a fast
             // one.
-            let has_to_wait = link.takes_long_offers
-                && self.flow.uplink.awaits_turn(turn.now, Traffic::Messages, conn);
+            let has_to_wait =
+                link.takes_long_offers && uplink.awaits_turn(turn.now, Traffic::Messages, conn);
             if !has_to_wait {
-                self.send_messages(turn, conn, &wanted_positions, true);
+                self.send_messages(turn, uplink, conn, &wanted_positions, true);
             }
-            self.flow.uplink.serve_offer(turn.now, Traffic::Messages, conn, Some(*serial));
+            uplink.serve_offer(turn.now, Traffic::Messages, conn, Some(*serial));
         }
 
         // The sent and declined messages leave the queue at once, so that a publisher that waits

@@ -53,6 +53,7 @@ use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::base::version_vector::VersionVector;
+use crate::proto::flow::downlink::Downlink;
 use crate::proto::flow::outflow::Mode;
 use crate::proto::flow::payloads::Payloads;
 use crate::proto::flow::uplink::Uplink;
@@ -289,7 +290,6 @@ pub struct Plumtree {
     pub(super) links: SortedMap<Conn, Link>,
     pub(super) tree: TreePosition,
     pub(super) missing: Missing,
-    pub(crate) flow: flow::Flow,
     /// The links to which messages are owed.
     pub(super) owing: SortedSet<Conn>,
     /// The origins whose messages wait for their delivery.
@@ -331,7 +331,6 @@ impl Plumtree {
             links: SortedMap::new(),
             tree: TreePosition::default(),
             missing: Missing::default(),
-            flow: flow::Flow::default(),
             owing: SortedSet::new(),
             undelivered: SortedMap::new(),
             undelivered_at_trim: SortedMap::new(),
@@ -440,7 +439,6 @@ impl Plumtree {
         version: Option<ProtocolVersion>,
     ) {
         let has = |ability| version.is_some_and(|version| version.has(ability));
-        self.flow.link_up(conn, has(Ability::TakesOffers));
 
         // The bitmaps of the link are indexed by log position, and begin at the oldest held
         // message.
@@ -482,7 +480,6 @@ impl Plumtree {
 
     pub(crate) fn link_down(&mut self, conn: Conn) {
         self.links.remove(&conn);
-        self.flow.link_down(conn);
         self.missing.link_down(conn);
         self.owing.remove(&conn);
         self.timers.cancel(&PlumtreeTimer::Confirm(conn));
@@ -495,7 +492,13 @@ impl Plumtree {
     /// Sets the link to the parent in the tree along which messages are pushed, if there is one.
     /// `root` is set if this peer is the oldest member. Sends `Graft` or `Prune` on the affected
     /// links, to start or stop their pushes.
-    pub(crate) fn set_parent(&mut self, turn: &mut PeerTurn<'_>, parent: Option<Conn>, root: bool) {
+    pub(crate) fn set_parent(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        flow: &mut flow::Flow,
+        parent: Option<Conn>,
+        root: bool,
+    ) {
         if parent != self.tree.parent {
             // The former parent continues to push until the new one has received the graft. The
             // overlap covers messages that the new parent forwarded before the graft arrived.
@@ -522,7 +525,7 @@ impl Plumtree {
         debug_assert!(parent.is_none() || !root, "the root has a parent");
         self.tree.parent = parent;
         self.tree.is_root = root;
-        self.update_edges(turn);
+        self.update_edges(turn, flow);
     }
 
     /// Requests pushes over the links that should carry them (`Graft`), and ends them over all
@@ -531,7 +534,7 @@ impl Plumtree {
     /// This peer wants pushes from its parent. Until `grafted_until` it also wants them from a
     /// former parent, or from a neighbour that stands in for a silent one. If it has no parent and
     /// is not the root, it wants them from all neighbours.
-    pub(super) fn update_edges(&mut self, turn: &mut PeerTurn<'_>) {
+    pub(super) fn update_edges(&mut self, turn: &mut PeerTurn<'_>, flow: &mut flow::Flow) {
         let is_orphan = self.tree.parent.is_none() && !self.tree.is_root;
         for (conn, link) in self.links.iter_mut().filter(|(_, link)| !link.guest) {
             link.edge.grafted_until = link.edge.grafted_until.filter(|until| *until > turn.now);
@@ -558,12 +561,18 @@ impl Plumtree {
         }
 
         // Links of the tree that lead to another region carry large payloads without offers.
-        self.update_streams(turn);
+        self.update_streams(turn, flow);
     }
 
     /// Records whether messages are pushed over a link (`eager`) or only announced, as the other
     /// side has requested.
-    pub(crate) fn set_eager(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, eager: bool) {
+    pub(crate) fn set_eager(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        flow: &mut flow::Flow,
+        conn: Conn,
+        eager: bool,
+    ) {
         if let Some(link) = self.links.get_mut(&conn) {
             link.edge.eager = eager;
             if eager {
@@ -571,7 +580,7 @@ impl Plumtree {
                 // Send the queued announcements now.
                 self.announce_now(turn.now);
             }
-            self.update_streams(turn);
+            self.update_streams(turn, flow);
         }
     }
 
@@ -590,9 +599,9 @@ impl Plumtree {
     }
 
     /// Records that the queue of a link has filled up or emptied.
-    pub(crate) fn set_congested(&mut self, conn: Conn, congested: bool) {
+    pub(crate) fn set_congested(&mut self, uplink: &mut Uplink, conn: Conn, congested: bool) {
         if let Some(link) = self.links.get_mut(&conn) {
-            self.flow.uplink.set_congested(conn, congested);
+            uplink.set_congested(conn, congested);
             link.shown.is_congested = congested;
             link.backpressure.own_push_budget = OWN_PUSH_BUDGET;
         }
@@ -600,22 +609,21 @@ impl Plumtree {
 
     /// The links over which messages are pushed, and all links. Connections opened only for
     /// anti-entropy are left out.
-    pub(crate) fn paths(&self, now: Time) -> OpenPaths {
+    pub(crate) fn paths(&self, now: Time, uplink: &Uplink) -> OpenPaths {
         let links = self.links.iter().filter(|(_, link)| !link.guest);
-        let eager = links.clone().filter(|(conn, link)| self.takes_pushes(now, **conn, link));
+        let eager =
+            links.clone().filter(|(conn, link)| self.takes_pushes(now, uplink, **conn, link));
         OpenPaths {
             eager: eager.map(|(conn, _)| *conn).collect(),
             all: links.map(|(conn, _)| *conn).collect(),
-            congested: self.flow.uplink.congested().to_vec(),
+            congested: uplink.congested().to_vec(),
         }
     }
 
     /// Whether a link is part of the tree, and has room for a push.
-    fn takes_pushes(&self, now: Time, conn: Conn, link: &Link) -> bool {
+    fn takes_pushes(&self, now: Time, uplink: &Uplink, conn: Conn, link: &Link) -> bool {
         let is_of_tree = link.edge.eager || self.tree.parent == Some(conn);
-        is_of_tree
-            && !self.flow.uplink.is_congested(conn)
-            && self.flow.uplink.mode(now, conn) != Mode::BackedUp
+        is_of_tree && !uplink.is_congested(conn) && uplink.mode(now, conn) != Mode::BackedUp
     }
 
     /// Reports own messages that the list has dropped before a slow neighbour could request them.
@@ -678,6 +686,7 @@ impl Plumtree {
     pub(super) fn pass_on(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        flow: &mut flow::Flow,
         from: Option<Conn>,
         gossip: Gossip,
         position: u64,
@@ -690,7 +699,7 @@ impl Plumtree {
 
         // Small messages that were fetched as one large batch are passed on as one batch too.
         let bytes = gossip.payload.len();
-        let source = from.and_then(|conn| self.flow.downlink.link(conn));
+        let source = from.and_then(|conn| flow.downlink.link(conn));
         let message = NewMessage {
             from,
             tag,
@@ -701,7 +710,7 @@ impl Plumtree {
                 .is_some_and(|entry| entry.origin.unordered.contains(&gossip.number)),
             is_of_batch: bytes < LARGE && source.is_some_and(|link| link.is_bulk(&tag)),
         };
-        let push = self.choose_links(turn, &message);
+        let push = self.choose_links(turn, &mut flow.uplink, &message);
 
         // Only tests turn this deliberate bug on, to show that their checks find a second copy.
         if self.flaw == Flaw::ForwardTwice {
@@ -789,7 +798,12 @@ impl Plumtree {
     /// Returns the links over which the caller has to push a new message at once. For the other
     /// links that need the message, queues a batched push, an offer (the neighbour may then request
     /// the payload) or an announcement (it requests the payload only if no push brings it).
-    fn choose_links(&mut self, turn: &mut PeerTurn<'_>, message: &NewMessage) -> Vec<Conn> {
+    fn choose_links(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        uplink: &mut Uplink,
+        message: &NewMessage,
+    ) -> Vec<Conn> {
         // In a full mesh the origin reaches all others itself.
         if self.is_full_mesh && message.from.is_some() {
             return Vec::new();
@@ -811,7 +825,7 @@ impl Plumtree {
 
             let is_parent = self.tree.parent == Some(*conn);
             let is_eager = link.edge.eager || is_parent;
-            match message.choose_way(turn, &mut self.flow.uplink, *conn, link, is_eager, origin) {
+            match message.choose_way(turn, uplink, *conn, link, is_eager, origin) {
                 way @ (Way::Queue | Way::Offer) => {
                     let debt = if way == Way::Queue { Debt::Push } else { Debt::Offer };
                     // The message waits in the link's queue. If it has arrived in a batch, it waits
@@ -880,9 +894,9 @@ impl Plumtree {
     /// Checks whether the parent in the tree still pushes messages, and pings it if it does not. A
     /// parent that does not answer either *hangs*: `take_hanging_parent` reports it, so that this
     /// peer chooses another one. A parent that answers is only idle. In both cases the checks end.
-    fn watch_parent(&mut self, turn: &mut PeerTurn<'_>) {
+    fn watch_parent(&mut self, turn: &mut PeerTurn<'_>, downlink: &Downlink) {
         let Some(conn) = self.tree.parent else { return };
-        let Some(link) = self.flow.downlink.link(conn) else { return };
+        let Some(link) = downlink.link(conn) else { return };
         let round_trip = link.round_trip.unwrap_or_default();
 
         // The answer to the ping may wait behind a large message. So a parent whose payloads are
@@ -911,9 +925,9 @@ impl Plumtree {
 
     /// Drops all that is too old: messages, the IDs that comparisons keep of refused ones
     /// (*placeholders*), and what the links remember about them. It runs every `EXPIRE_INTERVAL`.
-    fn expire(&mut self, turn: &mut PeerTurn<'_>) {
+    fn expire(&mut self, turn: &mut PeerTurn<'_>, flow: &flow::Flow) {
         self.list.expire(turn.now);
-        self.trim_history(turn);
+        self.trim_history(turn, flow);
         for id in self.unverified.expire_refused(turn.now) {
             self.list.remove_placeholder(&id);
         }
@@ -937,15 +951,20 @@ impl Plumtree {
         self.timers.set(PlumtreeTimer::Expire, turn.now + EXPIRE_INTERVAL);
     }
 
-    fn report_missed(&mut self, turn: &mut PeerTurn<'_>, tag: Tag) {
-        let requested = self.lowest_expected(turn.now, &tag);
+    fn report_missed(&mut self, turn: &mut PeerTurn<'_>, flow: &flow::Flow, tag: Tag) {
+        let requested = self.lowest_expected(turn.now, flow, &tag);
         if let Some(again) = self.missed.report(turn, &self.list, tag, requested) {
             self.timers.set(PlumtreeTimer::Missed(tag), again);
         }
     }
 
     /// Runs all timers that are due.
-    pub(crate) fn tick(&mut self, turn: &mut PeerTurn<'_>, rng: &mut SmallRng) {
+    pub(crate) fn tick(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        flow: &mut flow::Flow,
+        rng: &mut SmallRng,
+    ) {
         // The origins with missing messages are collected, so that their requests can share frames.
         let mut missing = Vec::new();
         while let Some((_, timer)) = self.timers.due(turn.now) {
@@ -957,20 +976,20 @@ impl Plumtree {
                     self.announce_interval = ANNOUNCE_INTERVAL.mul_f64(rng.random_range(0.5..1.5));
                 }
                 PlumtreeTimer::Request(tag) => missing.push(tag),
-                PlumtreeTimer::Backlogs => self.review_backlogs(turn.now),
-                PlumtreeTimer::EndGraft => self.update_edges(turn),
+                PlumtreeTimer::Backlogs => self.review_backlogs(turn.now, flow),
+                PlumtreeTimer::EndGraft => self.update_edges(turn, flow),
                 PlumtreeTimer::Push => self.push_gathered(turn),
-                PlumtreeTimer::Expire => self.expire(turn),
-                PlumtreeTimer::Confirm(conn) => self.confirm_sync(turn, conn),
+                PlumtreeTimer::Expire => self.expire(turn, flow),
+                PlumtreeTimer::Confirm(conn) => self.confirm_sync(turn, &flow.uplink, conn),
                 PlumtreeTimer::Compare(conn) => self.begin_sync(turn, conn, false),
-                PlumtreeTimer::WatchParent => self.watch_parent(turn),
-                PlumtreeTimer::Missed(tag) => self.report_missed(turn, tag),
+                PlumtreeTimer::WatchParent => self.watch_parent(turn, &flow.downlink),
+                PlumtreeTimer::Missed(tag) => self.report_missed(turn, flow, tag),
                 PlumtreeTimer::Unprovable => self.missed.report_unprovable(turn),
             }
         }
 
         if !missing.is_empty() {
-            self.request_missing(turn, missing);
+            self.request_missing(turn, flow, missing);
         }
     }
 }

@@ -13,7 +13,8 @@ use super::receiving::count_refused;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
-use crate::proto::flow::LARGE;
+use crate::proto::flow::uplink::Uplink;
+use crate::proto::flow::{Flow, LARGE};
 use crate::proto::machine::commands::PublishError;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::Gossip;
@@ -27,7 +28,7 @@ impl Plumtree {
     }
 
     /// Whether this peer has published as fast as other peers allow.
-    pub(crate) fn is_over_rate(&self, now: Time) -> bool {
+    pub(crate) fn is_over_rate(&self, now: Time, uplink: &Uplink) -> bool {
         if self.list.is_over_publish_rate(now, &self.author.address_and_incarnation()) {
             return true;
         }
@@ -36,9 +37,10 @@ impl Plumtree {
         // earlier releases then.
         let own = self.list.origin_of(&self.author.tag());
         own.is_some_and(|own| own.is_at_earlier_rate(now))
-            && self.links.iter().any(|(conn, link)| {
-                !link.guest && !link.takes_bursts && !self.flow.uplink.has(*conn)
-            })
+            && self
+                .links
+                .iter()
+                .any(|(conn, link)| !link.guest && !link.takes_bursts && !uplink.has(*conn))
     }
 
     /// Publishes a message of this peer: adds it to the list, queues it for its delivery here, and
@@ -47,13 +49,14 @@ impl Plumtree {
     pub(crate) fn publish(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
         payload: Bytes,
         past: Option<VersionVector>,
     ) -> Result<MessageId, PublishError> {
         if payload.len() > MAX_PAYLOAD {
             return Err(PublishError::TooLong(payload.len()));
         }
-        if self.is_over_rate(turn.now) {
+        if self.is_over_rate(turn.now, &flow.uplink) {
             turn.over_limit(Limit::Flood, None);
             return Err(PublishError::Busy);
         }
@@ -76,37 +79,43 @@ impl Plumtree {
         self.author.record_published(position);
         self.custody.add_own(position);
         self.arrived(turn, None, &gossip, past, position);
-        self.send_own(turn, position, gossip);
+        self.send_own(turn, flow, position, gossip);
         Ok(id)
     }
 
     /// Passes on a new own message. If this peer checks signatures, the message joins the open
     /// burst, whose messages share one check at each receiver.
-    fn send_own(&mut self, turn: &mut PeerTurn<'_>, position: u64, gossip: Gossip) {
+    fn send_own(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
+        position: u64,
+        gossip: Gossip,
+    ) {
         if self.author.is_checking() {
             let is_large = gossip.payload.len() >= LARGE;
             let is_full = self.burst.add(turn.now, position, gossip);
             if is_large || is_full {
-                self.send_burst(turn);
+                self.send_burst(turn, flow);
             }
         } else {
             // Members that check nothing pass no burst on, so the others check each signature.
             if gossip.signature.is_some() {
                 self.list.count_check(turn.now, &gossip, None);
             }
-            self.pass_on(turn, None, gossip, position);
+            self.pass_on(turn, flow, None, gossip, position);
         }
     }
 
     /// Sends the own messages that have waited for others, if their time has come.
-    pub(crate) fn send_due_burst(&mut self, turn: &mut PeerTurn<'_>) {
+    pub(crate) fn send_due_burst(&mut self, turn: &mut PeerTurn<'_>, flow: &mut Flow) {
         if self.burst.due().is_some_and(|due| due <= turn.now) {
-            self.send_burst(turn);
+            self.send_burst(turn, flow);
         }
     }
 
     /// Signs the open burst, and passes its messages on.
-    fn send_burst(&mut self, turn: &mut PeerTurn<'_>) {
+    fn send_burst(&mut self, turn: &mut PeerTurn<'_>, flow: &mut Flow) {
         let messages = self.burst.take();
         let Some(first) = messages.first() else { return };
         let burst = self.sign_together(first.gossip.number, &messages);
@@ -115,7 +124,7 @@ impl Plumtree {
         self.list.count_check(turn.now, &first.gossip, burst.map(Arc::new));
 
         for BurstMessage { position, gossip } in messages {
-            self.pass_on(turn, None, gossip, position);
+            self.pass_on(turn, flow, None, gossip, position);
         }
     }
 

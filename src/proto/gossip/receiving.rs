@@ -11,7 +11,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
-use crate::proto::flow::LARGE;
+use crate::proto::flow::{Flow, LARGE};
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, Remote};
@@ -73,6 +73,7 @@ impl Plumtree {
     pub(crate) fn on_gossip(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
         conn: Conn,
         (gossip, past): (Gossip, Option<VersionVector>),
         members: &impl KnownMembers,
@@ -81,7 +82,7 @@ impl Plumtree {
         let from = Remote { conn, addr: link.peer };
 
         let is_large = gossip.payload.len() >= LARGE;
-        self.flow.downlink.message_arrived(turn.now, conn, is_large);
+        flow.downlink.message_arrived(turn.now, conn, is_large);
 
         // While small messages come often from the parent in the tree, a short silence shows that
         // it hangs. The timer checks for that.
@@ -96,7 +97,7 @@ impl Plumtree {
             self.counters.duplicates += 1;
             return Ok(());
         }
-        self.receive(turn, from, gossip, past, members)
+        self.receive(turn, flow, from, gossip, past, members)
     }
 
     /// Checks a message from a neighbour. A new one is queued for its delivery and passed on. One
@@ -107,6 +108,7 @@ impl Plumtree {
     fn receive(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
         from: Remote,
         mut gossip: Gossip,
         past: Option<VersionVector>,
@@ -127,7 +129,7 @@ impl Plumtree {
                 self.counters.received += 1;
                 self.record_proof(turn.now, &gossip, position, proof);
                 self.arrived(turn, Some(from), &gossip, past, position);
-                self.pass_on(turn, Some(from.conn), gossip, position);
+                self.pass_on(turn, flow, Some(from.conn), gossip, position);
             }
             Offer::Known(_) => self.counters.duplicates += 1,
             Offer::Refused(Rejection::Unknown) => self.hold_unverified(turn, from, gossip, past),
@@ -320,7 +322,12 @@ impl Plumtree {
 
     /// Checks the waiting messages again, because their origins may have become members. The others
     /// go on waiting.
-    pub(crate) fn members_changed(&mut self, turn: &mut PeerTurn<'_>, members: &impl KnownMembers) {
+    pub(crate) fn members_changed(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
+        members: &impl KnownMembers,
+    ) {
         if self.unverified.is_empty() {
             return;
         }
@@ -329,7 +336,7 @@ impl Plumtree {
         {
             self.list.remove_placeholder(&id);
             // Ignore a violation here. The next badly signed message will close the link.
-            let _ = self.receive(turn, from, gossip, past, members);
+            let _ = self.receive(turn, flow, from, gossip, past, members);
         }
     }
 }

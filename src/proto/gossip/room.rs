@@ -28,7 +28,7 @@ use super::plumtree::{ANNOUNCE_INTERVAL, Plumtree, PlumtreeTimer};
 use super::{MAX_PAYLOAD, MAX_STALL};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
-use crate::proto::flow::LARGE;
+use crate::proto::flow::{Flow, LARGE};
 use crate::proto::machine::Conn;
 use crate::proto::message::Tag;
 
@@ -56,8 +56,8 @@ impl Plumtree {
 
     /// Decides which neighbours are left behind, and passes to the list which messages are still
     /// needed. It runs regularly while there is a backlog.
-    pub(super) fn review_backlogs(&mut self, now: Time) {
-        let pace = self.flow.pace(now);
+    pub(super) fn review_backlogs(&mut self, now: Time, flow: &Flow) {
+        let pace = flow.pace(now);
         self.stall_limit = MAX_STALL + pace.duration_of(MAX_BYTES_OF_PEER / 2);
         for (conn, link) in &mut self.links {
             if self.owing.contains(conn) && pace.is_slow(*conn) {
@@ -147,6 +147,7 @@ impl Plumtree {
     pub(crate) fn can_keep(
         &self,
         now: Time,
+        flow: &Flow,
         bytes: usize,
         is_ordered: bool,
         is_alone: bool,
@@ -179,7 +180,7 @@ impl Plumtree {
         // The list must not make room for it by dropping an own message that no other member may
         // have.
         let mut dropped = self.list.dropped_for(&tag, cost_of(bytes));
-        !dropped.any(|position| !is_alone && self.may_be_only_copy(now, position))
+        !dropped.any(|position| !is_alone && self.may_be_only_copy(now, flow, position))
     }
 
     /// Whether a new own payload of this length fits into this peer's quota, together with the own
@@ -206,7 +207,7 @@ impl Plumtree {
 
     /// Whether dropping the own message at this log position might lose it, because no neighbour
     /// that could pass it on is known to have it.
-    fn may_be_only_copy(&self, now: Time, position: u64) -> bool {
+    fn may_be_only_copy(&self, now: Time, flow: &Flow, position: u64) -> bool {
         let Some(published) = self.list.entry(position).map(|entry| entry.received()) else {
             return false;
         };
@@ -230,7 +231,7 @@ impl Plumtree {
         // Some neighbour lacks it. That one may seem slow only because this peer's own uplink is,
         // so the message is safe only once a neighbour that is not slow has it. A guest does not
         // count, because it may be gone before the message has arrived.
-        let pace = self.flow.pace(now);
+        let pace = flow.pace(now);
         let mut fast =
             self.links.iter().filter(|(conn, link)| !link.guest && !pace.is_slow(**conn));
         !fast.any(|(_, link)| link.known.get(position))

@@ -182,7 +182,7 @@ impl PeerMachine {
         for payload in payloads {
             // `accept_message` would report a flood at the rate limit. The sender of a list waits
             // for room and is no flood, so it only gets `Busy`.
-            if self.gossip.is_over_rate(self.cx.now()) {
+            if self.gossip.is_over_rate(self.cx.now(), &self.flow.uplink) {
                 rest = Err(PublishError::Busy);
                 break;
             }
@@ -214,7 +214,7 @@ impl PeerMachine {
             return Err(PublishError::Busy);
         }
 
-        let id = self.gossip.publish(&mut self.cx.turn(), payload, past)?;
+        let id = self.gossip.publish(&mut self.cx.turn(), &mut self.flow, payload, past)?;
 
         // During a stop, only messages that were posted before it get here. The hand-over counts
         // them down, and waits for the rest.

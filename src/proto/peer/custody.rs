@@ -250,7 +250,7 @@ impl PeerMachine {
     /// payloads are on their way to it.
     pub(super) fn note_hand_over_progress(&mut self, conn: Conn) {
         if let Some(hand_over) = &mut self.hand_over
-            && self.gossip.flow.uplink.awaits_receipt(conn)
+            && self.flow.uplink.awaits_receipt(conn)
             && !self.states.is_stopping(conn)
         {
             hand_over.mark_progress(self.cx.now());
@@ -285,7 +285,7 @@ impl PeerMachine {
         self.claims.leave(cx);
 
         // The data has to reach only one other member, and a second copy would only delay the stop.
-        self.gossip.flow.uplink.prefer_one_neighbour(cx.now());
+        self.flow.uplink.prefer_one_neighbour(cx.now());
         self.replica.begin_stop(&mut cx.turn());
 
         // A process that takes its store to another address has no writes to hand over.
@@ -307,6 +307,7 @@ impl PeerMachine {
         let hand_over = self.hand_over.as_mut()?;
         let mut own = Holdings {
             gossip: &mut self.gossip,
+            flow: &mut self.flow,
             store: self.replica.store(),
             copies: &self.copies,
             states: &self.states,

@@ -44,6 +44,7 @@ impl PeerMachine {
         change: impl FnOnce(&mut DeliveryOrder, &mut Context, Sources<'_>),
     ) {
         let from = Sources {
+            flow: &self.flow,
             gossip: &self.gossip,
             replica: &self.replica,
             copies: &self.copies,
@@ -137,7 +138,7 @@ impl PeerMachine {
                 return self.ordered_received(conn, session, message);
             }
             (Session::Neighbour(_), Ordered::PromptTags(tagged)) => {
-                let paths = self.gossip.paths(self.cx.now());
+                let paths = self.gossip.paths(self.cx.now(), &self.flow.uplink);
                 return self.tags.changes_received(&mut self.cx, conn, tagged, &paths);
             }
 

@@ -39,7 +39,7 @@ impl PeerMachine {
     /// accepts, or only *announced*, so that it can request them.
     #[cfg_attr(not(feature = "http"), allow(dead_code))]
     pub(crate) fn backlog_of(&self, now: Time, peer: &Addr, conn: Conn) -> Backlog {
-        let (messages, bytes) = self.gossip.backlog_of(conn);
+        let (messages, bytes) = self.gossip.backlog_of(&self.flow.uplink, conn);
         let store = self.replica.store();
         let writes = match self.copies.at(peer) {
             Some(theirs) => store.count_unseen(store.context(), theirs, |_| true),
@@ -49,7 +49,7 @@ impl PeerMachine {
         // An eager link belongs to the tree, and normally gets pushes. It gets offers while too
         // much is under way on it, or while its neighbour lacks earlier writes.
         let is_eager = self.gossip.flow(conn).is_some_and(|flow| flow.pushes || flow.parent);
-        let is_backed_up = self.gossip.flow.uplink.mode(now, conn) == Mode::BackedUp;
+        let is_backed_up = self.flow.uplink.mode(now, conn) == Mode::BackedUp;
         let is_catching_up = is_eager && writes > 0 && self.replica.needs_offers(conn);
         let mode = if is_backed_up || is_catching_up {
             "offered"
@@ -64,7 +64,7 @@ impl PeerMachine {
 
     /// The links over which writes can be pushed now, and all links.
     pub(super) fn paths(&self) -> OpenPaths {
-        self.gossip.paths(self.cx.now())
+        self.gossip.paths(self.cx.now(), &self.flow.uplink)
     }
 
     /// The longest round trip to a neighbour, without waits in queues.
@@ -76,13 +76,13 @@ impl PeerMachine {
     /// Whether a payload of this length would be published now.
     pub(crate) fn can_publish(&self, now: Time, bytes: usize, is_ordered: bool) -> bool {
         self.takes_messages()
-            && !self.gossip.is_over_rate(now)
+            && !self.gossip.is_over_rate(now, &self.flow.uplink)
             && self.can_keep(now, bytes, is_ordered)
     }
 
     /// Whether an own payload of this length could be kept until it is passed on.
     pub(super) fn can_keep(&self, now: Time, bytes: usize, is_ordered: bool) -> bool {
-        self.gossip.can_keep(now, bytes, is_ordered, self.is_only_member())
+        self.gossip.can_keep(now, &self.flow, bytes, is_ordered, self.is_only_member())
     }
 
     /// Whether no other member could want this peer's messages.
@@ -120,25 +120,25 @@ impl PeerMachine {
         // defers it if too many messages wait for their delivery here, so it first gets their
         // present state.
         self.share_undelivered();
-        let had_signals = self.gossip.flow.uplink.has(conn);
+        let had_signals = self.flow.uplink.has(conn);
         let turn = &mut self.cx.turn();
-        let result = self.gossip.on_signal(turn, conn, signal);
+        let result = self.gossip.on_signal(turn, &mut self.flow, conn, signal);
 
         // Only some builds with protocol version 10 understand offers. A neighbour's first signal
         // shows that it does, so the replica can offer it writes from now on.
-        if !had_signals && self.gossip.flow.uplink.has(conn) {
+        if !had_signals && self.flow.uplink.has(conn) {
             self.replica.offer_to(turn, conn);
         }
 
         // The signal may have begun or ended a stream, over which writes are sent without offers.
-        self.replica.set_stream(conn, self.gossip.flow.uplink.is_stream(conn));
+        self.replica.set_stream(conn, self.flow.uplink.is_stream(conn));
         result
     }
 
     /// Passes gossip the messages that wait for their delivery, so that it keeps them and slows
     /// their senders.
     pub(super) fn share_undelivered(&mut self) {
-        let undelivered = self.order.undelivered(&self.cx, &self.gossip);
+        let undelivered = self.order.undelivered(&self.cx, &self.gossip, &self.flow);
         self.gossip.set_undelivered(self.cx.now(), undelivered);
     }
 
@@ -146,7 +146,7 @@ impl PeerMachine {
     pub(super) fn round_trip_measured(&mut self, link: Remote, took: Duration) {
         let now = self.cx.now();
         let is_quiet = self.pings.is_quiet(now, link.conn, took);
-        self.gossip.flow.downlink.ping_answered(now, link.conn, took);
+        self.flow.downlink.ping_answered(now, link.conn, took);
         self.replica.ping_answered(&mut self.cx.turn(), link.conn, took);
 
         // If the link's round trip has become longer, the neighbour is sent the new value. The
@@ -173,7 +173,7 @@ impl PeerMachine {
         let result = change(&mut estimate);
         let least = estimate.least()?;
 
-        self.gossip.flow.set_round_trip(link.conn, estimate);
+        self.flow.set_round_trip(link.conn, estimate);
         self.gossip.show_round_trip(link.conn, estimate.smoothed());
         self.tree.set_round_trip(cx, link, least);
         cx.limits.set_round_trip(cx.now(), link.addr, least);
@@ -194,10 +194,14 @@ impl PeerMachine {
             Broadcast::Gossip(gossip) => {
                 return self.gossip_received(conn, gossip, Some(VersionVector::new()));
             }
-            Broadcast::Have(have) => return self.gossip.on_have(&mut cx.turn(), conn, have),
-            Broadcast::Want(want) => return self.gossip.on_want(&mut cx.turn(), conn, &want),
-            Broadcast::Prune => self.gossip.set_eager(&mut cx.turn(), conn, false),
-            Broadcast::Graft => self.gossip.set_eager(&mut cx.turn(), conn, true),
+            Broadcast::Have(have) => {
+                return self.gossip.on_have(&mut cx.turn(), &self.flow, conn, have);
+            }
+            Broadcast::Want(want) => {
+                return self.gossip.on_want(&mut cx.turn(), &self.flow.uplink, conn, &want);
+            }
+            Broadcast::Prune => self.gossip.set_eager(&mut cx.turn(), &mut self.flow, conn, false),
+            Broadcast::Graft => self.gossip.set_eager(&mut cx.turn(), &mut self.flow, conn, true),
             Broadcast::Distance(micros) => {
                 self.tree.distance_announced(cx, Remote { conn, addr: peer }, micros)
             }
@@ -217,7 +221,7 @@ impl PeerMachine {
         let origin = gossip.origin;
         let incarnation = gossip.life;
         let (mut turn, members) = cx.turn_with_members();
-        self.gossip.on_gossip(&mut turn, conn, (gossip, past), &members)?;
+        self.gossip.on_gossip(&mut turn, &mut self.flow, conn, (gossip, past), &members)?;
 
         // The time in the message shows whether its origin's clock is wrong. Record only clocks
         // that are ahead. A clock that seems behind may just be a delayed message. Handshakes
@@ -246,7 +250,7 @@ impl PeerMachine {
                 Ok(())
             }
             AntiEntropy::Ranges(ranges) => {
-                self.gossip.on_sync_ranges(&mut cx.turn(), conn, &ranges)
+                self.gossip.on_sync_ranges(&mut cx.turn(), &self.flow.uplink, conn, &ranges)
             }
         }
     }
@@ -262,13 +266,12 @@ impl PeerMachine {
         let conn = link.conn;
         match &message {
             ReplicaMessage::Exchange(Exchange::Decline(_)) => {
-                self.gossip.flow.uplink.end_offer(self.cx.now(), conn)
+                self.flow.uplink.end_offer(self.cx.now(), conn)
             }
             // The accepted writes go in a frame that fits the rate of the link. It is sized only
             // now, because that rate may have become known while the offer waited behind payloads.
             ReplicaMessage::Exchange(Exchange::Accept(_)) => {
-                self.replica
-                    .fit_frame(conn, self.gossip.flow.uplink.frame_bytes(self.cx.now(), conn));
+                self.replica.fit_frame(conn, self.flow.uplink.frame_bytes(self.cx.now(), conn));
             }
             ReplicaMessage::Exchange(Exchange::Offer(_)) => self.rate_source_of_writes(link),
             // The neighbour requests a new snapshot. The replica sends only a few at a time, but
@@ -294,13 +297,13 @@ impl PeerMachine {
     /// Passes the replica what it needs to accept or decline a neighbour's offer of writes: when
     /// the link was last fast, and how long to wait for a better source.
     fn rate_source_of_writes(&mut self, Remote { conn, addr: peer }: Remote) {
-        self.replica.note_fast(conn, self.gossip.flow.downlink.last_fast(conn));
+        self.replica.note_fast(conn, self.flow.downlink.last_fast(conn));
 
         // A new replica that knows no rates yet would fetch a whole snapshot from a slow member.
         let is_avoided =
             self.cx.is_starting && self.cx.is_slow(&peer) && !self.replica.knows_rate(conn);
-        let patience = self.gossip.patience(conn).or(is_avoided.then_some(PATIENCE));
-        self.replica.set_patience(conn, patience, self.gossip.flow.uplink.round_trips(conn));
+        let patience = self.gossip.patience(&self.flow, conn).or(is_avoided.then_some(PATIENCE));
+        self.replica.set_patience(conn, patience, self.flow.uplink.round_trips(conn));
     }
 
     /// Ends a turn: counts the payloads that it has sent, and uses the room that is left on the
@@ -309,11 +312,11 @@ impl PeerMachine {
         // Each link that has carried payloads gets a *mark*, a small signal that the neighbour
         // answers with a receipt. Until that receipt the payloads count as under way, and take
         // room.
-        let gossip = &mut self.gossip;
+        let uplink = &mut self.flow.uplink;
         let turn = &mut self.cx.turn();
-        gossip.flow.uplink.count(turn.now, &mut gossip.sent);
-        gossip.flow.uplink.count(turn.now, self.replica.sent());
-        gossip.flow.uplink.send_marks(turn);
+        uplink.count(turn.now, &mut self.gossip.sent);
+        uplink.count(turn.now, self.replica.sent());
+        uplink.send_marks(turn);
 
         if self.cx.own.is_leaving() {
             return;
@@ -327,7 +330,7 @@ impl PeerMachine {
 
         // Links whose round trip is being measured hold their payloads back. The next attempt is
         // when such a pause ends, or the uplink may have room again.
-        let pause_end = self.pings.measure(&mut self.cx, &mut self.gossip);
+        let pause_end = self.pings.measure(&mut self.cx, &mut self.flow);
         let next_room = self.use_uplink();
         if let Some(at) = earliest([pause_end, next_room]) {
             self.next_offer.set_earlier(at);
@@ -338,21 +341,24 @@ impl PeerMachine {
     /// neighbours. Returns when there may be room again.
     fn use_uplink(&mut self) -> Option<Time> {
         let turn = &mut self.cx.turn();
+        let flow = &mut self.flow;
         let gossip = &mut self.gossip;
         let replica = &mut self.replica;
 
         // These payloads are sent without asking: writes over long links, and queued messages.
-        replica.feed_streams(turn, &mut gossip.flow.uplink);
-        gossip.push_owed(turn);
+        replica.feed_streams(turn, &mut flow.uplink);
+        gossip.push_owed(turn, &mut flow.uplink);
 
         // The others are first *offered*, and sent if the neighbour accepts. The uplink chooses the
         // link for each offer, and alternates between messages and writes.
         loop {
-            let owing = gossip.owing_links().chain(replica.owing_links());
-            match gossip.flow.next_offer(turn.now, owing) {
-                NextOffer::Now(Traffic::Messages, conn, _) => gossip.make_offer(turn, conn),
+            let owing = gossip.owing_links(&flow.uplink).chain(replica.owing_links());
+            match flow.next_offer(turn.now, owing) {
+                NextOffer::Now(Traffic::Messages, conn, _) => {
+                    gossip.make_offer(turn, &mut flow.uplink, conn)
+                }
                 NextOffer::Now(Traffic::Writes, conn, window) => {
-                    replica.make_offer(turn, &mut gossip.flow.uplink, conn, window)
+                    replica.make_offer(turn, &mut flow.uplink, conn, window)
                 }
                 NextOffer::Wait(at) => return at,
             }
@@ -366,7 +372,7 @@ impl PeerMachine {
             Some(Session::Neighbour(peer)) => {
                 self.overlay.mark_received(&mut self.cx, &peer);
                 self.silence.reset(now);
-                self.gossip.flow.downlink.part_arrived(now, conn, self.replica.is_source(conn));
+                self.flow.downlink.part_arrived(now, conn, self.replica.is_source(conn));
                 self.replica.arriving(now, conn, bytes);
                 self.pings.part_arrived(&mut self.cx, conn);
             }

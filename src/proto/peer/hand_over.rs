@@ -20,6 +20,7 @@ use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
 use crate::proto::base::version_vector::VersionVector;
+use crate::proto::flow::Flow;
 use crate::proto::gossip::hand_over::AskedMessages;
 use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::kv::store::StoreState;
@@ -65,6 +66,7 @@ struct Question {
 /// The parts whose data is handed over.
 pub(super) struct Holdings<'a> {
     pub gossip: &'a mut Plumtree,
+    pub flow: &'a mut Flow,
     pub store: &'a StoreState,
     pub copies: &'a Copies,
     pub states: &'a PeerStates,
@@ -267,7 +269,7 @@ impl HandOver {
             // Before version 12, a peer answers no such question, and closes its links when it
             // begins to stop. So a pong shows that it stays, and a receipt shows which payloads
             // have reached it.
-            own.gossip.flow.uplink.request_receipt(&mut cx.turn(), conn);
+            own.flow.uplink.request_receipt(&mut cx.turn(), conn);
             ping(cx, vec![conn]);
         }
     }
@@ -289,7 +291,14 @@ impl HandOver {
         };
 
         let (mut turn, members) = cx.turn_with_members();
-        own.gossip.pass_on_lacking(&mut turn, link.conn, question.messages, lacking, &members)?;
+        own.gossip.pass_on_lacking(
+            &mut turn,
+            own.flow,
+            link.conn,
+            question.messages,
+            lacking,
+            &members,
+        )?;
         self.count_answer(cx, own, link);
         Ok(())
     }
@@ -305,7 +314,7 @@ impl HandOver {
     ) {
         let was_sent_after_stop = took <= cx.now().since(self.began);
         if was_sent_after_stop && !cx.connections.has(link.conn, Ability::AnswersHandOver) {
-            own.gossip.pass_on_unconfirmed(&mut cx.turn(), link.conn);
+            own.gossip.pass_on_unconfirmed(&mut cx.turn(), own.flow, link.conn);
             self.count_answer(cx, own, link);
         }
     }
@@ -365,7 +374,7 @@ impl HandOver {
         // Otherwise this peer goes by what it knows of the other replicas and of its neighbours.
         let mut elsewhere = own.copies.anywhere();
         let messages = if may_one_stay {
-            own.gossip.count_only_here(&staying)
+            own.gossip.count_only_here(own.flow, &staying)
         } else {
             // The whole network stops. No member is left that could miss a message. If stores are
             // kept on disks, the writes at replicas that have stopped are safe too.

@@ -60,7 +60,9 @@ impl PeerMachine {
             Input::Relieved { conn } if self.cx.connections.carries_calls(conn) => {
                 self.calls.relieved(&mut self.cx, conn)
             }
-            Input::Congested { conn } => self.gossip.set_congested(conn, true),
+            Input::Congested { conn } => {
+                self.gossip.set_congested(&mut self.flow.uplink, conn, true)
+            }
             Input::Relieved { conn } => self.link_relieved(conn),
 
             // The timers of a tick run after each input. `handle` has taken the other three inputs,
@@ -86,10 +88,10 @@ impl PeerMachine {
     /// Resumes gossip and the store on a connection that was congested, and compares to repair what
     /// was left out meanwhile.
     fn link_relieved(&mut self, conn: Conn) {
-        self.gossip.set_congested(conn, false);
+        self.gossip.set_congested(&mut self.flow.uplink, conn, false);
 
         // Only a link without offers has left messages out meanwhile.
-        if !self.gossip.flow.uplink.has(conn) {
+        if !self.flow.uplink.has(conn) {
             self.gossip.begin_sync(&mut self.cx.turn(), conn, true);
         }
 
@@ -184,7 +186,7 @@ impl PeerMachine {
             }
             Purpose::Sync => {
                 let visitor = Remote { conn, addr: from };
-                SyncRounds::visit(&mut self.cx, &mut self.gossip, visitor, false);
+                SyncRounds::visit(&mut self.cx, &mut self.gossip, &mut self.flow, visitor, false);
             }
             Purpose::Ask => {
                 let session = Session::QuestionReceived { from, since };
@@ -386,7 +388,7 @@ impl PeerMachine {
             }
             Dial::Sync(peer) => {
                 let partner = Remote { conn, addr: peer };
-                self.sync_rounds.dial_ended(cx, &mut self.gossip, partner, result);
+                self.sync_rounds.dial_ended(cx, &mut self.gossip, &mut self.flow, partner, result);
             }
             Dial::Question { to, command } => {
                 self.inspector.dial_ended(cx, conn, to, command, result);
@@ -495,7 +497,7 @@ impl PeerMachine {
             // without asking first. So a peer that is still receiving declines, or it would get
             // messages twice.
             Base(Message::AntiEntropy(AntiEntropy::Digest { .. }))
-                if self.gossip.flow.downlink.is_receiving(cx.now()) =>
+                if self.flow.downlink.is_receiving(cx.now()) =>
             {
                 cx.turn().send(conn, Envelope::SyncDeclined);
                 self.close_on_purpose(conn);
@@ -649,7 +651,7 @@ impl PeerMachine {
             Envelope::Burst(burst) => return self.gossip.on_burst(conn, burst),
             Base(Message::AntiEntropy(message)) => return self.sync_received(conn, message),
             Base(Message::Tags(message)) => {
-                let paths = self.gossip.paths(cx.now());
+                let paths = self.gossip.paths(cx.now(), &self.flow.uplink);
                 return self.tags.received(cx, conn, message, &paths);
             }
             Envelope::Ordered(message) => {
@@ -754,15 +756,14 @@ impl PeerMachine {
         // The ping shows the queue in the direction from the neighbour, in which receipts wait too.
         let cx = &mut self.cx;
         self.pings.ping_received(cx.now(), conn, number);
-        self.gossip.flow.uplink.set_return_delay(conn, self.pings.last_delay(conn));
+        self.flow.uplink.set_return_delay(conn, self.pings.last_delay(conn));
 
         let (mut turn, clocks) = cx.turn_with_clocks();
         clocks.observe_ping(&mut turn, peer, number);
         turn.note(Severity::Debug, "ping received", vec![("from", peer.to_string())]);
 
         // The pong may wait behind payloads. The neighbour must not take that wait for distance.
-        if self.gossip.flow.is_busy(cx.now()) && cx.connections.has(conn, Ability::TakesDelayHints)
-        {
+        if self.flow.is_busy(cx.now()) && cx.connections.has(conn, Ability::TakesDelayHints) {
             cx.turn().send(conn, Signal::Busy);
         }
         cx.turn().send(conn, Message::Pong(number));
@@ -827,7 +828,10 @@ impl PeerMachine {
                     seeds.connection_lost(cx, Remote { conn, addr: seed });
                 }
             }
-            Some(Session::Sync { .. }) => self.gossip.link_down(conn),
+            Some(Session::Sync { .. }) => {
+                self.gossip.link_down(conn);
+                self.flow.link_down(conn);
+            }
             Some(Session::QuestionSent { command, .. }) => {
                 self.inspector.failed(cx, command, "it hung up without an answer");
             }

@@ -107,7 +107,7 @@ use crate::proto::base::identity::Identity;
 use crate::proto::base::signature::Signer;
 use crate::proto::base::time::{Time, offset_words};
 use crate::proto::base::timers::{Alarm, earliest};
-use crate::proto::flow::LARGE;
+use crate::proto::flow::{Flow, LARGE};
 use crate::proto::gossip::Counters;
 use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::kv::replica::Replication;
@@ -195,6 +195,7 @@ pub struct PeerMachine {
     overlay: Overlay,
     pings: Pings,
     detector: FailureDetector,
+    flow: Flow,
     gossip: Plumtree,
     tree: Tree,
     sync_rounds: SyncRounds,
@@ -316,6 +317,7 @@ impl PeerMachine {
             overlay: Overlay::default(),
             pings: Pings::default(),
             detector: FailureDetector::default(),
+            flow: Flow::default(),
             gossip: Plumtree::new(&config),
             tree: Tree::default(),
             sync_rounds: SyncRounds::default(),
@@ -626,7 +628,7 @@ impl PeerMachine {
 
         // Messages that are published in a row form a burst, which is signed and sent as a whole.
         if !is_publishing {
-            self.gossip.send_due_burst(&mut self.cx.turn());
+            self.gossip.send_due_burst(&mut self.cx.turn(), &mut self.flow);
         }
 
         while runs_timers
@@ -674,12 +676,7 @@ impl PeerMachine {
         debug_assert!(cx.neighbours.len() <= cx.config.topology.max_links, "too many links");
         debug_assert_eq!(self.authority.seeds().is_some(), cx.config.network.has_seeds());
         debug_assert!(
-            self.gossip
-                .flow
-                .uplink
-                .congested()
-                .iter()
-                .all(|conn| self.gossip.flow(*conn).is_some()),
+            self.flow.uplink.congested().iter().all(|conn| self.gossip.flow(*conn).is_some()),
             "a link that has ended counts as congested"
         );
         debug_assert!(!cx.neighbours.contains_key(&cx.me()), "a peer is its own neighbour");
@@ -751,9 +748,9 @@ impl PeerMachine {
         let cx = &mut self.cx;
         match part {
             Part::Authority => self.authority.wake(cx),
-            Part::Tree => self.tree.wake(cx, &mut self.gossip),
+            Part::Tree => self.tree.wake(cx, &mut self.gossip, &mut self.flow),
             Part::Overlay => self.overlay.wake(cx, &self.detector),
-            Part::OwnMessages => self.own_messages.wake(cx, &mut self.gossip),
+            Part::OwnMessages => self.own_messages.wake(cx, &mut self.gossip, &mut self.flow),
             Part::Pings => self.ping_round(),
             Part::Silence => self.silence.wake(cx, &self.authority),
             Part::Detector => self.detector.wake(cx),
@@ -809,7 +806,7 @@ impl PeerMachine {
 
         // A peer that lags while most do not requests offers, so that its links carry fewer copies.
         let lags_alone = cx.lags_alone();
-        self.gossip.set_lagging(&mut cx.turn(), lags_alone);
+        self.gossip.set_lagging(&mut cx.turn(), &mut self.flow.downlink, lags_alone);
     }
 
     /// Runs all work that is due once in a ping interval. It shares one timer, so that an idle peer
@@ -820,12 +817,12 @@ impl PeerMachine {
         // Each part checks for what is overdue: a neighbour's message, a receipt for payloads, or a
         // neighbour's registration with the seeds.
         self.detector.watch_silent_neighbours(cx);
-        self.gossip.flow.uplink.repeat_marks(&mut cx.turn());
+        self.flow.uplink.repeat_marks(&mut cx.turn());
         self.silence.check(cx, &self.authority);
         self.overlay.unlink_unregistered(cx);
         self.authority.ping_round(cx, &mut self.detector);
 
-        self.pings.wake(cx, self.gossip.flow.is_busy(cx.now()));
+        self.pings.wake(cx, self.flow.is_busy(cx.now()));
 
         // Hub and full overlays save messages, so they leave out the probe of a random member.
         if cx.is_scale_free() {
@@ -845,7 +842,7 @@ impl PeerMachine {
     fn start_sync_round(&mut self) -> usize {
         let cx = &mut self.cx;
         let Round { links, partner_count } =
-            self.sync_rounds.start_round(cx, &self.detector, &mut self.gossip);
+            self.sync_rounds.start_round(cx, &self.detector, &mut self.gossip, &mut self.flow);
 
         // The round has begun to compare messages. The other data is compared over the same links.
         for conn in &links {
@@ -862,7 +859,7 @@ impl PeerMachine {
     /// Ends a turn for the parts whose work any input may have made due: gossip and the store.
     fn tick(&mut self) {
         let (mut turn, rng) = self.cx.turn_with_rng();
-        self.gossip.tick(&mut turn, rng);
+        self.gossip.tick(&mut turn, &mut self.flow, rng);
         if let Some(conn) = self.gossip.take_hanging_parent() {
             self.overlay.mark_hanging(&mut self.cx, conn);
         }

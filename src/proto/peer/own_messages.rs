@@ -8,6 +8,7 @@ use super::context::Context;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
 use crate::proto::base::version_vector::VersionVector;
+use crate::proto::flow::Flow;
 use crate::proto::gossip::plumtree::Plumtree;
 
 /// The generated messages of this peer.
@@ -23,15 +24,15 @@ impl OwnMessages {
     }
 
     /// Publishes the first of this peer's own messages once it has a link.
-    pub fn link_up(&mut self, cx: &mut Context, gossip: &mut Plumtree) {
+    pub fn link_up(&mut self, cx: &mut Context, gossip: &mut Plumtree, flow: &mut Flow) {
         if self.published == 0 {
-            self.wake(cx, gossip);
+            self.wake(cx, gossip, flow);
         }
     }
 
     /// Publishes the next of the messages that the peer generates itself with `--gossip-count`, as
     /// `TIME:IP:NUMBER`, and schedules the one after it.
-    pub fn wake(&mut self, cx: &mut Context, gossip: &mut Plumtree) {
+    pub fn wake(&mut self, cx: &mut Context, gossip: &mut Plumtree, flow: &mut Flow) {
         self.next.cancel();
         let count = cx.config.broadcast.gossip_count;
         if cx.own.is_stopping() || self.published >= count {
@@ -50,7 +51,7 @@ impl OwnMessages {
         let text = format!("{at}:{ip}:{}", self.published);
 
         // The text is far below every limit, so it cannot be refused.
-        let _ = gossip.publish(&mut cx.turn(), Bytes::from(text), Some(VersionVector::new()));
+        let _ = gossip.publish(&mut cx.turn(), flow, Bytes::from(text), Some(VersionVector::new()));
 
         if self.published < count {
             self.next.set(cx.now() + cx.config.broadcast.gossip_interval);

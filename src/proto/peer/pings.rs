@@ -15,7 +15,7 @@ use super::context::{Context, seniority};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
-use crate::proto::gossip::plumtree::Plumtree;
+use crate::proto::flow::Flow;
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::Message;
 
@@ -124,7 +124,7 @@ impl Pings {
     /// Each link pauses for at most three of its late round trips, because the link to a slow
     /// neighbour may never be empty. The other links go on: their prompt pongs show that they fill
     /// no queue here.
-    pub fn measure(&mut self, cx: &mut Context, gossip: &mut Plumtree) -> Option<Time> {
+    pub fn measure(&mut self, cx: &mut Context, flow: &mut Flow) -> Option<Time> {
         let mut waits: Vec<Wait> = Vec::new();
         if let Some(since) = self.measuring_since {
             waits.extend(
@@ -134,9 +134,8 @@ impl Pings {
 
             // A ping shows the true round trip only if neither it nor its pong can wait behind
             // payloads.
-            let are_links_empty =
-                !waits.iter().any(|wait| gossip.flow.uplink.is_link_busy(wait.conn));
-            if are_links_empty && !gossip.flow.downlink.is_receiving(cx.now()) {
+            let are_links_empty = !waits.iter().any(|wait| flow.uplink.is_link_busy(wait.conn));
+            if are_links_empty && !flow.downlink.is_receiving(cx.now()) {
                 self.quiet_ping = Some(cx.now());
                 ping(cx, waits.iter().map(|wait| wait.conn).collect());
             }
@@ -148,7 +147,7 @@ impl Pings {
             }
         }
 
-        gossip.flow.uplink.hold_back(waits.iter().map(|wait| wait.conn).collect());
+        flow.uplink.hold_back(waits.iter().map(|wait| wait.conn).collect());
         waits.iter().map(|wait| wait.until).min()
     }
 

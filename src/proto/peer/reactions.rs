@@ -214,7 +214,7 @@ impl PeerMachine {
             // A delivery waits for data that does not arrive, so the neighbours are asked for it.
             PeerEvent::DeliveryStalled => _ = self.start_sync_round(),
             PeerEvent::GapStalled { tag, numbers } => {
-                self.gossip.request_gap(&mut self.cx.turn(), tag, numbers)
+                self.gossip.request_gap(&mut self.cx.turn(), &self.flow.uplink, tag, numbers)
             }
         }
     }
@@ -238,6 +238,7 @@ impl PeerMachine {
         // Gossip and the store announce what they understand, and which messages they can pass on.
         let cx = &mut self.cx;
         let version = cx.connections.version(conn);
+        self.flow.link_up(conn, version.has(Ability::TakesOffers));
         self.gossip.link_up(cx.now(), conn, peer, Some(version));
         cx.turn().send(conn, Signal::Hello);
         if version.has(Ability::ReportsState) {
@@ -247,7 +248,7 @@ impl PeerMachine {
         self.gossip.send_evicted(&mut cx.turn(), conn);
 
         // The neighbour may be a better parent. The ping measures the round trip for that choice.
-        self.tree.choose_parent(cx, &mut self.gossip);
+        self.tree.choose_parent(cx, &mut self.gossip, &mut self.flow);
         ping(cx, vec![conn]);
 
         self.compare_with_new_neighbour(conn, opened_here);
@@ -259,7 +260,7 @@ impl PeerMachine {
         }
         self.order.request_new_first(cx, vec![conn]);
         self.tags.link_up(cx, conn);
-        self.own_messages.link_up(cx, &mut self.gossip);
+        self.own_messages.link_up(cx, &mut self.gossip, &mut self.flow);
     }
 
     /// Begins the comparisons of members, messages and writes over a new link. The side that has
@@ -304,7 +305,7 @@ impl PeerMachine {
     fn forget_link(&mut self, Remote { conn, addr: peer }: Remote) {
         // A neighbour that stays keeps its messages, which counts if this peer stops later.
         if !self.states.is_stopping(conn) {
-            self.gossip.remember_holder(conn);
+            self.gossip.remember_holder(&self.flow, conn);
         }
 
         self.states.link_down(conn);
@@ -312,6 +313,7 @@ impl PeerMachine {
         self.copies.link_down(conn);
         self.gossip.link_down(conn);
         self.replica.link_down(conn);
+        self.flow.link_down(conn);
         self.tree.link_down(conn);
         self.pings.link_down(conn);
         self.detector.link_down(peer);
@@ -320,8 +322,8 @@ impl PeerMachine {
     /// Updates which links lead to other regions, and chooses the parent in the tree of gossip.
     fn choose_parent(&mut self) {
         let far = if self.cx.is_scale_free() { self.cx.neighbours.far_links() } else { Vec::new() };
-        self.gossip.flow.uplink.set_far(&far);
-        self.tree.choose_parent(&mut self.cx, &mut self.gossip);
+        self.flow.uplink.set_far(&far);
+        self.tree.choose_parent(&mut self.cx, &mut self.gossip, &mut self.flow);
     }
 
     /// Opens further links if this peer has too few.
@@ -356,7 +358,7 @@ impl PeerMachine {
         self.fill_links();
 
         let (mut turn, members) = self.cx.turn_with_members();
-        self.gossip.members_changed(&mut turn, &members);
+        self.gossip.members_changed(&mut turn, &mut self.flow, &members);
     }
 
     /// Adapts gossip and the store to the needs of the members.

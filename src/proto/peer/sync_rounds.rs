@@ -15,6 +15,7 @@ use super::failure_detector::FailureDetector;
 use crate::proto::base::address::MemberId;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
+use crate::proto::flow::Flow;
 use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::machine::{Conn, OpenError, OpenResult, Remote};
 use crate::proto::membership::registry::Status;
@@ -75,9 +76,10 @@ impl SyncRounds {
         cx: &mut Context,
         detector: &FailureDetector,
         gossip: &mut Plumtree,
+        flow: &mut Flow,
     ) -> Round {
         self.schedule_next(cx, detector, gossip);
-        Self::close_visits(cx, gossip);
+        Self::close_visits(cx, gossip, flow);
         if cx.own.is_leaving() {
             return Round { links: Vec::new(), partner_count: 0 };
         }
@@ -86,7 +88,7 @@ impl SyncRounds {
         // lacks without asking first. So a peer that is still receiving dials none, or it would get
         // messages twice.
         let wants_random_partner = wants_random_partner(cx, detector);
-        let is_busy = gossip.flow.downlink.is_receiving(cx.now()) || cx.is_behind_neighbours();
+        let is_busy = flow.downlink.is_receiving(cx.now()) || cx.is_behind_neighbours();
         let has_called = wants_random_partner && !is_busy && call_random_member(cx, detector);
         let random_partners = usize::from(has_called);
 
@@ -127,6 +129,7 @@ impl SyncRounds {
         &mut self,
         cx: &mut Context,
         gossip: &mut Plumtree,
+        flow: &mut Flow,
         Remote { conn, addr: peer }: Remote,
         result: OpenResult,
     ) {
@@ -137,7 +140,7 @@ impl SyncRounds {
                 let member = MemberId { peer, incarnation: welcome.incarnation };
                 cx.report(PeerEvent::SyncPartnerAnswered(member));
 
-                Self::visit(cx, gossip, Remote { conn, addr: peer }, true);
+                Self::visit(cx, gossip, flow, Remote { conn, addr: peer }, true);
                 gossip.begin_sync(&mut cx.turn(), conn, true);
             }
             Err(error) => {
@@ -161,22 +164,25 @@ impl SyncRounds {
     pub fn visit(
         cx: &mut Context,
         gossip: &mut Plumtree,
+        flow: &mut Flow,
         Remote { conn, addr: peer }: Remote,
         opened_here: bool,
     ) {
         let since = cx.now();
         cx.connections.insert_short(since, conn, Session::Sync { peer, since, opened_here });
+        flow.link_up(conn, false);
         gossip.link_up(cx.now(), conn, peer, None);
         gossip.send_history(&mut cx.turn(), conn);
     }
 
     /// Closes the connections that this peer opened for the last round.
-    fn close_visits(cx: &mut Context, gossip: &mut Plumtree) {
+    fn close_visits(cx: &mut Context, gossip: &mut Plumtree, flow: &mut Flow) {
         let is_own = |session| matches!(session, Session::Sync { opened_here: true, .. });
         for conn in cx.connections.matching(is_own) {
             cx.turn().close(conn);
             cx.connections.remove(conn);
             gossip.link_down(conn);
+            flow.link_down(conn);
         }
     }
 }

@@ -20,6 +20,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Backoff, Time};
 use crate::proto::base::timers::Alarm;
+use crate::proto::flow::Flow;
 use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::machine::config::Overlay as Shape;
 use crate::proto::machine::log_dedup::RateLimit;
@@ -68,14 +69,14 @@ impl Tree {
     }
 
     /// Announces the distances that have changed.
-    pub fn wake(&mut self, cx: &mut Context, gossip: &mut Plumtree) {
+    pub fn wake(&mut self, cx: &mut Context, gossip: &mut Plumtree, flow: &mut Flow) {
         self.announcement.cancel();
-        self.update(cx, gossip, true);
+        self.update(cx, gossip, flow, true);
     }
 
     /// Chooses this peer's parent, and announces the distance to the root.
-    pub fn choose_parent(&mut self, cx: &mut Context, gossip: &mut Plumtree) {
-        self.update(cx, gossip, false);
+    pub fn choose_parent(&mut self, cx: &mut Context, gossip: &mut Plumtree, flow: &mut Flow) {
+        self.update(cx, gossip, flow, false);
     }
 
     pub fn link_down(&mut self, conn: Conn) {
@@ -84,7 +85,13 @@ impl Tree {
 
     /// Chooses the parent, passes it to gossip, and announces the distance to the root. With
     /// `announces_now`, a changed distance is announced now instead of after a delay.
-    fn update(&mut self, cx: &mut Context, gossip: &mut Plumtree, announces_now: bool) {
+    fn update(
+        &mut self,
+        cx: &mut Context,
+        gossip: &mut Plumtree,
+        flow: &mut Flow,
+        announces_now: bool,
+    ) {
         let position = match cx.config.topology.overlay {
             // There is no tree: each peer sends its own messages to all others.
             Shape::Full => Position::default(),
@@ -97,7 +104,7 @@ impl Tree {
             Shape::ScaleFree => self.choose_position(cx),
         };
 
-        gossip.set_parent(&mut cx.turn(), position.parent, position.is_root);
+        gossip.set_parent(&mut cx.turn(), flow, position.parent, position.is_root);
         self.announce_distance(cx, position.distance, announces_now);
     }
 

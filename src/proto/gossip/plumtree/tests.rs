@@ -34,6 +34,7 @@ fn addr(number: u16) -> Addr {
 /// A peer that publishes and has a slow neighbour.
 struct TestPeer {
     plumtree: Plumtree,
+    flow: flow::Flow,
     now: Time,
     said: Vec<Said>,
 }
@@ -41,17 +42,34 @@ struct TestPeer {
 impl TestPeer {
     fn new() -> Self {
         let config = PeerConfig::new(addr(0), Network::without_seeds("test"));
-        let mut plumtree = Plumtree::new(&config);
-        plumtree.start(START, START.millis());
-        plumtree.link_up(START, SLOW, addr(1), Some(VERSION_10));
-        plumtree.link_up(START, FAST, addr(3), Some(VERSION_10));
-        plumtree.set_congested(SLOW, true);
-        Self { plumtree, now: START, said: Vec::new() }
+        let mut peer = Self::started(Plumtree::new(&config));
+        peer.link_up(SLOW, addr(1), Some(VERSION_10));
+        peer.link_up(FAST, addr(3), Some(VERSION_10));
+        peer.plumtree.set_congested(&mut peer.flow.uplink, SLOW, true);
+        peer
     }
 
-    fn act<T>(&mut self, act: impl FnOnce(&mut Plumtree, &mut PeerTurn<'_>) -> T) -> T {
+    fn started(mut plumtree: Plumtree) -> Self {
+        plumtree.start(START, START.millis());
+        Self { plumtree, flow: flow::Flow::default(), now: START, said: Vec::new() }
+    }
+
+    fn link_up(&mut self, conn: Conn, peer: Addr, version: Option<ProtocolVersion>) {
+        self.flow.link_up(conn, version.is_some_and(|version| version.has(Ability::TakesOffers)));
+        self.plumtree.link_up(START, conn, peer, version);
+    }
+
+    fn link_down(&mut self, conn: Conn) {
+        self.plumtree.link_down(conn);
+        self.flow.link_down(conn);
+    }
+
+    fn act<T>(
+        &mut self,
+        act: impl FnOnce(&mut Plumtree, &mut PeerTurn<'_>, &mut flow::Flow) -> T,
+    ) -> T {
         let turn = &mut PeerTurn { now: self.now, ahead: 0, effects: &mut self.said };
-        let result = act(&mut self.plumtree, turn);
+        let result = act(&mut self.plumtree, turn, &mut self.flow);
         while let Some(arrival) = self.plumtree.next_arrival() {
             self.plumtree.deliver(turn, arrival, None, Audience::All);
         }
@@ -59,8 +77,8 @@ impl TestPeer {
     }
 
     fn publish(&mut self, bytes: usize) {
-        let result = self.act(|plumtree, turn| {
-            plumtree.publish(turn, Bytes::from(vec![7; bytes]), Some(VersionVector::new()))
+        let result = self.act(|plumtree, turn, flow| {
+            plumtree.publish(turn, flow, Bytes::from(vec![7; bytes]), Some(VersionVector::new()))
         });
         assert!(result.is_ok());
     }
@@ -69,7 +87,7 @@ impl TestPeer {
     fn pass(&mut self, time: Duration) {
         self.now = self.now + time;
         let mut rng = SmallRng::seed_from_u64(1);
-        self.act(|plumtree, turn| plumtree.tick(turn, &mut rng));
+        self.act(|plumtree, turn, flow| plumtree.tick(turn, flow, &mut rng));
     }
 
     /// Receives a message of another peer over the fast link.
@@ -82,9 +100,10 @@ impl TestPeer {
         let (incarnation, signature) = (START.millis(), None);
         let gossip =
             Gossip { origin, life: incarnation, number, offset: 0, age: 0, payload, signature };
-        let heard = self.act(|plumtree, turn| {
+        let heard = self.act(|plumtree, turn, flow| {
             plumtree.on_gossip(
                 turn,
+                flow,
                 FAST,
                 (gossip, Some(VersionVector::new())),
                 &|_: &Addr, _: Incarnation| true,
@@ -97,7 +116,8 @@ impl TestPeer {
     fn answer(&mut self, conn: Conn, runs: Runs, bytes: u64) -> Answer {
         let (tag, bytes) = (tag(&addr(9), START.millis()), bytes * count_of(&runs));
         let offer = Offer { tag, held_from: 1, dropped_from: 1, bytes, runs };
-        let taken = self.act(|plumtree, turn| plumtree.on_signal(turn, conn, Signal::Offer(offer)));
+        let taken = self
+            .act(|plumtree, turn, flow| plumtree.on_signal(turn, flow, conn, Signal::Offer(offer)));
         assert!(taken.is_ok());
         match self.said.pop() {
             Some(Effect::Send { message: Envelope::Flow(Signal::Answer(answer)), .. }) => answer,
@@ -160,12 +180,21 @@ fn a_publisher_reports_messages_evicted_before_a_slow_neighbour_had_them() {
         }
         stage.pass(ANNOUNCE_INTERVAL * 2);
         if fetched > 0 {
-            stage.plumtree.set_congested(SLOW, false);
+            stage.plumtree.set_congested(&mut stage.flow.uplink, SLOW, false);
             let tag = crate::proto::message::id::tag(&addr(0), START.millis());
             while stage.pushed(SLOW) < fetched {
                 let want = [(tag, vec![(1, 10)])];
                 let before = stage.pushed(SLOW);
-                assert!(stage.act(|plumtree, turn| plumtree.on_want(turn, SLOW, &want)).is_ok());
+                assert!(
+                    stage
+                        .act(|plumtree, turn, flow| plumtree.on_want(
+                            turn,
+                            &flow.uplink,
+                            SLOW,
+                            &want
+                        ))
+                        .is_ok()
+                );
                 assert!(stage.pushed(SLOW) > before, "it may fetch what is held");
             }
         }
@@ -188,7 +217,11 @@ fn a_publisher_reports_requests_for_its_evicted_messages() {
     let tag = crate::proto::message::id::tag(&addr(0), START.millis());
     let ask = |stage: &mut TestPeer, numbers| {
         let want = [(tag, vec![numbers])];
-        assert!(stage.act(|plumtree, turn| plumtree.on_want(turn, FAST, &want)).is_ok());
+        assert!(
+            stage
+                .act(|plumtree, turn, flow| plumtree.on_want(turn, &flow.uplink, FAST, &want))
+                .is_ok()
+        );
         stage.over(Limit::Gone)
     };
     assert_eq!(ask(&mut stage, (1, 60_000)), (0, None), "what was never published is not gone");
@@ -208,7 +241,7 @@ fn a_message_confirmed_by_a_comparison_is_not_reported_as_lost() {
     assert!(stage.over(Limit::Own).0 > 0);
     // Another neighbour has sent the messages to the slow one, as the comparison shows.
     stage.pass(Duration::from_secs(10));
-    stage.act(|plumtree, turn| plumtree.begin_sync(turn, SLOW, false));
+    stage.act(|plumtree, turn, _| plumtree.begin_sync(turn, SLOW, false));
     let round = stage.said.iter().rev().find_map(|effect| match effect {
         Effect::Send {
             message: Envelope::Base(Message::AntiEntropy(AntiEntropy::Digest { round, .. })),
@@ -217,7 +250,7 @@ fn a_message_confirmed_by_a_comparison_is_not_reported_as_lost() {
         _ => None,
     });
     let round = round.unwrap_or_default();
-    stage.act(|plumtree, turn| plumtree.on_sync_matched(turn, SLOW, round));
+    stage.act(|plumtree, turn, _| plumtree.on_sync_matched(turn, SLOW, round));
     stage.pass(MAX_AGE + Duration::from_secs(60));
     assert!(stage.plumtree.list().is_empty());
     assert_eq!(stage.over(Limit::Unfetched), (0, None));
@@ -232,13 +265,14 @@ fn a_guest_gets_no_small_ordered_message_ahead_of_a_large_one_of_its_publisher()
         stage.publish(bytes);
     }
     stage.hear(1, 10);
-    stage.act(|plumtree, turn| plumtree.publish(turn, "alarm".into(), None)).unwrap();
-    stage.plumtree.link_up(START, GUEST, addr(5), None);
+    stage.act(|plumtree, turn, flow| plumtree.publish(turn, flow, "alarm".into(), None)).unwrap();
+    stage.link_up(GUEST, addr(5), None);
     let comparison = &mut stage.plumtree.links.get_mut(&GUEST).unwrap().comparison;
     let round = comparison.ask(START, first);
     let question = comparison.take_answered(round).unwrap();
     let all: Vec<u64> = (first..first + 5).collect();
-    let mut sent_at = |now| stage.plumtree.sendable(now, GUEST, all.clone(), &question, None);
+    let mut sent_at =
+        |now| stage.plumtree.sendable(now, &stage.flow.uplink, GUEST, all.clone(), &question, None);
     assert_eq!(sent_at(START), [first, first + 3, first + 4]);
     assert_eq!(sent_at(START + Duration::from_secs(10)), all);
 }
@@ -246,9 +280,9 @@ fn a_guest_gets_no_small_ordered_message_ahead_of_a_large_one_of_its_publisher()
 #[test]
 fn a_comparison_repairs_a_peer_of_an_earlier_release_once_a_flood_has_ended() {
     let (mut stage, new, earlier) = (TestPeer::new(), 5, 7);
-    stage.plumtree.link_down(SLOW);
+    stage.link_down(SLOW);
     for (conn, version) in [(new, VERSION_16), (earlier, VERSION_15)] {
-        stage.plumtree.link_up(START, conn, addr(conn as u16), Some(version));
+        stage.link_up(conn, addr(conn as u16), Some(version));
         stage.plumtree.links.get_mut(&conn).unwrap().edge.eager = false;
     }
     for number in 1..=3_000 {
@@ -262,7 +296,8 @@ fn a_comparison_repairs_a_peer_of_an_earlier_release_once_a_flood_has_ended() {
         let comparison = &mut stage.plumtree.links.get_mut(&conn).unwrap().comparison;
         let round = comparison.ask(now, first);
         let question = comparison.take_answered(round).unwrap();
-        stage.plumtree.sendable(now, conn, vec![first], &question, None) == [first]
+        stage.plumtree.sendable(now, &stage.flow.uplink, conn, vec![first], &question, None)
+            == [first]
     };
     assert!(!repairs(earlier, 1) && repairs(earlier, 4));
     assert!(!repairs(new, 4) && repairs(new, 40));
@@ -273,18 +308,22 @@ fn a_comparison_repairs_a_peer_of_an_earlier_release_once_a_flood_has_ended() {
 #[test]
 fn usually_only_one_of_two_neighbours_announces_a_shared_message() {
     let start = Time::from_millis(1_800_000_000_000);
-    let mut peers: Vec<(Plumtree, SmallRng)> = (0..2_u16)
+    let mut peers: Vec<(Plumtree, flow::Flow, SmallRng)> = (0..2_u16)
         .map(|number| {
             let config = PeerConfig::new(addr(number), Network::without_seeds("test"));
             let mut plumtree = Plumtree::new(&config);
+            let mut flow = flow::Flow::default();
+            flow.link_up(1, false);
+            flow.link_up(3, false);
             plumtree.link_up(start, 1, addr(9), Some(VERSION_10));
             plumtree.link_up(start, 3, addr(1 - number), Some(VERSION_10));
             plumtree.set_eager(
                 &mut PeerTurn { now: start, ahead: 0, effects: &mut Vec::new() },
+                &mut flow,
                 3,
                 false,
             );
-            (plumtree, SmallRng::seed_from_u64(number.into()))
+            (plumtree, flow, SmallRng::seed_from_u64(number.into()))
         })
         .collect();
     for number in 1..=1_000_u64 {
@@ -299,20 +338,21 @@ fn usually_only_one_of_two_neighbours_announces_a_shared_message() {
             signature: None,
         };
         let mut said = Vec::new();
-        for (position, (plumtree, rng)) in peers.iter_mut().enumerate() {
+        for (position, (plumtree, flow, rng)) in peers.iter_mut().enumerate() {
             let mut effects = Vec::new();
             let turn = &mut PeerTurn { now, ahead: 0, effects: &mut effects };
             assert!(
                 plumtree
                     .on_gossip(
                         turn,
+                        flow,
                         1,
                         (gossip.clone(), Some(VersionVector::new())),
                         &|_: &Addr, _| true
                     )
                     .is_ok()
             );
-            plumtree.tick(turn, rng);
+            plumtree.tick(turn, flow, rng);
             said.extend(effects.into_iter().map(|effect| (1 - position, effect)));
         }
         for (to, effect) in said {
@@ -321,11 +361,12 @@ fn usually_only_one_of_two_neighbours_announces_a_shared_message() {
             {
                 let mut effects = Vec::new();
                 let turn = &mut PeerTurn { now, ahead: 0, effects: &mut effects };
-                assert!(peers[to].0.on_have(turn, 3, have).is_ok());
+                let (plumtree, flow, _) = &mut peers[to];
+                assert!(plumtree.on_have(turn, flow, 3, have).is_ok());
             }
         }
     }
-    let announced: u64 = peers.iter().map(|(plumtree, _)| plumtree.counters.announced).sum();
+    let announced: u64 = peers.iter().map(|(plumtree, ..)| plumtree.counters.announced).sum();
     assert!((900..1_300).contains(&announced), "{announced} announcements of 1,000 messages");
 }
 
@@ -333,8 +374,8 @@ fn usually_only_one_of_two_neighbours_announces_a_shared_message() {
 fn an_answer_to_a_needless_offer_declines_the_later_messages_too() {
     let mut peer = TestPeer::new();
     let (new, earlier) = (5, 7);
-    peer.plumtree.link_up(START, new, addr(5), Some(VERSION_16));
-    peer.plumtree.link_up(START, earlier, addr(7), Some(VERSION_15));
+    peer.link_up(new, addr(5), Some(VERSION_16));
+    peer.link_up(earlier, addr(7), Some(VERSION_15));
     for number in (1..=2_500).filter(|number| *number != 100) {
         peer.pass(Duration::from_millis(2));
         peer.hear(number, 10);
@@ -351,7 +392,7 @@ fn an_answer_to_a_needless_offer_declines_the_later_messages_too() {
 fn messages_that_are_held_between_two_offered_runs_take_room() {
     for (held, runs_that_fit) in [(3, 2), (9, 1)] {
         let mut peer = TestPeer::new();
-        peer.plumtree.link_down(SLOW);
+        peer.link_down(SLOW);
         (2..2 + held).for_each(|number| peer.hear(number, 1_000_000));
         let waiting = Undelivered { first: 1, makes_progress: true };
         let of_origin = (tag(&addr(9), START.millis()), waiting);
@@ -364,14 +405,17 @@ fn messages_that_are_held_between_two_offered_runs_take_room() {
 #[test]
 fn a_rare_offer_names_the_origin_that_is_next_among_many() {
     let (mut peer, conn, origins) = (TestPeer::new(), 5, 2 * MAX_NOTICES as u16);
-    peer.plumtree.link_up(START, conn, addr(5), Some(VERSION_16));
-    assert!(peer.act(|plumtree, turn| plumtree.on_signal(turn, conn, Signal::Hello)).is_ok());
+    peer.link_up(conn, addr(5), Some(VERSION_16));
+    assert!(
+        peer.act(|plumtree, turn, flow| plumtree.on_signal(turn, flow, conn, Signal::Hello))
+            .is_ok()
+    );
     (0..origins).for_each(|origin| peer.hear_of(addr(10 + origin), 1, LARGE));
     let mut named = None;
     for _ in 0..origins {
         peer.now = peer.now + Duration::from_secs(1);
         peer.said.clear();
-        peer.act(|plumtree, turn| plumtree.make_offer(turn, conn));
+        peer.act(|plumtree, turn, flow| plumtree.make_offer(turn, &mut flow.uplink, conn));
         let [
             Effect::Send { message: Envelope::Ordered(moving), .. },
             ..,

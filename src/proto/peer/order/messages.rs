@@ -12,6 +12,7 @@ use crate::proto::base::planted::OrderFlaw;
 use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::{SortedMap, sort};
 use crate::proto::base::time::Time;
+use crate::proto::flow::Flow;
 use crate::proto::gossip::delivered::{Arrival, Undelivered};
 use crate::proto::gossip::list::share_of;
 use crate::proto::gossip::plumtree::Plumtree;
@@ -90,10 +91,15 @@ impl DeliveryOrder {
 
     /// The publishers whose messages wait. The senders are slowed down for those that make
     /// progress.
-    pub fn undelivered(&self, cx: &Context, gossip: &Plumtree) -> SortedMap<Tag, Undelivered> {
+    pub fn undelivered(
+        &self,
+        cx: &Context,
+        gossip: &Plumtree,
+        flow: &Flow,
+    ) -> SortedMap<Tag, Undelivered> {
         let firsts = self.queues.values().filter_map(|queue| {
             let message = queue.messages().next()?;
-            let makes_progress = self.is_advancing(cx, gossip, queue, message);
+            let makes_progress = self.is_advancing(cx, gossip, flow, queue, message);
             Some((message.tag, Undelivered { first: message.gossip.number, makes_progress }))
         });
         firsts.collect()
@@ -104,11 +110,12 @@ impl DeliveryOrder {
         &self,
         cx: &Context,
         gossip: &Plumtree,
+        flow: &Flow,
         queue: &DeliveryQueue,
         first: &Arrival,
     ) -> bool {
         let is_awaited_message_gone = self.sequences.next(&first.tag).is_some_and(|next| {
-            next < first.gossip.number && gossip.is_gone(cx.now(), first.tag, next)
+            next < first.gossip.number && gossip.is_gone(cx.now(), flow, first.tag, next)
         });
 
         // Another neighbour may still send a dropped message. The wait is short, because a sender

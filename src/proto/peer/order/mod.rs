@@ -35,6 +35,7 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Alarm, earliest};
 use crate::proto::base::version_vector::{Dot, VersionVector};
+use crate::proto::flow::Flow;
 use crate::proto::gossip::delivered::Arrival;
 use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::gossip::{AGE_ERROR, MAX_AGE};
@@ -236,7 +237,7 @@ impl DeliveryQueue {
         // It is progress if a neighbour offers or sends the first missing message. If that is slow,
         // the peers nearby get a *notice* that it is moving, because they see no progress of their
         // own.
-        if !numbers.is_empty() && sources.gossip.is_coming(now, *tag, numbers.start) {
+        if !numbers.is_empty() && sources.gossip.is_coming(now, sources.flow, *tag, numbers.start) {
             self.progress = now;
             if self.first().is_some_and(|first| now.since(first.since) >= SLOW) {
                 notices.add_own(now, Cargo::Message(*tag, numbers.start));
@@ -260,6 +261,7 @@ impl DeliveryQueue {
 /// The parts that show what this peer has, and what is on its way.
 #[derive(Clone, Copy)]
 pub(super) struct Sources<'a> {
+    pub flow: &'a Flow,
     pub gossip: &'a Plumtree,
     pub replica: &'a Replication,
     pub copies: &'a Copies,

@@ -58,22 +58,22 @@ impl KnownMembers for Members {
 
 fn peer(number: u8, links: &[Conn]) -> (TestPeer, Arc<Counting>) {
     let config = PeerConfig::new(addr(number.into()), Network::new("test", [addr(100)]));
-    let (mut plumtree, signer) =
-        (Plumtree::new(&config), Arc::new(Counting(Toy(number), 0.into())));
+    let signer = Arc::new(Counting(Toy(number), 0.into()));
+    let mut plumtree = Plumtree::new(&config);
     plumtree.sign_with(Some(signer.clone()));
-    plumtree.start(START, START.millis());
-    links
-        .iter()
-        .for_each(|conn| plumtree.link_up(START, *conn, addr(*conn as u16), Some(VERSION_10)));
-    plumtree.links.entry(NEW).and_modify(|link| link.takes_bursts = true);
-    (TestPeer { plumtree, now: START, said: Vec::new() }, signer)
+    let mut peer = TestPeer::started(plumtree);
+    for conn in links {
+        peer.link_up(*conn, addr(*conn as u16), Some(VERSION_10));
+    }
+    peer.plumtree.links.entry(NEW).and_modify(|link| link.takes_bursts = true);
+    (peer, signer)
 }
 
 /// The frames of messages that are published in one turn.
 fn published(count: usize) -> Vec<Envelope> {
     let (mut origin, _) = peer(1, &[NEW]);
     (0..count).for_each(|_| origin.publish(10));
-    origin.act(|plumtree, turn| plumtree.send_due_burst(turn));
+    origin.act(|plumtree, turn, flow| plumtree.send_due_burst(turn, flow));
     let frame = |effect| match effect {
         Effect::Send { message, .. } | Effect::SendMany { message, .. } => Some(message),
         _ => None,
@@ -85,10 +85,10 @@ fn published(count: usize) -> Vec<Envelope> {
 fn relay(links: &[Conn], frames: Vec<Envelope>) -> (TestPeer, usize) {
     let (mut relay, signer) = peer(2, &[links, &[SOURCE]].concat());
     for frame in frames {
-        let heard = relay.act(|plumtree, turn| match frame {
+        let heard = relay.act(|plumtree, turn, flow| match frame {
             Envelope::Burst(burst) => plumtree.on_burst(SOURCE, burst),
             Envelope::Base(Message::Broadcast(Broadcast::Gossip(it))) => {
-                plumtree.on_gossip(turn, SOURCE, (it, Some(VersionVector::new())), &Members)
+                plumtree.on_gossip(turn, flow, SOURCE, (it, Some(VersionVector::new())), &Members)
             }
             other => panic!("{other:?}"),
         });
@@ -167,7 +167,7 @@ fn a_message_with_a_wrong_signature_of_its_own_is_not_sent_once_another_burst_hi
     relay.said.clear();
     let positions: Vec<u64> = relay.plumtree.list.iter().map(|(position, _)| position).collect();
     for position in positions {
-        relay.act(|plumtree, turn| {
+        relay.act(|plumtree, turn, _| {
             let gossip = plumtree.list.entry(position).unwrap().outgoing(turn.now);
             plumtree.send(turn, vec![NEW], position, gossip);
         });
@@ -178,7 +178,7 @@ fn a_message_with_a_wrong_signature_of_its_own_is_not_sent_once_another_burst_hi
 #[test]
 fn a_peer_of_an_earlier_release_is_pushed_no_more_than_it_accepts() {
     let (mut origin, _) = peer(1, &[NEW, OLD]);
-    origin.plumtree.flow.uplink.add(OLD);
+    origin.flow.uplink.add(OLD);
     (0..3_200).for_each(|_| origin.publish(10));
     assert_eq!(origin.pushed(NEW), 3_200);
     assert!((100..500).contains(&origin.pushed(OLD)), "{}", origin.pushed(OLD));
@@ -188,7 +188,7 @@ fn a_peer_of_an_earlier_release_is_pushed_no_more_than_it_accepts() {
 fn a_publisher_keeps_to_the_rate_of_a_neighbour_that_takes_no_offers() {
     let (mut origin, _) = peer(1, &[NEW, OLD]);
     (0..501).for_each(|_| origin.publish(10));
-    assert!(origin.plumtree.is_over_rate(origin.now));
-    origin.plumtree.flow.uplink.add(OLD);
-    assert!(!origin.plumtree.is_over_rate(origin.now));
+    assert!(origin.plumtree.is_over_rate(origin.now, &origin.flow.uplink));
+    origin.flow.uplink.add(OLD);
+    assert!(!origin.plumtree.is_over_rate(origin.now, &origin.flow.uplink));
 }
