@@ -30,7 +30,7 @@ const MAX_LONG_FETCHES: usize = 2;
 const MAX_FETCHES_OF_LINK: usize = 16;
 
 /// Bytes a second of a fetch that has taken this long.
-pub(crate) fn fetch_rate(bytes: u64, time: Duration) -> u64 {
+pub(super) fn fetch_rate(bytes: u64, time: Duration) -> u64 {
     rate_of(bytes, time.max(MIN_RATE_SPAN))
 }
 

@@ -5,12 +5,14 @@ pub(crate) mod outflow;
 pub(crate) mod payloads;
 mod receipts;
 pub(crate) mod scheduler;
+pub(crate) mod sources;
 pub(crate) mod uplink;
 mod window;
 
 use std::time::Duration;
 
 use self::downlink::{Downlink, Inflow};
+use self::sources::Sources;
 use self::uplink::Uplink;
 use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::time::Time;
@@ -29,7 +31,7 @@ const LONG_TRANSFER: u64 = 24 << 10;
 /// Delay of a receipt or an answer, beyond the round trips, after which nothing more is pushed.
 pub(crate) const MAX_DELAY: Duration = Duration::from_millis(100);
 /// A neighbour is slow if the median rate is more than this many times its own.
-pub(crate) const SLOW_FACTOR: u32 = 4;
+const SLOW_FACTOR: u32 = 4;
 /// Time without a receipt or an answer after which a neighbour is slow, in addition to
 /// `SLOW_FACTOR` times the duration of its transfer.
 pub(crate) const SILENCE: Duration = Duration::from_secs(1);
@@ -61,8 +63,9 @@ pub(crate) struct OpenPaths {
     pub eager: Vec<Conn>,
     /// Links to all neighbours.
     pub all: Vec<Conn>,
-    /// Links whose queues are full.
-    pub congested: Vec<Conn>,
+    /// Links to neighbours that lag. They are listed only beside a request for a new snapshot,
+    /// which alone depends on them.
+    pub lagging: Vec<Conn>,
 }
 
 /// All that a peer measures of its links, in both directions.
@@ -70,6 +73,7 @@ pub(crate) struct OpenPaths {
 pub(crate) struct Flow {
     pub uplink: Uplink,
     pub downlink: Downlink,
+    pub sources: Sources,
 }
 
 impl Flow {
@@ -85,6 +89,7 @@ impl Flow {
     pub fn link_down(&mut self, conn: Conn) {
         self.uplink.remove(conn);
         self.downlink.links.remove(&conn);
+        self.sources.link_down(conn);
     }
 
     pub fn set_round_trip(&mut self, conn: Conn, round_trip: RoundTrip) {

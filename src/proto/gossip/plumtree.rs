@@ -616,7 +616,7 @@ impl Plumtree {
         OpenPaths {
             eager: eager.map(|(conn, _)| *conn).collect(),
             all: links.map(|(conn, _)| *conn).collect(),
-            congested: uplink.congested().to_vec(),
+            lagging: Vec::new(),
         }
     }
 

@@ -38,14 +38,17 @@ use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
-use crate::proto::flow::OpenPaths;
 use crate::proto::flow::payloads::Payloads;
+use crate::proto::flow::sources::{ANNOUNCE_DELAY, Sources};
+use crate::proto::flow::uplink::Uplink;
+use crate::proto::flow::{Flow, OpenPaths};
 use crate::proto::machine::config::StoreConfig;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::operator::OperatorReply;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, DiskRoom};
 use crate::proto::message::progress::Progress;
+use crate::proto::message::signal::Exchange;
 use crate::proto::message::{Breach, Envelope, Inspection, StoreSync};
 
 mod backlog;
@@ -67,9 +70,6 @@ mod sources;
 mod steps;
 pub(crate) mod upkeep;
 
-/// Delay between a write and its announcement to all neighbours. The announcement lets a
-/// neighbour request a write whose push was lost in a tree change.
-pub(super) const ANNOUNCE_DELAY: Duration = Duration::from_millis(100);
 /// Pause between two steps of a long job. Any pause ends the turn, so other inputs come first.
 const STEP_PAUSE: Duration = Duration::from_millis(1);
 
@@ -165,7 +165,7 @@ pub struct Replication {
     jobs: steps::Jobs,
     backlog: backlog::Backlog,
     feeds: feeds::Feeds,
-    sources: sources::Sources,
+    declined: SortedMap<Conn, sources::Declined>,
     /// Set while the disk has no room for the writes of other replicas.
     shortage: Option<shortage::Shortage>,
     /// The bytes of the neighbour's store, as last reported before the fetch of a snapshot began.
@@ -215,7 +215,7 @@ impl Replication {
             jobs: steps::Jobs::default(),
             backlog: backlog::Backlog::default(),
             feeds: feeds::Feeds::default(),
-            sources: sources::Sources::default(),
+            declined: SortedMap::new(),
             shortage: None,
             offered_size: 0,
             announcements: progress::Announcements::default(),
@@ -314,9 +314,15 @@ impl Replication {
 
     /// Records that all batches up to this one are on disk. Sends the answers and messages that
     /// have waited for them, and pushes the own writes in them.
-    pub(crate) fn persisted(&mut self, turn: &mut PeerTurn<'_>, batch: u64, paths: &OpenPaths) {
+    pub(crate) fn persisted(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        uplink: &Uplink,
+        batch: u64,
+        paths: &OpenPaths,
+    ) {
         while let Some(writes) = self.durability.persisted(turn, batch) {
-            self.push(turn, None, writes, paths);
+            self.push(turn, uplink, None, writes, paths);
         }
     }
 
@@ -387,11 +393,12 @@ impl Replication {
     }
 
     /// Forgets the neighbour of a link that has ended. If this replica was fetching writes or a
-    /// snapshot from it, the other neighbours are invited to offer theirs.
-    pub(crate) fn link_down(&mut self, conn: Conn) {
+    /// snapshot from it, the other neighbours are invited to offer theirs. So this comes before
+    /// `Flow::link_down`.
+    pub(crate) fn link_down(&mut self, sources: &Sources, conn: Conn) {
         self.feeds.link_down(conn);
-        let was_source = self.sources.link_down(conn);
-        if was_source {
+        self.declined.remove(&conn);
+        if sources.is_source(conn) {
             self.invite_offers(self.now);
         }
 
@@ -419,13 +426,21 @@ impl Replication {
     pub(crate) fn on_message(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
         conn: Conn,
         message: ReplicaMessage,
         paths: &OpenPaths,
     ) -> Result<(), Breach> {
         self.now = turn.now;
+
+        // A slow snapshot gives way only to the last neighbour that has made an offer over a fast
+        // link.
+        if matches!(message, ReplicaMessage::Exchange(Exchange::Offer(_))) {
+            self.transfers.note_fast(conn, flow.downlink.last_fast(conn));
+        }
+
         let result = match self.defer(turn, conn, message)? {
-            Some(message) => self.dispatch(turn, conn, message, paths),
+            Some(message) => self.dispatch(turn, flow, conn, message, paths),
             None => Ok(()),
         };
         self.schedule_step(turn.now);
@@ -437,35 +452,38 @@ impl Replication {
     fn dispatch(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
         conn: Conn,
         message: ReplicaMessage,
         paths: &OpenPaths,
     ) -> Result<(), Breach> {
         let message = match message {
             ReplicaMessage::Sync(message) => message,
-            ReplicaMessage::Exchange(step) => return self.on_exchange(turn, conn, &step),
+            ReplicaMessage::Exchange(step) => return self.on_exchange(turn, flow, conn, &step),
             ReplicaMessage::Progress(message) if !message.is_sane() => return Err(Breach),
             ReplicaMessage::Progress(message) => {
-                self.on_progress(turn, conn, message);
+                self.on_progress(turn, &mut flow.sources, conn, message);
                 return Ok(());
             }
         };
 
         match message {
-            StoreSync::Write(write) => self.on_writes(turn, conn, vec![write], paths),
-            StoreSync::Writes(writes) => self.on_writes(turn, conn, writes, paths),
+            StoreSync::Write(write) => self.on_writes(turn, flow, conn, vec![write], paths),
+            StoreSync::Writes(writes) => self.on_writes(turn, flow, conn, writes, paths),
             StoreSync::Context { context, answer } => {
                 if !context.is_sane() {
                     return Err(Breach);
                 }
-                self.on_context(turn, conn, &context, answer, paths);
+                self.on_context(turn, flow, conn, &context, answer);
                 Ok(())
             }
             StoreSync::SnapshotOffer => {
                 self.on_snapshot_offer(turn, conn);
                 Ok(())
             }
-            StoreSync::SnapshotAsk { round, seen } => self.on_snapshot_ask(turn, conn, round, seen),
+            StoreSync::SnapshotAsk { round, seen } => {
+                self.on_snapshot_ask(turn, conn, round, seen, paths)
+            }
             StoreSync::SnapshotPart {
                 round,
                 part,
@@ -480,8 +498,9 @@ impl Replication {
                 if !self.transfers.is_fetching(conn, round) {
                     return Ok(());
                 }
-                let snapshot = Snapshot { context, lamport, seals, standing, versions: entries };
-                self.on_snapshot_part(turn, conn, part, snapshot, more, paths)
+                let content = Snapshot { context, lamport, seals, standing, versions: entries };
+                let part = fetching::SnapshotPart { number: part, content, more };
+                self.on_snapshot_part(turn, flow, conn, part, paths)
             }
         }
     }
@@ -491,6 +510,7 @@ impl Replication {
     pub(crate) fn tick(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
         paths: &OpenPaths,
         is_member: impl Fn(SocketAddr) -> bool,
     ) {
@@ -501,17 +521,17 @@ impl Replication {
                     turn.timed_out("snapshot");
                     self.end_fetch(turn.now);
                 }
-                ReplicaTimer::Repair(conn) => self.repair_deferred(turn, conn, paths),
+                ReplicaTimer::Repair(conn) => self.repair_deferred(turn, &flow.uplink, conn),
                 ReplicaTimer::CompactClocks => self.compact_clocks(turn, &is_member),
                 ReplicaTimer::Anchor => self.make_anchor(turn),
                 ReplicaTimer::Expire => self.delete_expired(turn),
-                ReplicaTimer::Step => self.step(turn, paths),
+                ReplicaTimer::Step => self.step(turn, flow, paths),
                 ReplicaTimer::Room => self.check_room(turn, paths),
-                ReplicaTimer::SourceSilent => self.check_sources(turn),
+                ReplicaTimer::SourceSilent => self.check_sources(turn, &mut flow.sources),
                 ReplicaTimer::Progress => self.announce_progress(turn, paths),
-                ReplicaTimer::Missing(conn) => self.request_missing(turn, conn),
+                ReplicaTimer::Missing(conn) => self.request_missing(turn, &mut flow.sources, conn),
                 ReplicaTimer::Announce | ReplicaTimer::SourceOutrun => {
-                    self.announce_to_all(turn, paths)
+                    self.announce_to_all(turn, &flow.sources, paths)
                 }
             }
         }

@@ -128,9 +128,6 @@ pub(super) struct SnapshotTransfers {
     finished: SortedMap<Conn, u64>,
     /// The data of ended transfers and merges.
     pub garbage: Garbage,
-    /// The links to neighbours that lag. Their transfers may take long, and keep no other neighbour
-    /// waiting.
-    pub lagging: Vec<Conn>,
 }
 
 impl Default for SnapshotTransfers {
@@ -143,7 +140,6 @@ impl Default for SnapshotTransfers {
             begun: SortedMap::new(),
             finished: SortedMap::new(),
             garbage: Garbage::default(),
-            lagging: Vec::new(),
         }
     }
 }
@@ -259,7 +255,7 @@ impl SnapshotTransfers {
 
     /// Whether a new snapshot may be served over this link. Timed-out transfers do not count
     /// towards `MAX_SERVED`. Each link may start one snapshot per `MIN_SERVE_INTERVAL`.
-    fn allow_snapshot(&mut self, now: Time, conn: Conn) -> bool {
+    fn allow_snapshot(&mut self, now: Time, conn: Conn, lagging: &[Conn]) -> bool {
         self.end_serving(|_, serving| now.since(serving.asked) >= FETCH_TIMEOUT);
         self.begun.retain(|_, at| now.since(*at) < MIN_SERVE_INTERVAL);
 
@@ -270,8 +266,8 @@ impl SnapshotTransfers {
 
         // Transfers to neighbours that lag count only against other neighbours that lag, up to
         // twice the limit in all.
-        let lags = self.lagging.contains(&conn);
-        let ahead = self.serving.keys().filter(|other| lags || !self.lagging.contains(other));
+        let lags = lagging.contains(&conn);
+        let ahead = self.serving.keys().filter(|other| lags || !lagging.contains(other));
         let has_place = ahead.count() < MAX_SERVED && self.serving.len() < 2 * MAX_SERVED;
         let replaces_own = self.serving.contains_key(&conn);
         let has_just_begun = self.begun.contains_key(&conn);
@@ -336,6 +332,9 @@ impl SnapshotTransfers {
     /// Accepts a neighbour's request for a part of the snapshot that it has numbered `round`. With
     /// its context `seen` the request begins a new snapshot, and otherwise asks for the next part.
     /// Returns false if no new one may begin now, or if this one is not being served.
+    ///
+    /// `lagging` are the links to neighbours that lag. Their transfers may take long, and keep no
+    /// other neighbour waiting.
     pub fn request_part(
         &mut self,
         store: &StoreState,
@@ -343,10 +342,11 @@ impl SnapshotTransfers {
         conn: Conn,
         round: u64,
         seen: Option<VersionVector>,
+        lagging: &[Conn],
     ) -> bool {
         // A new snapshot replaces the one that is being served over this link.
         if let Some(seen) = seen {
-            if !self.allow_snapshot(now, conn) {
+            if !self.allow_snapshot(now, conn, lagging) {
                 return false;
             }
             self.end_serving(|link, _| link == conn);

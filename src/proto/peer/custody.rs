@@ -228,7 +228,7 @@ impl PeerMachine {
     pub(super) fn neighbour_stops(&mut self, link: Remote) {
         self.states.mark_stopping(link.conn);
         self.data.neighbour_stops(&link.addr);
-        self.replica.neighbour_stops(link.conn);
+        self.flow.sources.neighbour_stops(link.conn);
 
         // The writes that it has reported so far are now at a replica that stops.
         if let Some(writes) = self.copies.at(&link.addr).cloned() {

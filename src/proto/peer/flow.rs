@@ -113,6 +113,7 @@ impl PeerMachine {
                 // A quicker answer to this ping corrects the value.
                 ping(&mut self.cx, vec![conn]);
             }
+            Signal::Stream(false) => self.replica.end_stream(conn),
             _ => {}
         }
 
@@ -127,11 +128,8 @@ impl PeerMachine {
         // Only some builds with protocol version 10 understand offers. A neighbour's first signal
         // shows that it does, so the replica can offer it writes from now on.
         if !had_signals && self.flow.uplink.has(conn) {
-            self.replica.offer_to(turn, conn);
+            self.replica.offer_to(turn, &mut self.flow.sources, conn);
         }
-
-        // The signal may have begun or ended a stream, over which writes are sent without offers.
-        self.replica.set_stream(conn, self.flow.uplink.is_stream(conn));
         result
     }
 
@@ -147,7 +145,7 @@ impl PeerMachine {
         let now = self.cx.now();
         let is_quiet = self.pings.is_quiet(now, link.conn, took);
         self.flow.downlink.ping_answered(now, link.conn, took);
-        self.replica.ping_answered(&mut self.cx.turn(), link.conn, took);
+        self.replica.ping_answered(&mut self.cx.turn(), &mut self.flow.sources, link.conn, took);
 
         // If the link's round trip has become longer, the neighbour is sent the new value. The
         // neighbour may never be quiet enough to find that out itself.
@@ -255,9 +253,9 @@ impl PeerMachine {
         }
     }
 
-    /// Passes a neighbour's message to the replica. The replica does not see the state of the
-    /// links, so it first gets what it needs for this message. An `Exchange` is about an *offer* of
-    /// writes, which are sent only if the receiver accepts.
+    /// Passes a neighbour's message to the replica. Flow control and the other parts first note
+    /// what it shows. An `Exchange` is about an *offer* of writes, which are sent only if the
+    /// receiver accepts.
     pub(super) fn store_received(
         &mut self,
         link: Remote,
@@ -268,18 +266,7 @@ impl PeerMachine {
             ReplicaMessage::Exchange(Exchange::Decline(_)) => {
                 self.flow.uplink.end_offer(self.cx.now(), conn)
             }
-            // The accepted writes go in a frame that fits the rate of the link. It is sized only
-            // now, because that rate may have become known while the offer waited behind payloads.
-            ReplicaMessage::Exchange(Exchange::Accept(_)) => {
-                self.replica.fit_frame(conn, self.flow.uplink.frame_bytes(self.cx.now(), conn));
-            }
             ReplicaMessage::Exchange(Exchange::Offer(_)) => self.rate_source_of_writes(link),
-            // The neighbour requests a new snapshot. The replica sends only a few at a time, but
-            // lets no member wait for those that lag. So it needs to know which neighbours lag.
-            ReplicaMessage::Sync(StoreSync::SnapshotAsk { seen: Some(_), .. }) => {
-                let lagging = self.cx.neighbours.iter().filter(|(peer, _)| self.cx.lags(peer));
-                self.replica.set_lagging(lagging.map(|(_, link)| link.conn).collect());
-            }
             // The neighbour announces the writes on its disk: all of them, or those that are new.
             ReplicaMessage::Sync(StoreSync::Context { context, .. }) if context.is_sane() => {
                 self.writes_announced(link, context, true);
@@ -290,20 +277,25 @@ impl PeerMachine {
             _ => {}
         }
 
-        let paths = self.paths();
-        self.replica.on_message(&mut self.cx.turn(), conn, message, &paths)
+        // The replica sends only a few snapshots at a time, but lets no member wait for those that
+        // lag. So a request for a new one needs to know which neighbours lag.
+        let mut paths = self.paths();
+        if matches!(message, ReplicaMessage::Sync(StoreSync::SnapshotAsk { seen: Some(_), .. })) {
+            let lagging = self.cx.neighbours.iter().filter(|(peer, _)| self.cx.lags(peer));
+            paths.lagging = lagging.map(|(_, link)| link.conn).collect();
+        }
+
+        self.replica.on_message(&mut self.cx.turn(), &mut self.flow, conn, message, &paths)
     }
 
-    /// Passes the replica what it needs to accept or decline a neighbour's offer of writes: when
-    /// the link was last fast, and how long to wait for a better source.
+    /// Decides, when a neighbour's offer of writes arrives, how long the replica waits for a better
+    /// source.
     fn rate_source_of_writes(&mut self, Remote { conn, addr: peer }: Remote) {
-        self.replica.note_fast(conn, self.flow.downlink.last_fast(conn));
-
         // A new replica that knows no rates yet would fetch a whole snapshot from a slow member.
         let is_avoided =
-            self.cx.is_starting && self.cx.is_slow(&peer) && !self.replica.knows_rate(conn);
+            self.cx.is_starting && self.cx.is_slow(&peer) && !self.flow.sources.knows_rate(conn);
         let patience = self.gossip.patience(&self.flow, conn).or(is_avoided.then_some(PATIENCE));
-        self.replica.set_patience(conn, patience, self.flow.uplink.round_trips(conn));
+        self.flow.sources.offer_arrived(conn, patience, self.flow.uplink.round_trips(conn));
     }
 
     /// Ends a turn: counts the payloads that it has sent, and uses the room that is left on the
@@ -372,8 +364,8 @@ impl PeerMachine {
             Some(Session::Neighbour(peer)) => {
                 self.overlay.mark_received(&mut self.cx, &peer);
                 self.silence.reset(now);
-                self.flow.downlink.part_arrived(now, conn, self.replica.is_source(conn));
-                self.replica.arriving(now, conn, bytes);
+                self.flow.downlink.part_arrived(now, conn, self.flow.sources.is_source(conn));
+                self.replica.arriving(now, &mut self.flow.sources, conn, bytes);
                 self.pings.part_arrived(&mut self.cx, conn);
             }
             Some(Session::Seed(seed)) => self.mark_seed_reachable(seed),

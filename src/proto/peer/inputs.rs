@@ -77,7 +77,7 @@ impl PeerMachine {
             Input::Persisted { batch } => {
                 self.lag.watch(self.cx.now());
                 let paths = self.paths();
-                self.replica.persisted(&mut self.cx.turn(), batch, &paths);
+                self.replica.persisted(&mut self.cx.turn(), &self.flow.uplink, batch, &paths);
                 self.claims.writes_confirmed(&mut self.cx, &self.replica);
             }
 

@@ -885,7 +885,7 @@ impl PeerMachine {
             |at: SocketAddr| lacks_list || me == at.into() || members.lives_on(&at.into());
 
         let paths = self.paths();
-        self.replica.tick(&mut self.cx.turn(), &paths, is_member);
+        self.replica.tick(&mut self.cx.turn(), &mut self.flow, &paths, is_member);
     }
 
     /// Checks whether a starting peer has the tags of all members, once it has the member list.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::{Breach, Conn, Limit, OpenPaths, PeerTurn, Replication, StoreSync, Time, Write};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::sorted::SortedSet;
+use crate::proto::flow::Flow;
 use crate::proto::kv::message::ReplicaMessage;
 use crate::proto::message::signal::Exchange;
 
@@ -135,14 +136,24 @@ impl Replication {
 
     /// Receives the writes again that wait for their causal past, which a snapshot may have
     /// brought.
-    pub(super) fn retry_waiting(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) {
+    pub(super) fn retry_waiting(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
+        paths: &OpenPaths,
+    ) {
         let waiting = self.store.take_waiting();
         // They were checked when they arrived, so the result is of no use.
-        let _ = self.on_writes(turn, NO_LINK, waiting, paths);
+        let _ = self.on_writes(turn, flow, NO_LINK, waiting, paths);
     }
 
     /// Handles the first messages of the backlog, as many as one turn allows.
-    pub(super) fn continue_backlog(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) {
+    pub(super) fn continue_backlog(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
+        paths: &OpenPaths,
+    ) {
         let mut handled = 0;
         while handled < MAX_HANDLED
             && self.backlog.allowance(turn.now) > 0
@@ -162,7 +173,7 @@ impl Replication {
 
             // Handling the message may create the rate limits of an ended link anew, so they are
             // removed again. A link with an invalid message is closed at its next message.
-            let result = self.dispatch(turn, conn, message, paths);
+            let result = self.dispatch(turn, flow, conn, message, paths);
             if !is_up {
                 self.neighbours.link_down(conn);
             } else if result.is_err() {

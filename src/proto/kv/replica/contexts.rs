@@ -2,6 +2,7 @@
 //! or offers the writes that are missing here (`repairs`).
 
 use super::{ANNOUNCE_DELAY, Conn, OpenPaths, PeerTurn, ReplicaTimer, Replication, StoreSync};
+use crate::proto::flow::sources::Sources;
 
 impl Replication {
     /// Begins a round of comparison with a neighbour.
@@ -27,9 +28,14 @@ impl Replication {
 
     /// Sends the context to all neighbours, so that they offer the writes that it lacks. Neighbours
     /// whose offer may be on its way are left out.
-    pub(super) fn announce_to_all(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) {
+    pub(super) fn announce_to_all(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        sources: &Sources,
+        paths: &OpenPaths,
+    ) {
         for &conn in &paths.all {
-            if !self.sources.awaits_offer(turn.now, conn) {
+            if !sources.awaits_offer(turn.now, conn) {
                 self.send_context(turn, conn, false);
             }
         }

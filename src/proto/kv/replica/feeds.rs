@@ -20,8 +20,9 @@ use super::{
 };
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::flow::outflow::Traffic;
+use crate::proto::flow::sources::Sources;
 use crate::proto::flow::uplink::Uplink;
-use crate::proto::flow::{LARGE, STREAM_BYTES};
+use crate::proto::flow::{Flow, LARGE, STREAM_BYTES};
 use crate::proto::kv::durability::DeferredAction;
 use crate::proto::message::Breach;
 use crate::proto::message::signal::Exchange;
@@ -72,28 +73,24 @@ struct Feed {
     /// Bytes that the neighbour gets beyond a frame if it accepts an offer. None once it has got
     /// them.
     offered: Option<usize>,
-    /// Bytes of that frame. None if the uplink has no room for it any more.
-    frame: Option<usize>,
     /// The time before which the neighbour gets no further offer.
     next_offer: Time,
     /// Number of writes that the neighbour had when it last accepted an offer.
     accepted_with: Option<u64>,
-    /// Set while the neighbour wants a stream.
-    stream: Option<StreamQueue>,
+    /// The queue is empty unless the neighbour wants a stream.
+    stream: StreamQueue,
 }
 
 impl Feed {
     fn has_queue(&self) -> bool {
-        self.stream.as_ref().is_some_and(|queue| !queue.writes.is_empty())
+        !self.stream.writes.is_empty()
     }
 
     /// Drops the writes that wait for the stream. Returns whether there were any.
     fn drop_queue(&mut self) -> bool {
         let had_queue = self.has_queue();
         self.is_behind |= had_queue;
-        if let Some(queue) = &mut self.stream {
-            *queue = StreamQueue::default();
-        }
+        self.stream = StreamQueue::default();
         had_queue
     }
 }
@@ -133,17 +130,22 @@ impl Feeds {
     /// - A distant neighbour may want a *stream*: all writes in order. They are queued for it here.
     /// - A neighbour on the broadcast tree gets a push from the caller, unless it `is_behind`.
     /// - A neighbour in `owing` later gets an offer, which it may accept or decline.
-    fn route(&mut self, from: Option<Conn>, writes: &[Arc<Write>], paths: &OpenPaths) {
+    fn route(
+        &mut self,
+        uplink: &Uplink,
+        from: Option<Conn>,
+        writes: &[Arc<Write>],
+        paths: &OpenPaths,
+    ) {
         let is_large = writes.iter().map(|write| write.size()).sum::<usize>() >= LARGE;
         for (conn, feed) in self.links.iter_mut().filter(|(conn, _)| Some(**conn) != from) {
             // A queue that grows too long is dropped. The neighbour is then behind, and gets an
             // offer below.
-            if let Some(queue) = feed.stream.as_mut()
-                && !feed.is_behind
-            {
-                queue.extend(writes);
+            let is_stream = uplink.is_stream(*conn);
+            if is_stream && !feed.is_behind {
+                feed.stream.extend(writes);
                 self.streams.insert(*conn);
-                if queue.bytes <= MAX_STREAM_QUEUE {
+                if feed.stream.bytes <= MAX_STREAM_QUEUE {
                     continue;
                 }
                 let had_queue = feed.drop_queue();
@@ -154,7 +156,7 @@ impl Feeds {
 
             // Only small writes are pushed, and only over the tree's (eager) links. A neighbour
             // that does not get these is behind: it lacks the causal past of later pushes.
-            let is_eager = paths.eager.contains(conn) || feed.stream.is_some();
+            let is_eager = paths.eager.contains(conn) || is_stream;
             feed.is_behind |= is_large || !is_eager;
 
             // Large writes are offered to all neighbours. Small ones are offered only in place of a
@@ -168,8 +170,8 @@ impl Feeds {
 
     /// Whether new writes may be pushed over an eager link. A neighbour that knows no offers gets
     /// all pushes.
-    fn takes_push(&self, conn: Conn) -> bool {
-        self.links.get(&conn).is_none_or(|feed| !feed.is_behind && feed.stream.is_none())
+    fn takes_push(&self, uplink: &Uplink, conn: Conn) -> bool {
+        self.links.get(&conn).is_none_or(|feed| !feed.is_behind && !uplink.is_stream(conn))
     }
 
     pub fn link_down(&mut self, conn: Conn) {
@@ -181,9 +183,9 @@ impl Feeds {
 
 impl Replication {
     /// Notes that a neighbour understands offers. It gets this replica's context, unless it has it.
-    pub(crate) fn offer_to(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
+    pub(crate) fn offer_to(&mut self, turn: &mut PeerTurn<'_>, sources: &mut Sources, conn: Conn) {
         self.feeds.links.entry(conn).or_default();
-        self.sources.link_up(conn);
+        sources.link_up(conn);
         if !self.neighbours.was_ever_asked(conn) {
             self.begin_sync(turn, conn);
         }
@@ -194,18 +196,12 @@ impl Replication {
         self.feeds.links.get(&conn).is_some_and(|feed| feed.is_behind)
     }
 
-    /// Notes whether a neighbour wants a stream.
-    pub(crate) fn set_stream(&mut self, conn: Conn, is_wanted: bool) {
-        let Some(feed) = self.feeds.links.get_mut(&conn) else { return };
-        if is_wanted {
-            feed.stream.get_or_insert_default();
-        } else if feed.stream.is_some() {
-            // The writes that were waiting for the stream are offered instead.
-            let had_queue = feed.drop_queue();
-            if had_queue {
-                self.feeds.owing.insert(conn);
-            }
-            feed.stream = None;
+    /// Handles the end of a neighbour's stream. The writes that were waiting for it are offered
+    /// instead.
+    pub(crate) fn end_stream(&mut self, conn: Conn) {
+        let had_queue = self.feeds.links.get_mut(&conn).is_some_and(Feed::drop_queue);
+        if had_queue {
+            self.feeds.owing.insert(conn);
         }
     }
 
@@ -214,14 +210,15 @@ impl Replication {
     pub(super) fn push(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        uplink: &Uplink,
         from: Option<Conn>,
         writes: Vec<Arc<Write>>,
         paths: &OpenPaths,
     ) {
-        self.feeds.route(from, &writes, paths);
+        self.feeds.route(uplink, from, &writes, paths);
 
         let eager = paths.eager.iter().copied().filter(|conn| Some(*conn) != from);
-        let onward: Vec<Conn> = eager.filter(|conn| self.feeds.takes_push(*conn)).collect();
+        let onward: Vec<Conn> = eager.filter(|conn| self.feeds.takes_push(uplink, *conn)).collect();
         if !onward.is_empty() {
             for message in StoreSync::of(writes) {
                 self.durability.send(turn, onward.clone(), message);
@@ -237,7 +234,7 @@ impl Replication {
         // link's room. `streams` keeps the links that still have writes queued.
         let Feeds { links, streams, .. } = &mut self.feeds;
         streams.retain(|conn| {
-            let Some(queue) = links.get_mut(conn).and_then(|feed| feed.stream.as_mut()) else {
+            let Some(queue) = links.get_mut(conn).map(|feed| &mut feed.stream) else {
                 return false;
             };
             while !queue.writes.is_empty()
@@ -284,14 +281,6 @@ impl Replication {
         turn.send(conn, Exchange::Offer(self.deliverable()));
     }
 
-    /// Fits the next frame to the bytes that its link carries. Only a whole frame is applied, and
-    /// all else on the link waits behind it.
-    pub(crate) fn fit_frame(&mut self, conn: Conn, bytes: Option<usize>) {
-        if let Some(feed) = self.feeds.links.get_mut(&conn) {
-            feed.frame = bytes.map(|bytes| FRAME.min(bytes));
-        }
-    }
-
     /// Handles a message of the exchange by which replicas fetch writes. One side sends `Offer`,
     /// and the other answers `Accept` or `Decline`, each with its context. After `Accept` come the
     /// writes, and `End`. This replica may be either side. Returns a breach if a context is
@@ -299,6 +288,7 @@ impl Replication {
     pub(super) fn on_exchange(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
         conn: Conn,
         step: &Exchange,
     ) -> Result<(), Breach> {
@@ -310,10 +300,10 @@ impl Replication {
             Exchange::Offer(theirs) => {
                 // An entry in `links` records that the neighbour's release understands offers.
                 self.feeds.links.entry(conn).or_default();
-                self.answer_offer(turn, conn, theirs);
+                self.answer_offer(turn, &mut flow.sources, conn, theirs);
             }
-            Exchange::End => self.end_offer(turn.now, conn),
-            Exchange::Accept(theirs) => self.serve_offer(turn, conn, theirs),
+            Exchange::End => self.end_offer(turn.now, &mut flow.sources, conn),
+            Exchange::Accept(theirs) => self.serve_offer(turn, &flow.uplink, conn, theirs),
             Exchange::Decline(theirs) => self.on_declined(turn.now, conn, theirs),
             // The neighbour has declined the snapshot that this replica has requested.
             Exchange::NoSnapshot(round) => {
@@ -339,11 +329,6 @@ impl Replication {
         feed.next_offer = now + DECLINED_PAUSE;
     }
 
-    /// Sets the links to the neighbours that lag.
-    pub(crate) fn set_lagging(&mut self, conns: Vec<Conn>) {
-        self.transfers.lagging = conns;
-    }
-
     /// Declines a request for a snapshot. The neighbour requests it again after the next offer,
     /// which is not delayed as fruitless.
     pub(super) fn decline_snapshot(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, round: u64) {
@@ -357,15 +342,23 @@ impl Replication {
 
     /// Sends missing writes to a neighbour that has accepted this replica's offer of them with its
     /// context `theirs`. Then signals the end, so that the neighbour may accept other offers.
-    fn serve_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, theirs: &VersionVector) {
+    fn serve_offer(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        uplink: &Uplink,
+        conn: Conn,
+        theirs: &VersionVector,
+    ) {
         // Taking `offered` lets each offer be served once. `cwnd` is the bytes that a distant link
         // needs in flight beyond one frame.
         let Some(feed) = self.feeds.links.get_mut(&conn) else { return };
         let Some(cwnd) = feed.offered.take() else { return };
 
-        // `frame` is the bytes that this link may send now. It is None if other links have used up
-        // this peer's sending capacity since the offer. The neighbour then gets a new offer later.
-        let Some(frame) = feed.frame else {
+        // Only a whole frame is applied, and all else on the link waits behind it. So it is fitted
+        // to the link's rate, which may have become known while the offer waited behind payloads.
+        // There is no frame if another link has taken this one's turn since the offer. The
+        // neighbour then gets a new offer later.
+        let Some(frame) = uplink.frame_bytes(turn.now, conn).map(|bytes| FRAME.min(bytes)) else {
             self.feeds.owing.insert(conn);
             return self.durability.when_durable(turn, DeferredAction::EndOffer(conn));
         };
@@ -379,7 +372,10 @@ impl Replication {
         // writes in order, without offers), `queue_lacking` queues them all and returns true.
         let repaired = if is_fruitless {
             self.send_lacking(turn, conn, theirs, None, frame)
-        } else if !self.is_disk_stalled() && self.queue_lacking(turn.now, conn, theirs) {
+        } else if uplink.is_stream(conn)
+            && !self.is_disk_stalled()
+            && self.queue_lacking(turn.now, conn, theirs)
+        {
             Repaired::All
         } else {
             self.send_lacking(turn, conn, theirs, None, frame + cwnd)
@@ -398,11 +394,10 @@ impl Replication {
         self.durability.when_durable(turn, DeferredAction::EndOffer(conn));
     }
 
-    /// Begins a stream anew with the writes beyond `theirs`. Returns false if the link carries no
-    /// stream, or the log lacks some writes.
+    /// Begins a stream anew with the writes beyond `theirs`. Returns false if the log lacks some of
+    /// them.
     fn queue_lacking(&mut self, now: Time, conn: Conn, theirs: &VersionVector) -> bool {
-        let Some(queue) = self.feeds.links.get_mut(&conn).and_then(|feed| feed.stream.as_mut())
-        else {
+        let Some(Feed { stream: queue, .. }) = self.feeds.links.get_mut(&conn) else {
             return false;
         };
 

@@ -4,9 +4,18 @@
 use super::{
     Breach, Conn, OpenPaths, PeerTurn, ReplicaTimer, Replication, Severity, Time, VersionVector,
 };
+use crate::proto::flow::Flow;
 use crate::proto::kv::snapshot::Snapshot;
 use crate::proto::kv::transfers::{FETCH_TIMEOUT, PartOutcome};
 use crate::proto::kv::write::Version;
+
+/// A received part of a snapshot.
+pub(super) struct SnapshotPart {
+    pub number: u64,
+    pub content: Snapshot,
+    /// Whether further parts follow.
+    pub more: bool,
+}
 
 impl Replication {
     /// Handles a snapshot offer, which a neighbour sends if its log no longer has all writes
@@ -39,6 +48,7 @@ impl Replication {
         conn: Conn,
         round: u64,
         seen: Option<VersionVector>,
+        paths: &OpenPaths,
     ) -> Result<(), Breach> {
         if !seen.as_ref().is_none_or(VersionVector::is_sane) {
             return Err(Breach);
@@ -50,7 +60,8 @@ impl Replication {
             self.send_anchors(turn, conn);
         }
 
-        let is_served = self.transfers.request_part(&self.store, turn.now, conn, round, seen);
+        let is_served =
+            self.transfers.request_part(&self.store, turn.now, conn, round, seen, &paths.lagging);
         if !is_served {
             self.decline_snapshot(turn, conn, round);
             return Ok(());
@@ -69,10 +80,9 @@ impl Replication {
     pub(super) fn on_snapshot_part(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
         conn: Conn,
-        number: u64,
-        mut part: Snapshot,
-        more: bool,
+        SnapshotPart { number, content: mut part, more }: SnapshotPart,
         paths: &OpenPaths,
     ) -> Result<(), Breach> {
         // JSON that only an earlier release accepted is converted, or the check would refuse it.
@@ -109,7 +119,7 @@ impl Replication {
             }
             PartOutcome::Complete(snapshot, entries) => {
                 self.timers.cancel(&ReplicaTimer::FetchTimeout);
-                return self.begin_merge(turn, snapshot, entries, paths);
+                return self.begin_merge(turn, flow, snapshot, entries, paths);
             }
         }
         Ok(())

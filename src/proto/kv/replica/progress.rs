@@ -10,6 +10,7 @@ use super::{
     Write,
 };
 use crate::proto::base::sorted::SortedMap;
+use crate::proto::flow::sources::Sources;
 use crate::proto::message::progress::Progress;
 
 /// The writes that one neighbour has announced, and that were missing here.
@@ -77,7 +78,13 @@ impl Replication {
     }
 
     /// Handles a neighbour's report about its store, or its request for the size of this one.
-    pub(super) fn on_progress(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, message: Progress) {
+    pub(super) fn on_progress(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        sources: &mut Sources,
+        conn: Conn,
+        message: Progress,
+    ) {
         match message {
             Progress::Heads { context, heads } => self.store.learn_heads(context, heads),
             Progress::Anchors(chains) => {
@@ -86,13 +93,19 @@ impl Replication {
             }
             Progress::Size { bytes, writes } => self.on_store_size(turn, conn, bytes, writes),
             Progress::AskSize => self.send_size(turn, conn),
-            Progress::Raised(raised) => self.on_announced(turn, conn, raised),
+            Progress::Raised(raised) => self.on_announced(turn, sources, conn, raised),
         }
     }
 
     /// Handles a neighbour's announcement of the writes that it has applied, which reveals writes
     /// whose push to this replica was lost. Those are requested, at once or after a short wait.
-    fn on_announced(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, announced: VersionVector) {
+    fn on_announced(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        sources: &mut Sources,
+        conn: Conn,
+        announced: VersionVector,
+    ) {
         if self.store.covers(&announced) {
             return;
         }
@@ -114,15 +127,20 @@ impl Replication {
 
         // While pushes arrive, these writes are probably on their way too. And a neighbour that was
         // just asked is not asked again at once.
-        if self.sources.is_pushed(turn.now) || self.neighbours.was_just_asked(turn.now, conn) {
+        if sources.is_pushed(turn.now) || self.neighbours.was_just_asked(turn.now, conn) {
             self.timers.set(ReplicaTimer::Missing(conn), turn.now + ANNOUNCE_DELAY);
         } else {
-            self.request_missing(turn, conn);
+            self.request_missing(turn, sources, conn);
         }
     }
 
     /// Sends a neighbour the context if writes that it has announced are still missing.
-    pub(super) fn request_missing(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
+    pub(super) fn request_missing(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        sources: &mut Sources,
+        conn: Conn,
+    ) {
         let Some(missing) = self.announcements.missing.get_mut(&conn) else { return };
 
         // The writes that were announced later are due at the next check.
@@ -133,7 +151,7 @@ impl Replication {
         }
 
         if !self.store.covers(&was_due) {
-            self.ask_for_writes(turn, conn);
+            self.ask_for_writes(turn, sources, conn);
         }
     }
 }

@@ -9,6 +9,7 @@ use super::{
     Breach, Conn, Dot, Limit, OpenPaths, PeerTurn, Replication, Severity, Write, WriteError,
     backlog, expiry,
 };
+use crate::proto::flow::Flow;
 use crate::proto::kv::store::ReceiveResult;
 
 /// Maximum characters of a key that the log shows for a refused write.
@@ -32,6 +33,7 @@ impl Replication {
     pub(super) fn on_writes(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
         conn: Conn,
         writes: Vec<Arc<Write>>,
         paths: &OpenPaths,
@@ -39,7 +41,7 @@ impl Replication {
         // Even if the writes are dropped below, they show that another replica is deleting expired
         // values, and that a fetch makes progress.
         self.note_deletes(turn.now, &writes);
-        self.sources.count_received(conn, &writes);
+        flow.sources.count_received(conn, writes.iter().map(|write| write.size()));
 
         // Too much waits for the disk. The writes are dropped, and anti-entropy brings them again.
         if self.durability.is_far_behind() {
@@ -51,7 +53,7 @@ impl Replication {
         let ReceivedWrites { applied, has_gap, is_valid, .. } =
             self.receive_all(turn, conn, writes);
         if !applied.is_empty() {
-            self.forward(turn, conn, applied, paths);
+            self.forward(turn, flow, conn, applied, paths);
             self.serve_blocked(turn);
         }
         if !is_valid {
@@ -207,6 +209,7 @@ impl Replication {
     fn forward(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
         conn: Conn,
         applied: Vec<Arc<Write>>,
         paths: &OpenPaths,
@@ -214,12 +217,12 @@ impl Replication {
         self.counters.received += applied.len() as u64;
         let keys = self.persist_applied(turn, &applied);
         self.notify_follower(turn, keys, 0);
-        self.sources.mark_applied(turn.now, conn);
+        flow.sources.mark_applied(turn.now, conn);
 
         // The replica that made the writes has them on disk, so they can be forwarded at once.
         // Repaired writes are forwarded as well, because neighbours further down the tree may lack
         // them. A neighbour that has them drops them.
-        self.push(turn, Some(conn), expiry::exported(applied, turn.now), paths);
+        self.push(turn, &flow.uplink, Some(conn), expiry::exported(applied, turn.now), paths);
     }
 }
 

@@ -4,11 +4,13 @@
 //! A neighbour that understands offers gets them only once it has accepted one (`feeds`).
 
 use super::{
-    ANNOUNCE_DELAY, Conn, FRAME, OpenPaths, PeerTurn, ReplicaTimer, Replication, StoreSync,
-    VersionVector, expiry,
+    ANNOUNCE_DELAY, Conn, FRAME, PeerTurn, ReplicaTimer, Replication, StoreSync, VersionVector,
+    expiry,
 };
 use crate::proto::base::bound::Bound;
 use crate::proto::base::frames::frames;
+use crate::proto::flow::Flow;
+use crate::proto::flow::uplink::Uplink;
 use crate::proto::kv::neighbour_limits::DeferredRepair;
 
 /// Maximum number of writes in one repair, because they are encoded in one turn. The neighbour then
@@ -36,9 +38,9 @@ impl Replication {
     fn repair(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        uplink: &Uplink,
         conn: Conn,
         theirs: &VersionVector,
-        paths: &OpenPaths,
     ) {
         // A neighbour that understands offers gets the writes only once it has accepted one.
         let gets_offer = self.feeds.owe(conn);
@@ -48,7 +50,7 @@ impl Replication {
 
         match self.neighbours.defer_repair(turn.now, conn, theirs, self.store.context()) {
             Some(at) => self.timers.set(ReplicaTimer::Repair(conn), at),
-            None => self.repair_now(turn, conn, theirs, None, paths),
+            None => self.repair_now(turn, uplink, conn, theirs, None),
         }
     }
 
@@ -58,14 +60,14 @@ impl Replication {
     pub(super) fn repair_now(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        uplink: &Uplink,
         conn: Conn,
         theirs: &VersionVector,
         had: Option<&VersionVector>,
-        paths: &OpenPaths,
     ) {
         // The last repair still waits for the disk, or the link is congested. So this one is
         // skipped, and a later announcement of the context makes the neighbour ask again.
-        if self.durability.has_writes_for(conn) || paths.congested.contains(&conn) {
+        if self.durability.has_writes_for(conn) || uplink.is_congested(conn) {
             return self.timers.set_if_unset(ReplicaTimer::Announce, turn.now + ANNOUNCE_DELAY);
         }
 
@@ -154,10 +156,10 @@ impl Replication {
     pub(super) fn on_context(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
         conn: Conn,
         theirs: &VersionVector,
         answer: bool,
-        paths: &OpenPaths,
     ) {
         // If the neighbour has more of this replica's writes than this replica, the disk here is an
         // old copy, and only a new name avoids reusing dots.
@@ -166,27 +168,22 @@ impl Replication {
         self.transfers.end_needless(&self.store, conn, theirs);
 
         if !self.store.is_covered_by(theirs) {
-            self.repair(turn, conn, theirs, paths);
+            self.repair(turn, &flow.uplink, conn, theirs);
         }
 
         let may_ask = answer || !self.neighbours.was_just_asked(turn.now, conn);
         if may_ask && !self.store.covers(theirs) {
-            self.ask_for_writes(turn, conn);
+            self.ask_for_writes(turn, &mut flow.sources, conn);
         }
     }
 
     /// Sends a neighbour the repair that the rate limit has delayed.
-    pub(super) fn repair_deferred(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        conn: Conn,
-        paths: &OpenPaths,
-    ) {
+    pub(super) fn repair_deferred(&mut self, turn: &mut PeerTurn<'_>, uplink: &Uplink, conn: Conn) {
         // Skip writes that arrived after the repair was deferred. They were already forwarded.
         if let Some(DeferredRepair { theirs, ours }) = self.neighbours.take_deferred_repair(conn)
             && !self.store.is_as_far(&theirs, &ours)
         {
-            self.repair_now(turn, conn, &theirs, Some(&ours), paths);
+            self.repair_now(turn, uplink, conn, &theirs, Some(&ours));
         }
     }
 }

@@ -14,6 +14,7 @@ use super::{
 };
 use crate::proto::base::cow_map::Cursor;
 use crate::proto::base::sorted::SortedSet;
+use crate::proto::flow::Flow;
 use crate::proto::kv::merge::Merge;
 use crate::proto::kv::request::StoreChange;
 use crate::proto::kv::table::{MAX_STEP, SharedEntry, Table};
@@ -95,14 +96,14 @@ impl Replication {
     }
 
     /// Does one step of each job.
-    pub(super) fn step(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) {
+    pub(super) fn step(&mut self, turn: &mut PeerTurn<'_>, flow: &mut Flow, paths: &OpenPaths) {
         for (conn, part) in self.transfers.step(&self.store, turn.now) {
             self.durability.send_when_durable(turn, conn, part);
         }
         self.continue_key_list(turn);
-        self.continue_backlog(turn, paths);
+        self.continue_backlog(turn, flow, paths);
         // An invalid snapshot is logged. Its link can be closed only in the turn of its message.
-        let _ = self.continue_merge(turn, paths);
+        let _ = self.continue_merge(turn, flow, paths);
     }
 
     /// Sends all keys to a peer that inspects this one, and closes the connection.
@@ -162,6 +163,7 @@ impl Replication {
     pub(super) fn begin_merge(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
         snapshot: Snapshot,
         mut entries: VecDeque<SharedEntry>,
         paths: &OpenPaths,
@@ -188,7 +190,7 @@ impl Replication {
             changed: VecDeque::new(),
             missed: 0,
         });
-        self.continue_merge(turn, paths)
+        self.continue_merge(turn, flow, paths)
     }
 
     /// Does one step of the merge of a snapshot, if one is under way. After the last step the
@@ -196,7 +198,12 @@ impl Replication {
     ///
     /// The changes of a step go to the disk as a *piece*: a batch that takes effect only with the
     /// final one. One batch with all changes would make every later request wait for it.
-    fn continue_merge(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) -> Result<(), Breach> {
+    fn continue_merge(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
+        paths: &OpenPaths,
+    ) -> Result<(), Breach> {
         // The next step waits until the last piece is on disk.
         let due = self
             .jobs
@@ -240,7 +247,7 @@ impl Replication {
         }
 
         if is_complete {
-            self.finish_merge(turn, merging, paths);
+            self.finish_merge(turn, flow, merging, paths);
         } else {
             self.jobs.merging = Some(merging);
         }
@@ -258,7 +265,13 @@ impl Replication {
 
     /// Puts the result of a complete merge in place of the store, persists it, and continues all
     /// that has waited for its writes.
-    fn finish_merge(&mut self, turn: &mut PeerTurn<'_>, merging: Merging, paths: &OpenPaths) {
+    fn finish_merge(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
+        merging: Merging,
+        paths: &OpenPaths,
+    ) {
         let Merging { merge, changes: versions, changed, missed, .. } = merging;
         let seals = merge.finish(&mut self.store, &mut self.transfers.garbage);
         self.counters.snapshots += 1;
@@ -282,7 +295,7 @@ impl Replication {
         self.schedule_anchor(turn.now);
 
         // Buffered writes and blocked requests may have waited for the writes of the snapshot.
-        self.retry_waiting(turn, paths);
+        self.retry_waiting(turn, flow, paths);
         self.serve_blocked(turn);
 
         // Contexts are compared with all neighbours. They may lack these writes as well, and the

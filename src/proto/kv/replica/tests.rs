@@ -23,6 +23,7 @@ const LINK: Conn = 1;
 /// A replica with one neighbour, whose messages the test sends.
 struct TestReplica {
     replica: Replication,
+    flow: Flow,
     now: Time,
     effects: Vec<Effect>,
 }
@@ -35,7 +36,7 @@ impl TestReplica {
     fn of(config: StoreConfig) -> Self {
         let store = StoreState::new("127.0.0.1:1@7".into());
         let replica = Replication::new(store, config);
-        Self { replica, now: NOW, effects: Vec::new() }
+        Self { replica, flow: Flow::default(), now: NOW, effects: Vec::new() }
     }
 
     fn paths() -> OpenPaths {
@@ -49,7 +50,7 @@ impl TestReplica {
         let Envelope::Base(Message::StoreSync(said)) = message else {
             panic!("no word of a replica: {message:?}")
         };
-        self.replica.on_message(turn, LINK, said.into(), &Self::paths()).is_ok()
+        self.replica.on_message(turn, &mut self.flow, LINK, said.into(), &Self::paths()).is_ok()
     }
 
     /// The neighbour gets the replica's version vector and offers a snapshot.
@@ -63,7 +64,7 @@ impl TestReplica {
     fn pass(&mut self, time: Duration) {
         self.now = self.now + time;
         let turn = &mut PeerTurn { now: self.now, ahead: 0, effects: &mut self.effects };
-        self.replica.tick(turn, &Self::paths(), |addr| addr.port() < 9);
+        self.replica.tick(turn, &mut self.flow, &Self::paths(), |addr| addr.port() < 9);
     }
 
     fn put(&mut self, key: &str, value: Value) {
@@ -80,7 +81,7 @@ impl TestReplica {
         });
         let last = batches.max().unwrap_or(0);
         let turn = &mut PeerTurn { now: self.now, ahead: 0, effects: &mut self.effects };
-        self.replica.persisted(turn, last, &Self::paths());
+        self.replica.persisted(turn, &self.flow.uplink, last, &Self::paths());
     }
 
     fn sent(&self, wanted: impl Fn(&Message) -> bool) -> usize {

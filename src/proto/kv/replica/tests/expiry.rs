@@ -66,7 +66,8 @@ fn restarted(before: &TestReplica, versions: Vec<Version>) -> TestReplica {
     let kept = [("session".into(), versions)];
     let store = StoreState::recovered("127.0.0.1:1@7".into(), context, 1, [], kept);
     let replica = Replication::new(store, StoreConfig::default());
-    let mut again = TestReplica { replica, now: before.now, effects: Vec::new() };
+    let mut again =
+        TestReplica { flow: Flow::default(), replica, now: before.now, effects: Vec::new() };
     let turn = &mut PeerTurn { now: again.now, ahead: 0, effects: &mut again.effects };
     again.replica.start(turn, "127.0.0.1:1@8".into());
     again.persisted();

@@ -13,6 +13,7 @@ const TICK: Duration = Duration::from_millis(1);
 /// Replicas with a link between each two. The number of a link is that of the replica at its end.
 struct Mesh {
     replicas: Vec<Replication>,
+    flows: Vec<Flow>,
     now: Time,
     /// Sender, receiver and message. Each takes one tick.
     messages: VecDeque<(usize, usize, Envelope)>,
@@ -25,13 +26,14 @@ struct Mesh {
 impl Mesh {
     fn of(stores: Vec<StoreState>) -> Self {
         let disks = stores.iter().map(|_| Default::default()).collect();
+        let flows = stores.iter().map(|_| Flow::default()).collect();
         let replica = |store| Replication::new(store, StoreConfig::default());
         let replicas = stores.into_iter().map(replica).collect();
         let mut mesh =
-            Self { replicas, now: NOW, messages: VecDeque::new(), disks, most_changed: 0 };
+            Self { replicas, flows, now: NOW, messages: VecDeque::new(), disks, most_changed: 0 };
         for at in 0..mesh.replicas.len() {
             mesh.replicas[at].set_disk_room(DiskRoom::UNLIMITED);
-            mesh.turn(at, |it, turn, _| it.start(turn, format!("127.0.0.1:{at}@8").into()));
+            mesh.turn(at, |it, turn, _, _| it.start(turn, format!("127.0.0.1:{at}@8").into()));
         }
         mesh
     }
@@ -39,7 +41,7 @@ impl Mesh {
     fn turn(
         &mut self,
         at: usize,
-        work: impl FnOnce(&mut Replication, &mut PeerTurn<'_>, &OpenPaths),
+        work: impl FnOnce(&mut Replication, &mut PeerTurn<'_>, &mut Flow, &OpenPaths),
     ) {
         let all: Vec<Conn> =
             (0..self.replicas.len() as Conn).filter(|it| *it != at as Conn).collect();
@@ -48,6 +50,7 @@ impl Mesh {
         work(
             &mut self.replicas[at],
             turn,
+            &mut self.flows[at],
             &OpenPaths { eager: all.clone(), all, ..OpenPaths::default() },
         );
         for effect in effects {
@@ -70,20 +73,24 @@ impl Mesh {
     fn tick(&mut self) {
         self.now = self.now + TICK;
         for (from, to, message) in std::mem::take(&mut self.messages) {
-            self.turn(to, |it, turn, paths| match message {
+            self.turn(to, |it, turn, flow, paths| match message {
                 Envelope::Base(Message::StoreSync(message)) => {
-                    it.on_message(turn, from as Conn, message.into(), paths).unwrap()
+                    it.on_message(turn, flow, from as Conn, message.into(), paths).unwrap()
                 }
-                Envelope::Progress(message) => it.on_progress(turn, from as Conn, message),
+                Envelope::Progress(message) => {
+                    it.on_progress(turn, &mut flow.sources, from as Conn, message)
+                }
                 other => panic!("{other:?}"),
             });
         }
         for at in 0..self.replicas.len() {
             let last = self.disks[at].0.len();
             if std::mem::replace(&mut self.disks[at].1, last) < last {
-                self.turn(at, |it, turn, paths| it.persisted(turn, last as u64, paths));
+                self.turn(at, |it, turn, flow, paths| {
+                    it.persisted(turn, &flow.uplink, last as u64, paths)
+                });
             }
-            self.turn(at, |it, turn, paths| it.tick(turn, paths, |_| true));
+            self.turn(at, |it, turn, flow, paths| it.tick(turn, flow, paths, |_| true));
         }
     }
 
@@ -96,7 +103,7 @@ impl Mesh {
     }
 
     fn request(&mut self, at: usize, request: Request) {
-        self.turn(at, |it, turn, paths| it.on_request(turn, 1, request, None, paths));
+        self.turn(at, |it, turn, _, paths| it.on_request(turn, 1, request, None, paths));
     }
 
     fn has_converged(&self) -> bool {
@@ -130,7 +137,7 @@ fn one_replica_deletes_a_mass_of_expired_values_in_small_steps() {
 fn a_snapshot_is_merged_in_steps_beside_writes_and_shown_as_a_whole() {
     let mut mesh = Mesh::of(vec![filled("127.0.0.1:0@7"), StoreState::new("".into())]);
     mesh.now = NOW + TTL / 2;
-    mesh.turn(1, |it, turn, _| it.begin_sync(turn, 0));
+    mesh.turn(1, |it, turn, _, _| it.begin_sync(turn, 0));
     mesh.run_until(|mesh| mesh.replicas[1].jobs.is_merging());
     let mut written = 0;
     while mesh.replicas[1].jobs.is_merging() {
@@ -187,7 +194,7 @@ fn a_long_repair_is_sent_in_parts() {
     let mut ahead = StoreState::new("127.0.0.1:0@7".into());
     (0..10_000).for_each(|key| drop(ahead.put(NOW, &format!("k{key}"), value(json!(1)), None)));
     let mut mesh = Mesh::of(vec![ahead, StoreState::new("".into())]);
-    mesh.turn(1, |it, turn, _| it.begin_sync(turn, 0));
+    mesh.turn(1, |it, turn, _, _| it.begin_sync(turn, 0));
     mesh.run_until(|mesh| mesh.replicas[0].counters.repaired > 0);
     assert_eq!(mesh.replicas[0].counters.repaired, repairs::MAX_REPAIRED as u64);
     mesh.run_until(Mesh::has_converged);
@@ -201,7 +208,7 @@ fn a_snapshot_with_few_of_many_keys_is_served_in_steps() {
     ahead.delete(NOW, "k1", None);
     ahead.put(NOW, "last", value(json!(1)), None);
     let mut mesh = Mesh::of(vec![ahead.fork(), behind]);
-    mesh.turn(1, |it, turn, _| it.begin_sync(turn, 0));
+    mesh.turn(1, |it, turn, _, _| it.begin_sync(turn, 0));
     mesh.run_until(|mesh| mesh.replicas[0].transfers.is_busy());
     mesh.run_until(Mesh::has_converged);
     assert!(mesh.replicas[1].store.iter().eq(ahead.iter()));
@@ -215,7 +222,7 @@ fn a_full_disk_refuses_values_and_snapshots_but_not_deletes() {
     mesh.replicas[1].set_disk_room(DiskRoom { for_clients: 0, for_replicas: 0, used: 0 });
     mesh.request(1, Request::put("refused", value(json!(1))));
     mesh.request(1, Request::delete("own"));
-    mesh.turn(1, |it, turn, _| it.begin_sync(turn, 0));
+    mesh.turn(1, |it, turn, _, _| it.begin_sync(turn, 0));
     let began = mesh.now;
     mesh.run_until(|mesh| {
         let full = &mesh.replicas[1];

@@ -195,7 +195,7 @@ fn a_slow_snapshot_fetcher_does_not_block_other_fetchers() {
     let later = |seconds| NOW + Duration::from_secs(seconds);
     let mut serve = |now, conn, seen| {
         transfers
-            .request_part(&store, now, conn, 1, seen)
+            .request_part(&store, now, conn, 1, seen, &[])
             .then(|| transfers.continue_part(&store, now, conn))
     };
     for conn in [1, 3] {
