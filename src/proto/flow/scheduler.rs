@@ -20,11 +20,20 @@ const SERVED_IN_ORDER: u32 = 3;
 /// Time without an offer after which a link comes first during a stop, for one link at a time.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(4);
 
-/// The result of [`Uplink::next_offer`].
+/// A link for which payloads of one lane are queued.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Candidate {
+    pub lane: Traffic,
+    pub conn: Conn,
+    /// The time before which it gets no offer.
+    pub not_before: Time,
+}
+
+/// The result of [`Flow::next_offer`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NextOffer {
-    /// Over this link, which has room for this many bytes because of its length.
-    Now(Traffic, Conn, usize),
+    /// Over the link `conn`, which has `room` for so many bytes because of its length.
+    Now { lane: Traffic, conn: Conn, room: usize },
     /// Not before this time. None if only a receipt or an answer can make room.
     Wait(Option<Time>),
 }
@@ -38,18 +47,14 @@ struct ReadyLink<'a> {
 
 impl Flow {
     /// Chooses the link for the next offer, or finds the time at which there may be room for one.
-    /// The candidates are the links for which payloads are queued. Each comes with its *lane*
-    /// (messages or writes), and the time before which it gets no offer.
-    pub fn next_offer(
-        &self,
-        now: Time,
-        candidates: impl Iterator<Item = (Traffic, Conn, Time)>,
-    ) -> NextOffer {
+    /// The candidates are the links for which payloads are queued. A *lane* is messages or writes.
+    pub fn next_offer(&self, now: Time, candidates: impl Iterator<Item = Candidate>) -> NextOffer {
         // Find the candidates whose own link is ready. `later` is the first time at which the
         // choice may change.
         let mut ready = Vec::new();
         let mut later = None;
-        for (lane, conn, not_before) in candidates.filter(|(_, conn, _)| self.uplink.is_open(*conn))
+        for Candidate { lane, conn, not_before } in
+            candidates.filter(|candidate| self.uplink.is_open(candidate.conn))
         {
             let Some(link) = self.uplink.links.get(&conn) else { continue };
             let Some(ready_at) = link.ready_at().map(|at| at.max(not_before)) else { continue };
@@ -81,7 +86,8 @@ impl Flow {
         });
         match first {
             Some(ReadyLink { lane, conn, link }) => {
-                NextOffer::Now(lane, conn, usize::try_from(link.offer_room()).unwrap_or(0))
+                let room = usize::try_from(link.offer_room()).unwrap_or(0);
+                NextOffer::Now { lane, conn, room }
             }
             None => NextOffer::Wait(later),
         }

@@ -67,6 +67,16 @@ const STEP_BYTES: u64 = 16;
 /// Bytes per message ID. Used to compute the saving over sending a list of all IDs.
 const ID_BYTES: u64 = 32;
 
+/// The digest with which the other side begins a round.
+pub(crate) struct ReceivedDigest {
+    pub round: u64,
+    /// The number of its messages, and their hash.
+    pub count: u64,
+    pub digest: [u8; 32],
+    /// Whether those include the messages that gossip is still spreading.
+    pub fresh: bool,
+}
+
 impl Plumtree {
     /// Whether an answer from the other side is still missing.
     pub(crate) fn is_sync_pending(&self, conn: Conn) -> bool {
@@ -174,18 +184,16 @@ impl Plumtree {
     /// has the same digest, the answer ends the round. Otherwise it is the first step of the search
     /// for the difference.
     ///
-    /// `theirs` has the number of the round, the count of messages and their hash. With `fresh`,
-    /// they include the messages that gossip is still spreading. Returns a breach if the count is
+    /// Returns a breach if the count of messages is
     /// more than a peer can hold.
     pub(crate) fn on_sync_digest(
         &mut self,
         turn: &mut PeerTurn<'_>,
         conn: Conn,
         rng: &mut SmallRng,
-        theirs: (u64, u64, [u8; 32]),
-        fresh: bool,
+        theirs: ReceivedDigest,
     ) -> Result<(), Breach> {
-        let (round, count, digest) = theirs;
+        let ReceivedDigest { round, count, digest, fresh } = theirs;
         if count > (MAX_MESSAGES + MAX_PLACEHOLDERS) as u64 {
             return Err(Breach);
         }

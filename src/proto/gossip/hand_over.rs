@@ -28,6 +28,13 @@ pub(crate) struct AskedMessages {
     before: u64,
 }
 
+/// The messages that are not passed on yet, for a question.
+pub(crate) struct OpenMessages {
+    /// What the answer to that question covers.
+    pub asked: AskedMessages,
+    pub numbers: MessageNumbers,
+}
+
 impl Plumtree {
     /// What a link shows about the messages of its neighbour. Links deliver in order, so the
     /// answers to a ping and to all marks confirm what was sent before.
@@ -83,8 +90,7 @@ impl Plumtree {
         self.open().count() as u64
     }
 
-    /// The open messages, for a question.
-    pub(crate) fn open_messages(&self) -> (AskedMessages, MessageNumbers) {
+    pub(crate) fn open_messages(&self) -> OpenMessages {
         let mut numbers: SortedMap<Tag, Vec<u64>> = SortedMap::new();
         for entry in self.open().filter_map(|position| self.list.entry(position)) {
             numbers.entry(entry.origin.tag).or_default().push(entry.number());
@@ -94,7 +100,8 @@ impl Plumtree {
             sort(&mut numbers);
             (tag, gather(numbers))
         });
-        (AskedMessages { before: self.list.next_position() }, runs.collect())
+        let asked = AskedMessages { before: self.list.next_position() };
+        OpenMessages { asked, numbers: runs.collect() }
     }
 
     /// The messages of a stopping neighbour's question that this peer lacks. Those that it has had

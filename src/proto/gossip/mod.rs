@@ -24,7 +24,7 @@
 //! A message crosses a link at most once in each direction, and is delivered once.
 
 mod answers;
-mod anti_entropy;
+pub(crate) mod anti_entropy;
 pub(crate) mod authenticity;
 mod bursts;
 mod crossing;

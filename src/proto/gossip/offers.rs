@@ -12,6 +12,7 @@ use super::plumtree::Plumtree;
 use crate::proto::base::runs::count_of;
 use crate::proto::base::time::Time;
 use crate::proto::flow::outflow::Traffic;
+use crate::proto::flow::scheduler::Candidate;
 use crate::proto::flow::uplink::{OfferRoom, Uplink};
 use crate::proto::flow::{LARGE, STREAM_BYTES};
 use crate::proto::machine::Conn;
@@ -36,11 +37,8 @@ struct Pacing {
 }
 
 impl Plumtree {
-    /// The links that need an offer, each with the time before which it gets none.
-    pub(crate) fn owing_links(
-        &self,
-        uplink: &Uplink,
-    ) -> impl Iterator<Item = (Traffic, Conn, Time)> {
+    /// The links that need an offer.
+    pub(crate) fn owing_links(&self, uplink: &Uplink) -> impl Iterator<Item = Candidate> {
         let pacing = if self.owing.is_empty() { None } else { self.pacing(uplink) };
         self.owing.iter().filter_map(move |conn| {
             let link = self.links.get(conn)?;
@@ -54,7 +52,7 @@ impl Plumtree {
             {
                 not_before = not_before.max(end);
             }
-            Some((Traffic::Messages, *conn, not_before))
+            Some(Candidate { lane: Traffic::Messages, conn: *conn, not_before })
         })
     }
 
@@ -86,14 +84,14 @@ impl Plumtree {
     }
 
     /// Number of the messages that a link owes, and the bytes that are owed or unconfirmed.
-    pub(crate) fn backlog_of(&self, uplink: &Uplink, conn: Conn) -> (usize, usize) {
+    pub(crate) fn backlog_of(&self, uplink: &Uplink, conn: Conn) -> Amount {
         let mut backlog = Amount { count: 0, bytes: uplink.under_way(conn) as usize };
         for (tag, range) in self.links.get(&conn).into_iter().flat_map(|link| link.owed.origins()) {
             let owed = self.list.held_between(tag, range.numbers());
             backlog.count += owed.count;
             backlog.bytes += owed.bytes;
         }
-        (backlog.count, backlog.bytes)
+        backlog
     }
 
     /// Age of the oldest own message that is owed, and has been sent to no neighbour.

@@ -91,7 +91,7 @@ pub(super) const MAX_GROUPS: usize = 32;
 
 /// A number of messages, and their cost in bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Amount {
+pub(crate) struct Amount {
     pub count: usize,
     pub bytes: usize,
 }

@@ -75,7 +75,8 @@ impl Plumtree {
         turn: &mut PeerTurn<'_>,
         flow: &mut Flow,
         conn: Conn,
-        (gossip, past): (Gossip, Option<VersionVector>),
+        gossip: Gossip,
+        past: Option<VersionVector>,
         members: &impl KnownMembers,
     ) -> Result<(), Breach> {
         let Some(link) = self.links.get(&conn) else { return Ok(()) };

@@ -15,6 +15,7 @@ use crate::proto::base::version_vector::VersionVector;
 use crate::proto::flow::outflow::{Mode, Traffic};
 use crate::proto::flow::scheduler::NextOffer;
 use crate::proto::flow::{OpenPaths, PATIENCE};
+use crate::proto::gossip::anti_entropy::ReceivedDigest;
 use crate::proto::kv::message::ReplicaMessage;
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::progress::Progress;
@@ -39,7 +40,7 @@ impl PeerMachine {
     /// accepts, or only *announced*, so that it can request them.
     #[cfg_attr(not(feature = "http"), allow(dead_code))]
     pub(crate) fn backlog_of(&self, now: Time, peer: &Addr, conn: Conn) -> Backlog {
-        let (messages, bytes) = self.gossip.backlog_of(&self.flow.uplink, conn);
+        let owed = self.gossip.backlog_of(&self.flow.uplink, conn);
         let store = self.replica.store();
         let writes = match self.copies.at(peer) {
             Some(theirs) => store.count_unseen(store.context(), theirs, |_| true),
@@ -59,7 +60,7 @@ impl PeerMachine {
             "announced"
         };
 
-        Backlog { mode, messages, writes, bytes }
+        Backlog { mode, messages: owed.count, writes, bytes: owed.bytes }
     }
 
     /// The links over which writes can be pushed now, and all links.
@@ -219,7 +220,7 @@ impl PeerMachine {
         let origin = gossip.origin;
         let incarnation = gossip.life;
         let (mut turn, members) = cx.turn_with_members();
-        self.gossip.on_gossip(&mut turn, &mut self.flow, conn, (gossip, past), &members)?;
+        self.gossip.on_gossip(&mut turn, &mut self.flow, conn, gossip, past, &members)?;
 
         // The time in the message shows whether its origin's clock is wrong. Record only clocks
         // that are ahead. A clock that seems behind may just be a delayed message. Handshakes
@@ -239,9 +240,9 @@ impl PeerMachine {
         let cx = &mut self.cx;
         match message {
             AntiEntropy::Digest { round, count, digest, fresh } => {
-                let question = (round, count, digest);
+                let theirs = ReceivedDigest { round, count, digest, fresh };
                 let (mut turn, rng) = cx.turn_with_rng();
-                self.gossip.on_sync_digest(&mut turn, conn, rng, question, fresh)
+                self.gossip.on_sync_digest(&mut turn, conn, rng, theirs)
             }
             AntiEntropy::Matched(to) => {
                 self.gossip.on_sync_matched(&mut cx.turn(), conn, to);
@@ -346,11 +347,11 @@ impl PeerMachine {
         loop {
             let owing = gossip.owing_links(&flow.uplink).chain(replica.owing_links());
             match flow.next_offer(turn.now, owing) {
-                NextOffer::Now(Traffic::Messages, conn, _) => {
+                NextOffer::Now { lane: Traffic::Messages, conn, .. } => {
                     gossip.make_offer(turn, &mut flow.uplink, conn)
                 }
-                NextOffer::Now(Traffic::Writes, conn, window) => {
-                    replica.make_offer(turn, &mut flow.uplink, conn, window)
+                NextOffer::Now { lane: Traffic::Writes, conn, room } => {
+                    replica.make_offer(turn, &mut flow.uplink, conn, room)
                 }
                 NextOffer::Wait(at) => return at,
             }

@@ -21,7 +21,7 @@ use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::flow::Flow;
-use crate::proto::gossip::hand_over::AskedMessages;
+use crate::proto::gossip::hand_over::{AskedMessages, OpenMessages};
 use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::kv::store::StoreState;
 use crate::proto::machine::commands::LeaveReport;
@@ -249,9 +249,7 @@ impl HandOver {
             return;
         }
 
-        // `messages` lists those that are not passed on yet. `asked` records which ones the answer
-        // covers.
-        let (asked, messages) = own.gossip.open_messages();
+        let OpenMessages { asked, numbers: messages } = own.gossip.open_messages();
         let question = match unanswered {
             // A repeated question keeps its number, because the answer to the first one may be on
             // its way.

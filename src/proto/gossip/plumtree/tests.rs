@@ -105,7 +105,8 @@ impl TestPeer {
                 turn,
                 flow,
                 FAST,
-                (gossip, Some(VersionVector::new())),
+                gossip,
+                Some(VersionVector::new()),
                 &|_: &Addr, _: Incarnation| true,
             )
         });
@@ -347,7 +348,8 @@ fn usually_only_one_of_two_neighbours_announces_a_shared_message() {
                         turn,
                         flow,
                         1,
-                        (gossip.clone(), Some(VersionVector::new())),
+                        gossip.clone(),
+                        Some(VersionVector::new()),
                         &|_: &Addr, _| true
                     )
                     .is_ok()

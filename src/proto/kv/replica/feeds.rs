@@ -20,6 +20,7 @@ use super::{
 };
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::flow::outflow::Traffic;
+use crate::proto::flow::scheduler::Candidate;
 use crate::proto::flow::sources::Sources;
 use crate::proto::flow::uplink::Uplink;
 use crate::proto::flow::{Flow, LARGE, STREAM_BYTES};
@@ -258,12 +259,12 @@ impl Replication {
         }
     }
 
-    /// The links that need an offer, each with the time before which it gets none.
-    pub(crate) fn owing_links(&self) -> impl Iterator<Item = (Traffic, Conn, Time)> {
+    /// The links that need an offer.
+    pub(crate) fn owing_links(&self) -> impl Iterator<Item = Candidate> {
         self.feeds.owing.iter().filter_map(|conn| {
             // The answer to an offer would request the writes of the stream again.
             let feed = self.feeds.links.get(conn).filter(|feed| !feed.has_queue())?;
-            Some((Traffic::Writes, *conn, feed.next_offer))
+            Some(Candidate { lane: Traffic::Writes, conn: *conn, not_before: feed.next_offer })
         })
     }
 

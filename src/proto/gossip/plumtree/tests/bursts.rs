@@ -88,7 +88,7 @@ fn relay(links: &[Conn], frames: Vec<Envelope>) -> (TestPeer, usize) {
         let heard = relay.act(|plumtree, turn, flow| match frame {
             Envelope::Burst(burst) => plumtree.on_burst(SOURCE, burst),
             Envelope::Base(Message::Broadcast(Broadcast::Gossip(it))) => {
-                plumtree.on_gossip(turn, flow, SOURCE, (it, Some(VersionVector::new())), &Members)
+                plumtree.on_gossip(turn, flow, SOURCE, it, Some(VersionVector::new()), &Members)
             }
             other => panic!("{other:?}"),
         });
