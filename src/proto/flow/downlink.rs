@@ -304,7 +304,7 @@ impl Downlink {
     }
 }
 
-/// The parts that also need the distance of a link, which the uplink has.
+/// The methods that also need the distance of a link, which the uplink has.
 impl Flow {
     /// Ends the fetches over a link whose neighbour has signalled that it has sent the messages for
     /// all answers up to the serial `served`. Their durations update the rate of the downlink.

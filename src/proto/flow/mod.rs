@@ -1,4 +1,33 @@
-//! Flow control, which gossip and the store share (docs/design/slow-links.md).
+//! Flow control: what a peer measures of its links, the verdicts that follow from that, and the
+//! choice of the next transfer (docs/design/slow-links.md, docs/design/distance.md).
+//!
+//! Gossip and the store send their payloads over the same links. If each sent as fast as the
+//! sockets accept, a hub would send one payload to a dozen neighbours at once, and all of them
+//! would get it late. So `PeerMachine` owns one [`Flow`], and passes it, or one of its three parts,
+//! to each method of gossip or the store that needs it. Those two decide *what* a neighbour gets.
+//! This module knows how much each link carries, and decides *when*.
+//!
+//! For example, a peer has a large message for the neighbours A and B. Gossip names both links as
+//! candidates, and `Flow::next_offer` chooses A. A accepts the *offer*, so gossip sends the
+//! payload, and the uplink sends a *mark* behind it. The bytes are now *under way*, and leave no
+//! room for an offer to B. A answers the mark with a *receipt*. Its delay shows the rate of the
+//! link, and B gets its offer. If the receipt takes much longer than it should, A is taken to be
+//! the limit, and B gets its offer without it.
+//!
+//! | part | file | content |
+//! | --- | --- | --- |
+//! | `uplink` | `outflow` | one link's bytes under way, and whether it is late, crawls or is backed up |
+//! | | `window` | the bytes that one link may have under way, and those of its next frame |
+//! | | `uplink` | all links, and which of them are slow beside the others |
+//! | | `payloads` | the counting of sent payloads |
+//! | | `receipts` | marks, and the measurements that their receipts give |
+//! | | `scheduler` | the link that gets the next offer |
+//! | `downlink` | `downlink` | the fetches of messages, their rates, and which senders limp |
+//! | `sources` | `sources` | the fetches of writes, their rates, and which senders are silent or outrun |
+//!
+//! The three parts measure apart from each other, so one link has several estimates of its rate and
+//! its delay. `peer::flow` drives them: at the end of each turn it counts the sent payloads, and
+//! makes offers until no room is left.
 
 pub(crate) mod downlink;
 pub(crate) mod outflow;

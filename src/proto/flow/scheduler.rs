@@ -14,8 +14,8 @@ use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
 
-/// Number of offers that are served in their order between two of such a link. On a slow uplink one
-/// transfer takes as long as `MAX_PASSED_OVER`, so all links would take turns otherwise.
+/// Number of offers that are served in their order between two of a passed-over link. On a slow
+/// uplink one transfer takes as long as `MAX_PASSED_OVER`, so all links would take turns otherwise.
 const SERVED_IN_ORDER: u32 = 3;
 /// Time without an offer after which a link comes first during a stop, for one link at a time.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(4);

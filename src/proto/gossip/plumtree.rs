@@ -236,7 +236,9 @@ impl NewMessage {
 /// `PeerMachine` reports each link with `link_up` and `link_down`. The part `tree` chooses the
 /// parent, and passes it to `set_parent`, which sends `Graft` to make a link eager and `Prune` to
 /// make one lazy. The program's messages enter through `publish`, and the neighbours' through
-/// `on_gossip`, `on_have` and `on_want`. `tick` has to run at the time of `wake_at`.
+/// `on_gossip`, `on_have` and `on_want`. `tick` has to run at the time of `wake_at`. The
+/// measurements of the links belong to `proto::flow`, which each method that needs them gets as an
+/// argument.
 ///
 /// A new message is forwarded without waiting for its delivery. It is also queued in `arrivals`,
 /// from where the part `order` gives it to the program once the publisher's earlier messages and

@@ -1,4 +1,4 @@
-//! The flow of payloads over the links, which gossip and the store share
+//! Connects gossip and the store with their links, and drives the flow control that they share
 //! (docs/design/slow-links.md).
 
 use std::time::Duration;

@@ -23,8 +23,8 @@
 //! | `calls` | direct requests between programs |
 //! | `order` | when messages, requests, tags and grants are given to the program |
 //!
-//! Outside this folder, `gossip` spreads messages and `kv` keeps the store. All parts work with the
-//! `context`, which has the `connections`.
+//! Outside this folder, `gossip` spreads messages, `kv` keeps the store, and `proto::flow` measures
+//! the links for both. All parts work with the `context`, which has the `connections`.
 //!
 //! This file runs a turn and its timers. `commands` and `inputs` pass each input to its part, and
 //! `reactions` each event. `flow` shares the room on the links between gossip and the store.
