@@ -164,6 +164,9 @@ impl Addr {
         if addr.ip().is_multicast() {
             return Err(BadAddr("is a multicast address; name its own IP"));
         }
+
+        // Host names are encoded as addresses in 100::/64, a range that is never routed. This text
+        // was a numeric IP, so it only looks like such an address.
         if addr.is_of_name() {
             return Err(BadAddr("is in 100::/64, where nobody can be reached; name its own IP"));
         }

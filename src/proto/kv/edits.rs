@@ -178,10 +178,10 @@ impl StoreState {
 
     /// Adds the write of one edit to the `drafts` of its request, and returns its dot.
     ///
-    /// A write removes the versions of its key that its `past` lists as seen, and `replaces`
-    /// repeats those that this replica has. That has to be all that its client has seen, but a past
-    /// has room for only a limited number. So extra deletes remove the others just before the
-    /// write.
+    /// A write has to remove each version of its key that its client has seen. It removes those
+    /// that its `past` lists, and `replaces` repeats the ones that this replica has. But a past has
+    /// room for only a limited number. So if the client has seen more, extra deletes remove the
+    /// others just before the write.
     fn add_drafts(
         &self,
         now: Time,
@@ -201,9 +201,10 @@ impl StoreState {
         // Each delete takes over the write's dot and Lamport time, and the write gets the next
         // ones.
         for replaces in unnamed.chunks(Bound::Replaced.of(MAX_REPLACED)) {
-            // The delete lists as seen only the versions that it is to remove. The write's past
-            // goes into `floor`, which makes replicas wait for it and removes nothing. This replica
-            // needs no entry, since its writes are applied in order.
+            // The delete lists as seen only the versions that it is to remove. So `own`, the number
+            // of this replica's earlier writes that count as seen, is 0. The write's past goes into
+            // `floor`, which makes replicas wait for it and removes nothing. This replica needs no
+            // entry there, since its writes are applied in order.
             let past = Seen {
                 extra: replaces.to_vec(),
                 floor: write.past.bound().without(&self.me),

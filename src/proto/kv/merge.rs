@@ -112,6 +112,10 @@ impl Merge {
         merged.raise_lamport(lamport);
         merged.clear_log();
 
+        // A version here is removed if the sender has seen it and no longer holds it. `standing`
+        // lists those that the sender still holds, and has not sent again. A key can lose versions
+        // only to a write that this replica has not seen. So the number of such writes bounds those
+        // keys (`removal_budget`), and a forged snapshot cannot wipe the store.
         Ok(Self {
             merged,
             held: store.table.clone(),

@@ -456,8 +456,10 @@ impl Seen {
     /// packed into one text. Peers of release 0.1.1 ignore that text, so plain entries have the
     /// newest writes again, and the floor: the writes that a replica needs to serve the client.
     ///
-    /// The `note` is a hash of a key or prefix and of the floor. It records that the client has
-    /// seen all versions of those keys within that floor, and is appended to the text.
+    /// Metadata has a `note` if a read has shown more versions than it can list. The note lets the
+    /// client's next write replace all versions of those keys within the floor. It is a pseudo-dot
+    /// in `extra`, whose `replica` is a hash of the key or prefix and of the floor. That hash is
+    /// appended to the text.
     fn to_packed_json(&self, note: Option<&Dot>) -> serde_json::Value {
         // Only the writes in `extra` are packed. So the store repeats each entry of the version
         // vector `clock` there when it shortens metadata.

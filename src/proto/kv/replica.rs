@@ -344,9 +344,13 @@ impl Replication {
         self.durability.persist(turn, changes);
 
         // A snapshot's merge works on a copy of the store, which needs these writes too. They may
-        // also have values that expire, or make the version vector so long that it is shortened.
+        // also have values that expire.
         self.note_for_merge(applied);
         self.schedule_expiry_of(applied);
+
+        // The version vector may have grown long. An *anchor* is a write that names the whole
+        // vector, so that clients' metadata needs only one entry for it. Compaction removes the
+        // entries of stopped replicas from the vector itself.
         self.schedule_anchor(turn.now);
         self.schedule_compaction(turn);
         keys
@@ -433,8 +437,9 @@ impl Replication {
     ) -> Result<(), Breach> {
         self.now = turn.now;
 
-        // A slow snapshot gives way only to the last neighbour that has made an offer over a fast
-        // link.
+        // If this replica is fetching a snapshot slowly, it may abandon that and fetch from a
+        // neighbour whose link has proved fast meanwhile. It decides that when the neighbour offers
+        // its writes, so the link's speed is noted before the offer is handled.
         if matches!(message, ReplicaMessage::Exchange(Exchange::Offer(_))) {
             self.transfers.note_fast(conn, flow.downlink.last_fast(conn));
         }

@@ -438,7 +438,8 @@ fn last_dots(clock: &VersionVector) -> impl Iterator<Item = Dot> {
 /// metadata that the client has sent, and `used` are the writes that the request has shown or made.
 fn take_ranked(seen: &mut Seen, before: Option<&Seen>, used: &[Dot]) -> Vec<RankedWrite> {
     // `before` lists its writes in the order of their last use, so their positions are their ranks.
-    // Its note is a marker in that list, and no write.
+    // After a read of more versions than fit, the list ends with a *note*: a hash of the key or
+    // prefix, which stands for them. That is no write, and gets no rank.
     let earlier = before
         .iter()
         .flat_map(|before| last_dots(&before.clock).chain(before.extra.iter().cloned()))

@@ -149,7 +149,9 @@ impl StoreState {
         Self::recovered(me, VersionVector::new(), 0, [], [])
     }
 
-    /// Rebuilds a replica from its disk. `seals` must be in dependency order.
+    /// Rebuilds a replica from its disk. `context` is the version vector of all writes that it has
+    /// seen. `seals` are writes that each replace the entries of stopped replicas in that vector,
+    /// and must be in dependency order.
     pub fn recovered(
         me: Replica,
         mut context: VersionVector,
@@ -175,8 +177,10 @@ impl StoreState {
             table.set(&key, versions);
         }
 
-        // `deletes`, `heads` and `unanchored` normally list only a few of the writes. The disk does
-        // not record which, so each starts as the whole context, which is safe but longer.
+        // Three vectors normally name only a few writes: `deletes` covers all deletes, `heads` the
+        // writes on which no other depends, and `unanchored` those that no anchor (a write that
+        // names a whole vector) stands for. The disk does not record them. Each may name too much
+        // but not too little, so each starts as the whole context.
         Self {
             me,
             lamport,
@@ -356,9 +360,12 @@ impl StoreState {
     }
 
     /// Applies a write that a replica of another program relays with its own version vector. None
-    /// if it was seen before. Such a write has no Lamport time, so the sum of its version vector is
-    /// used instead. That sum grows with causality too, and is the same at every replica. It is far
-    /// below the clock times of other writes, so a relayed write ranks behind its siblings.
+    /// if it was seen before, or if earlier writes are missing, which the caller rules out by
+    /// waiting.
+    ///
+    /// Such a write has no Lamport time, so the sum of its version vector is used instead. That sum
+    /// grows with causality too, and is the same at every replica. It is far below the clock times
+    /// of other writes, so a relayed write ranks behind its siblings.
     pub(super) fn apply_relayed(
         &mut self,
         now: Time,
@@ -366,11 +373,13 @@ impl StoreState {
         value: Option<Value>,
         clock: &VersionVector,
     ) -> Option<Arc<Write>> {
-        // The one entry that is ahead of this replica is the dot of the write.
+        // The entry that is ahead of this replica is the dot of the write. `relayed_past` returns
+        // None unless exactly one entry is ahead, and by exactly one write.
         let (replica, count) = clock.iter().find(|(name, count)| self.count(name) < *count)?;
         let past = self.relayed_past(clock)?;
 
-        // The write replaces the versions of its key that are in its past.
+        // The write replaces the versions of its key that are in its past. That includes all
+        // earlier writes of its own replica, whose number is kept in `own` and not in `past`.
         let view = self.seals.view(&past);
         let replaced = self.get(key).iter().filter(|version| view.contains(&version.dot));
         let write = Arc::new(Write {

@@ -96,7 +96,8 @@ impl StoreState {
         let anchors = Arc::make_mut(&mut self.anchors);
 
         // `shorten` below keeps more anchors for a larger context. A replica that starts has no
-        // context yet, and would keep too few. So the first anchor of a chain counts as one too.
+        // context yet, and would keep too few. So it uses the vector of a chain's first anchor
+        // instead, if that is larger.
         let mut largest = self.context.clone();
         for mut chain in chains.into_iter().rev() {
             for (_, writes) in &mut chain.anchors {
@@ -108,8 +109,9 @@ impl StoreState {
                 largest = first.clone();
             }
 
-            // The last chain counts as the latest, so unknown chains go to the front. The loop runs
-            // backwards, so they keep their order.
+            // The last chain has to be the one whose anchor was applied here last, because the
+            // steps below prefer it. So unknown chains go to the front. The loop runs backwards, so
+            // they keep their order.
             match anchors.position(&chain.maker) {
                 Some(index) => {
                     for (number, writes) in &chain.anchors {
@@ -120,6 +122,8 @@ impl StoreState {
             }
         }
 
+        // Drop old anchors beyond the limit. Then shorten the *summary*, the form of the context
+        // that clients get, by the entries that the anchors now stand for.
         anchors.shorten(&largest);
         self.shorten_summary();
     }

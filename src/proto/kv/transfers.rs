@@ -392,7 +392,9 @@ impl SnapshotTransfers {
         let Some(fetching) = self.fetching.as_mut() else { return PartOutcome::Ignored };
 
         // Stop if a part was skipped, or if the snapshot has nothing new. The latter happens if the
-        // writes arrived meanwhile, or the sender lacked a seal needed to compare contexts.
+        // writes arrived meanwhile. It also happens if this replica has dropped the entries of
+        // stopped replicas from its version vector, and the sender has not learnt that yet. The
+        // sender then takes their writes to be missing here.
         if store.covers(&part.context) || number != fetching.parts {
             self.give_up();
             return PartOutcome::Ended;
@@ -582,9 +584,11 @@ impl SnapshotServe {
 
     /// Adds as much to a part as one step allows. Returns whether the part is full.
     ///
-    /// A snapshot has first its seals (the writes of clock compaction). Then it has the bare dots
-    /// of the versions that the receiver has seen and that are still current (`standing`), and then
-    /// the versions that the receiver lacks.
+    /// A snapshot has first its seals: writes that replace the entries of stopped replicas in
+    /// version vectors. Then it has the IDs, without values, of the versions that the receiver has
+    /// seen and that are still current (`standing`). The receiver needs those, because it removes
+    /// its other versions that this replica has seen. Last come the versions that the receiver
+    /// lacks.
     fn fill(&mut self, draft: &mut PartDraft, store: &StoreState, now: Time) -> bool {
         let mut seals = Vec::new();
         while draft.bytes < FRAME

@@ -278,13 +278,15 @@ impl LastHolders13 {
             }),
         };
 
-        // `lost` is the greatest token of a holder whose lease has run out, and `unknown` that of a
-        // holder without a name. Version 13 names no lost holder, so they all count as unknown.
+        // `lost` is the greatest token of a holder whose lease has run out. `unknown` is that of a
+        // holder whose release has not arrived, and whose address the record lacks. Version 13 has
+        // no addresses of lost holders, so they all count as unknown.
         let holders =
             LastHolders { release, lost, lost_holders: Vec::new(), unknown: unknown.max(lost) };
 
-        // Version 13 does not report how long ago the seed may have missed one, so it counts as
-        // now.
+        // Version 13 does not report how long ago the seed may have missed a holder, so it counts
+        // as now. `had_holders` is false only for the time before the network's founding, which
+        // `is_partial` does not report.
         let gap = is_partial.then_some(Gap { age: Duration::ZERO, had_holders: true });
         (holders, gap)
     }

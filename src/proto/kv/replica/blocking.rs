@@ -54,8 +54,9 @@ impl Replication {
         }
     }
 
-    /// Makes a request wait for up to `causal_wait`. Refuses it if waiting is turned off, or too
-    /// many requests wait.
+    /// Makes a request wait for up to `causal_wait`, because this replica lacks writes that the
+    /// client has seen, or serves no clients yet. Refuses it if waiting is turned off, or too many
+    /// requests wait.
     fn block(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -74,8 +75,8 @@ impl Replication {
         self.blocked.insert(token, request);
         self.timers.set(ReplicaTimer::RequestTimeout(token), turn.now + self.config.causal_wait);
 
-        // A neighbour that has the missing writes finds them missing from this replica's context,
-        // and sends them.
+        // `request_context` also sends this replica's own context (its version vector). Each
+        // neighbour finds from that which writes are missing here, and sends those that it has.
         for &conn in &paths.all {
             self.request_context(turn, conn);
         }

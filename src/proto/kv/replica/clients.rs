@@ -31,6 +31,10 @@ impl Replication {
 
     /// Serves a client's request, once this replica has everything that the client has seen. The
     /// answer leaves when the disk has all changes so far.
+    ///
+    /// A `Relayed` request is no client's, but a write that a replica of another implementation
+    /// passes on. It depends on its own version vector instead of `seen`, and the caller has
+    /// checked that.
     pub(super) fn serve(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -89,7 +93,8 @@ impl Replication {
         self.check_can_write_now()?;
 
         // A write replaces the versions that its client has seen. Empty metadata means none, and no
-        // metadata means all. With `is_restore`, readers of the values inherit no past.
+        // metadata means all. A value normally also stores which writes its writer had seen.
+        // `is_restore` leaves that out, so the values take no more room than in the original store.
         let seen = adds.then(Seen::default);
         let knowledge = WriterKnowledge {
             is_restore: true,

@@ -125,12 +125,14 @@ impl Feeds {
         }
     }
 
-    /// Decides how each neighbour gets new writes, except the one that they came `from`, and those
-    /// of releases without offers:
+    /// Decides how each neighbour gets new writes, except the one that they came `from`. Neighbours
+    /// whose software is too old for offers are not in `links`, and only get the caller's pushes.
     ///
     /// - A distant neighbour may want a *stream*: all writes in order. They are queued for it here.
     /// - A neighbour on the broadcast tree gets a push from the caller, unless it `is_behind`.
     /// - A neighbour in `owing` later gets an offer, which it may accept or decline.
+    /// - Any other neighbour gets nothing now. Small writes reach it over its own links of the
+    ///   tree.
     fn route(
         &mut self,
         uplink: &Uplink,
@@ -149,6 +151,7 @@ impl Feeds {
                 if feed.stream.bytes <= MAX_STREAM_QUEUE {
                     continue;
                 }
+                // A queue over the limit is never empty, so `had_queue` is always true here.
                 let had_queue = feed.drop_queue();
                 if !had_queue {
                     continue;
@@ -357,8 +360,9 @@ impl Replication {
 
         // Only a whole frame is applied, and all else on the link waits behind it. So it is fitted
         // to the link's rate, which may have become known while the offer waited behind payloads.
-        // There is no frame if another link has taken this one's turn since the offer. The
-        // neighbour then gets a new offer later.
+        // If this peer's own connection is slow, its slow links carry writes one at a time. There
+        // is no frame if such a transfer has begun since the offer. The neighbour then gets a new
+        // offer later.
         let Some(frame) = uplink.frame_bytes(turn.now, conn).map(|bytes| FRAME.min(bytes)) else {
             self.feeds.owing.insert(conn);
             return self.durability.when_durable(turn, DeferredAction::EndOffer(conn));
@@ -370,7 +374,8 @@ impl Replication {
         feed.accepted_with = Some(theirs.total());
 
         // A neighbour that keeps nothing gets only one frame. If a neighbour wants a stream (all
-        // writes in order, without offers), `queue_lacking` queues them all and returns true.
+        // writes in order, without offers), `queue_lacking` queues them all and returns true. That
+        // queue waits for this replica's disk, so it is not used while the disk is stalled.
         let repaired = if is_fruitless {
             self.send_lacking(turn, conn, theirs, None, frame)
         } else if uplink.is_stream(conn)

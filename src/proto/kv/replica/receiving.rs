@@ -49,7 +49,8 @@ impl Replication {
             return Ok(());
         }
 
-        // The writes before an invalid one were applied, and have to be persisted all the same.
+        // `forward` persists the applied writes, and passes them on. That is needed even if a later
+        // write of the message was invalid.
         let ReceivedWrites { applied, has_gap, is_valid, .. } =
             self.receive_all(turn, conn, writes);
         if !applied.is_empty() {
@@ -60,8 +61,9 @@ impl Replication {
             return Err(Breach);
         }
 
-        // A write waits for its causal past. This replica's context shows the sender which writes
-        // are missing.
+        // A write waits for its causal past. `request_context` also sends this replica's own
+        // context (its version vector), from which the sender finds the writes that are missing
+        // here.
         if has_gap && conn != backlog::NO_LINK {
             self.request_context(turn, conn);
         }
@@ -80,8 +82,9 @@ impl Replication {
         let mut received =
             ReceivedWrites { applied: Vec::new(), disk_bytes: 0, has_gap: false, is_valid: true };
         let mut writes = writes.into_iter();
-        // Writes that have waited for their causal past, and have left the buffer without being
-        // applied.
+        // Buffered writes whose causal past has now arrived, but for which the allowance or the
+        // disk's room did not suffice. They go to the backlog at the end. An early return drops
+        // them, and anti-entropy has to bring them again.
         let mut released = Vec::new();
 
         while self.backlog.allowance(turn.now) > 0

@@ -152,7 +152,9 @@ impl Replication {
         theirs: &VersionVector,
     ) -> bool {
         let now = turn.now;
-        // The time from which this neighbour counts as much faster than the fetches under way.
+        // `outrun_at` is the time from which this neighbour counts as much faster than the fetches
+        // under way. If its speed is unknown and it has several missing writes, that time may come
+        // earlier, so that a fetch measures the speed.
         let has_several = self.store.count_missing(theirs) > 1;
         let outrun_at = sources.outrun_at(conn, has_several);
 
@@ -183,8 +185,9 @@ impl Replication {
             return false;
         }
 
-        // Neighbours also push writes unasked, along the broadcast tree. If that has brought all of
-        // the last offer, it will bring these too. A blocked client does not wait for that.
+        // Neighbours also push writes unasked, along the broadcast tree. While pushes are arriving,
+        // any neighbour's offer is declined, unless they have failed to bring all of its last offer
+        // (`expected`). A blocked client does not wait for pushes.
         let is_left_to_pushes = sources.is_pushed(now)
             && self.blocked.is_empty()
             && expected.is_none_or(|expected| self.store.covers(&expected));
@@ -193,12 +196,14 @@ impl Replication {
             declined.expected = Some(theirs.clone());
         }
 
-        // The offers of some neighbours, such as distant ones, are declined for as long as the
-        // writes keep arriving in another way.
+        // A poor source, such as a distant neighbour, has a `patience`. Its offers are declined
+        // even without recent pushes, until none of the offered writes has arrived from elsewhere
+        // for that long. `is_left_to_tree` records those writes in `awaited`.
         let is_left_to_tree =
             declined.is_left_to_tree(now, sources.patience(conn), &self.store, theirs);
 
-        // These reasons, and a long queue for the disk, pass. So the offers are invited again.
+        // These reasons, and a long queue for the disk, pass. So the neighbours are invited to
+        // repeat their offers after a short delay.
         if is_left_to_pushes || is_left_to_tree || self.durability.is_far_behind() {
             self.invite_offers(now);
             return false;
@@ -207,8 +212,9 @@ impl Replication {
     }
 
     /// Whether to decline the offer of the neighbour at `conn`, with its context `theirs`, because
-    /// a fetch from another neighbour is under way and would bring the same writes. From
-    /// `outrun_at` on, all such fetches count as much slower than this neighbour.
+    /// a fetch from another neighbour is under way and may bring the same writes. The writes are
+    /// compared only for a neighbour that is stopping. From `outrun_at` on, all such fetches count
+    /// as much slower than this neighbour.
     fn has_to_wait_for_source(
         &self,
         now: Time,

@@ -83,6 +83,9 @@ impl Replication {
         let unchanged = self.ended_lives.iter().filter(|(name, count)| before.get(name) == *count);
         let last: VersionVector = unchanged.map(|(name, count)| (name.clone(), count)).collect();
 
+        // A seal is a write that no client has requested. A replica makes none while it holds
+        // requests back or is stopping, or if it has no name or its version vector has no room for
+        // it.
         if last.len() >= self.config.seal_from
             && self.may_write_unasked()
             && let Some(write) = self.store.seal(turn.now, &last)
