@@ -168,9 +168,9 @@ impl Held {
         let HolderData { inherited, is_ordered, was_refused, was_served, .. } = &self.data;
 
         // `given` is all that earlier holders have left. In `accepted`, the writes that were
-        // missing here are no longer required. That applies if this holder has waited for the
-        // writes (`is_ordered`) and has then run without them, unless the store has refused it for
-        // that.
+        // missing here are no longer required. A holder accepts their loss if it has waited for
+        // them (`is_ordered`) and has then run without them. It has not done so if its last request
+        // to the store has failed because they were missing (`was_refused`).
         //
         // With a *write-off*, an operator gives up the lost writes of all locks. Missing writes
         // from before it are needed only if a member has them.
@@ -185,8 +185,10 @@ impl Held {
             inherited.given.clone()
         };
 
-        // This peer does not know which writes were the holder's. So it names all that it has shown
-        // to clients, and the last one that it has accepted during the grant.
+        // The holder may have read or written if it has run under an ordered claim, or if the store
+        // has answered one of its requests (`was_served`). This peer does not know which writes
+        // were the holder's. So it then names all writes that it has shown to clients, and the last
+        // one that it has accepted during the grant.
         //
         // `at_risk` has the writes that may be on no second disk. Only a release that names them
         // lets the next holder notice their loss.

@@ -263,7 +263,8 @@ impl Lease {
         let Some(&until) = self.requests.get(&sent) else { return false };
 
         // Votes under an earlier seed list do not count. A lease that has lapsed stays so, because
-        // another peer may have held the name meanwhile.
+        // another peer may have held the name meanwhile. An `Unready` seed may not vote yet, so its
+        // answer is neither a grant nor a refusal.
         if self.is_outdated(cx) || self.has_lapsed(now) || vote == ClaimVote::Unready {
             return false;
         }
@@ -281,6 +282,9 @@ impl Lease {
         let Some(quorum_until) = self.reached_by_quorum(cx, |vote| vote.until) else {
             return false;
         };
+
+        // A *try* skips the seeds' queues of waiters, and is granted only if no other peer waits. A
+        // quorum has voted for this token now, so further requests are ordinary ones.
         self.is_try = false;
 
         // These votes confirm the earlier ones, if they were requested after those had all arrived.

@@ -500,9 +500,10 @@ impl NameClaims {
         let Some(held) = &mut self.held else { return };
         let valid_before = held.valid_until();
 
-        // A seed may lose its disk right after its vote. So a quorum's votes count only once a
-        // quorum has granted a later request too. That is sent at once if a command waits for a new
-        // time to live.
+        // A seed that loses its disk copies the votes of the others, who may not have voted yet. So
+        // a quorum's votes count only once a quorum has granted a later request too. A seed that
+        // loses its disk after that finds the vote at the others. The later request is sent at once
+        // if a command waits for a new time to live.
         let has_quorum_for_request = held.votes.count(cx, seed, sent, vote);
         if has_quorum_for_request && !held.renewals.is_empty() {
             held.votes.hurry(cx.now());
@@ -512,7 +513,9 @@ impl NameClaims {
         }
 
         // Only seeds that have lost their votes can refuse a holder. Another claim may hold the
-        // name already, so the holder's time is cut to almost nothing. Only tests plant the flaw.
+        // name already, so the holder's time is cut to almost nothing. `give_up` alone would not do
+        // that: it keeps the grant of a holder in another process until that time is over. Only
+        // tests plant the flaw.
         let is_refused = held.votes.refused_count() >= cx.quorum();
         if is_refused && common.flaw != ClaimFlaw::IgnoresRefusals {
             held.ends = Some(cx.now() + Duration::from_millis(1));
@@ -583,12 +586,16 @@ impl NameClaims {
     }
 
     /// Keeps this peer's place in the *line* at each seed: the queue of the waiters for this name,
-    /// in the order of their *tickets*. Returns when that is due again.
+    /// in the order of their *tickets*. Returns when that is due again. `flaw` is a bug that only
+    /// tests plant.
     fn stand_in_line(&mut self, cx: &mut Context, flaw: ClaimFlaw) -> Option<Time> {
         let now = cx.now();
         let next = self.next_waiter(now);
         let stance = match next {
-            // Its caller waits no longer for the name, and needs a grant or a refusal soon.
+            // The caller's wait for another holder is over, or was zero, but it still gets the name
+            // if that is free. No request for the votes (*attempt*) runs yet, so the outcome
+            // depends on the seeds' answers about their lines. `Hurried` makes this peer request
+            // those more often.
             Some(next) if next.wait_until <= now && self.attempt.is_none() => Stance::Hurried,
             Some(_) => Stance::InLine,
             // No claim can begin now, as while writes are fetched. So other peers may pass.
@@ -760,8 +767,7 @@ impl NameClaims {
             return;
         };
 
-        // The attempt must not time out during this wait. It gives the votes back at `grace_ends`
-        // instead.
+        // The attempt to win the name must not time out during this wait, so its end is put off.
         attempt.ends = cx.now() + attempt_time(cx, self.failures);
         if attempt.won.is_some() {
             return;
@@ -782,6 +788,9 @@ impl NameClaims {
         } else if let Some(data) = data
             && (data.is_required || !cx.config.delivery_wait.is_zero())
         {
+            // Missing writes may take long, and the votes block all other waiters meanwhile. So
+            // this waiter keeps the votes only for a *grace period*, and then gives them back while
+            // the fetch goes on. The other branches wait for no writes, and need no such limit.
             let end = self.fetch.begin(cx, held, &inheritance, data, common.is_synced);
             // Only tests plant this bug.
             grace_ends = (common.flaw != ClaimFlaw::BlocksTheLine).then_some(end);
@@ -842,8 +851,9 @@ impl NameClaims {
         }
     }
 
-    /// Gives the name to the waiter that has the votes, and whose wait for the writes of the last
-    /// holders has ended. The waiter becomes the holder, and its program gets the fencing token.
+    /// Gives the name to the waiter that has the votes. If its claim is *ordered*, it has also
+    /// waited for the writes of the last holders. The waiter becomes the holder, and its program
+    /// gets the fencing token.
     fn grant(&mut self, cx: &mut Context, common: &Common) {
         let Some(Attempt { command, lease: mut votes, won, .. }) = self.attempt.take() else {
             return;
@@ -864,12 +874,15 @@ impl NameClaims {
         }
         let last_holder = inheritance.last_holder;
 
-        // Only an *ordered* claim has waited for the last holders' writes. So only its program
-        // learns which of them are here (`past`), and only its grant is logged if some are missing.
+        // Only the program of an ordered claim learns which of those writes are here (`past`), and
+        // only its grant is logged if it is incomplete. It is so if known writes have not arrived
+        // (`lacks`), or if a member that may have further ones has not answered.
         let is_ordered = waiter.is_ordered();
         let is_incomplete = inherited.missing().is_some();
         let past = if is_ordered { inherited.had.clone() } else { VersionVector::new() };
         if is_ordered {
+            // `fetch` tracks the wait for those writes, which is over. An unordered claim leaves it
+            // alone, because it may have passed an ordered one that still waits.
             self.fetch.reset(cx);
             if is_incomplete {
                 cx.report(PeerEvent::GrantIncomplete { lacks_writes: !inherited.lacks.is_empty() });
@@ -929,6 +942,9 @@ impl NameClaims {
             // queues. The call names the least token that those seeds accept.
             let least =
                 if is_try { 0 } else { self.ticket.least_token_if_called(cx, next.ticket?)? };
+
+            // A failed attempt is followed by a random pause, so that rivals do not split the votes
+            // again.
             if cx.now() < self.paused_until {
                 return Some(self.paused_until);
             }

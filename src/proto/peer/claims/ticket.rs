@@ -163,7 +163,10 @@ impl OwnTicket {
     /// is that of the claim that is served next, or None if no claim needs a place.
     ///
     /// A peer that cannot win *steps aside*: it leaves the line, but keeps its ticket for later.
-    /// `flaw` is a bug that only tests plant.
+    /// With `Stance::Aside` it does so at all seeds, because its claim cannot begin yet, as while
+    /// it fetches the last holders' writes. With `Stance::Hurried` it asks the seeds more often,
+    /// because the claim's wait is over and its caller needs an answer. `flaw` is a bug that only
+    /// tests plant.
     pub fn update(
         &mut self,
         cx: &mut Context,
@@ -177,7 +180,9 @@ impl OwnTicket {
         let now = cx.now();
 
         // If the name is free at some seeds but not at a quorum, this peer cannot win. After a
-        // short time it steps aside at those seeds, so that it blocks no other waiter there.
+        // short time it steps aside at those seeds, so that it blocks no other waiter there. Both
+        // states below mean that no peer has the seed's vote: this peer is first in line (`Turn`),
+        // or another waiter is (`Behind`).
         let free = self.states(cx).filter(|(_, state)| {
             matches!(state, LineState::Turn { .. } | LineState::Behind { .. })
         });

@@ -233,14 +233,16 @@ impl DataState {
         // is no address to name.
         let Some(starting) = &self.starting else { return Some(Lack::Answer(Vec::new())) };
 
-        // A *contact*, which is a peer that the settings name, may have the data and is silent.
+        // A *contact*, which is a peer that the settings name, may have the data and is silent. The
+        // argument `false` is `skips_silent`, so silent contacts are included.
         let contacts = || starting.contacts.awaited(cx, false);
         if let Some((peer, _)) = contacts().find(|(_, doubt)| *doubt == Doubt::Silent) {
             return Some(Lack::Silent(peer));
         }
 
         // Answers of members or contacts are due. If none is, this peer waits for an older
-        // neighbour to get synced.
+        // neighbour to get synced. A question is `Absent` if its dial has found no process at the
+        // member's address, so no answer is due from there.
         let asked = starting.questions.iter().filter(|(peer, question)| {
             **question != Question::Absent && cx.has_peer(peer) && !self.has_answered(peer)
         });
@@ -486,6 +488,10 @@ impl DataState {
             return;
         }
 
+        // Drop the reports of members that have left, died or restarted. Only a starting replica
+        // looks elsewhere for their writes. Then count what is missing of the other reports. Recent
+        // progress of any transfer (`last_part`) counts for all of them, since their writes may be
+        // queued behind it.
         self.reports.take_ended(cx);
         self.reports.track(now, store, replica.last_part());
 
@@ -499,9 +505,10 @@ impl DataState {
         }
         let Some(report) = self.reports.get_mut(&peer) else { return };
 
-        // `latest` collects all that the neighbour has, to show whether two members have the same
-        // missing write. That matters only for stalled writes, so `earlier` is added only then.
-        // Only a liar can make `latest` too large, and it then grows no further.
+        // `latest` collects all that the neighbour has. If two members have a write that does not
+        // arrive here, the fault is probably this peer's, and it stops being ready. That is checked
+        // only for stalled writes, so `earlier` is added only then. Only a liar can make `latest`
+        // too large, and it then grows no further.
         let is_stalled = now.since(report.progress) >= STALL;
         if report.latest.is_sane() {
             report.latest.merge(writes);
@@ -808,8 +815,10 @@ impl DataState {
         let mut awaited: Vec<&Report> = of_working.map(|(_, report)| report).collect();
 
         // If only blocked members have missing writes, those may still arrive, so the report with
-        // the most recent progress is awaited. With two such reports the caller could take the
-        // fault for this peer's, and wait without a time limit.
+        // the most recent progress is awaited. It has to be only one. If two reports share a
+        // missing write, the caller concludes that this peer fails to receive, as two senders
+        // hardly both fail. It then waits without a time limit. But here both senders may well
+        // fail.
         if awaited.is_empty() {
             awaited.extend(lacking.map(|(_, report)| report).max_by_key(|report| report.progress));
         }
@@ -876,6 +885,10 @@ impl DataState {
         // After a power cut some machines may stay away. A replica that was synced before has all
         // that it had then on its disk, so it does not wait for them once one member has answered.
         let skips_silent = starting.was_synced && self.has_any_answer();
+
+        // Without seeds, there may be peers with data that are not known yet. `knows_others` is set
+        // once the host names of the contacts were tried, even if none has led to a peer. And a
+        // peer with an empty store waits a moment for a former network to dial it.
         let have_members_answered = self.ask_oldest(cx, starting, skips_silent);
         let are_all_tried = have_members_answered
             && around.knows_others
@@ -892,7 +905,8 @@ impl DataState {
         self.next_check.set_earlier(next_call);
 
         // If only silent contacts remain after the time limit, this peer's list of members counts
-        // as complete. The replica still waits, because those contacts may have the data.
+        // as complete. So work that needs only that list can go on, such as the fetch of the
+        // members' tags. The replica still waits, because those contacts may have the data.
         let are_all_silent = awaited.iter().all(|(_, doubt)| *doubt == Doubt::Silent);
         if are_all_tried
             && are_all_silent

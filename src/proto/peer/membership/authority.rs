@@ -101,8 +101,9 @@ impl Authority {
             Self::Seeds(seeds) => {
                 seeds.check_quorum(cx);
                 seeds.connections_mut().dial_overdue(cx);
-                // A poll that is nearly due runs together with the pings. The other overlays are
-                // for benchmarks, and keep their timers apart.
+                // A poll of the seeds that is nearly due runs together with the pings. That holds
+                // for the default overlay, the scale-free one. Any other is for benchmarks, and
+                // keeps the two timers apart.
                 if cx.is_scale_free() {
                     seeds.polling.refresh_with_pings(cx);
                 }
@@ -110,7 +111,8 @@ impl Authority {
             Self::Peers(seedless) => {
                 if seedless.absence() != Some(Absence::Removed) && !cx.own.is_leaving() {
                     seedless.reachability.check(cx);
-                    // Named peers that have started need no further time to start.
+                    // A peer that an operator has named is listed before it runs, and the failure
+                    // detector gives it time to start. That ends once it has been seen to run.
                     detector.forget_started(&cx.members);
                     seedless.call_lost(cx);
                 }

@@ -52,13 +52,18 @@ impl HostNames {
     }
 
     /// Takes the present addresses of a host name in the settings from DNS. The name may stand for
-    /// many peers, so each address that is no member will be probed. Returns whether one is new.
+    /// many peers, so its addresses at which a further member may run will be probed. Returns
+    /// whether one is new.
     pub fn resolved(&mut self, cx: &mut Context, name: Addr, mut addresses: Vec<Addr>) -> bool {
         // A name without a member is probed itself. That reaches its only address already.
         let is_probed_by_name = self.missing(&cx.members).contains(&name) && addresses.len() == 1;
         if is_probed_by_name {
             addresses.clear();
         }
+
+        // Members need no probe, and some addresses cannot be a peer's, such as 0.0.0.0. A peer
+        // that an operator has `removed` from the network here may still be in DNS, but no longer
+        // counts as named by the settings.
         addresses.retain(|address| {
             let is_known = *address == cx.me() || cx.members.alive(address).is_some();
             address.is_for_peers() && !is_known && !self.removed.contains(address)

@@ -485,9 +485,11 @@ impl Seedless {
 
     /// Handles a neighbour's record of this peer itself, which may show that an operator has
     /// removed this peer, or admitted it again. Returns whether the caller may refute the record,
-    /// by raising this peer's incarnation above it.
+    /// by raising this peer's incarnation above it. The caller still checks that the record
+    /// contradicts this peer's present run, and that its incarnation may be exceeded.
     pub fn own_record(&mut self, cx: &mut Context, record: &Record) -> bool {
-        // A leave that this peer has not announced itself is its removal by an operator.
+        // A leave that this peer has not announced itself is its removal by an operator. `withdraw`
+        // does nothing if this peer is leaving by itself.
         if record.status == Status::Left && record.incarnation >= cx.own.incarnation() {
             self.withdraw(cx, record.clone());
             return false;
@@ -502,7 +504,10 @@ impl Seedless {
             return false;
         }
 
-        // An operator admits a removed peer again with a record of a higher incarnation.
+        // An operator admits a removed peer again with a record of a higher incarnation, which this
+        // peer then has to exceed. Incarnations are start times, and other peers refuse one that is
+        // many years ahead of their clocks. So such a record admits no peer (`may_exceed`). If this
+        // peer stays removed here, the caller's checks fail too, and it refutes nothing.
         let is_admitted = self.is_removed() && record.incarnation > cx.own.incarnation();
         if is_admitted && may_exceed(record.incarnation, cx.wall()) {
             self.set_absence(cx, None);
@@ -638,6 +643,8 @@ impl Seedless {
         let mut lost: Vec<Addr> = contacts
             .filter(|peer| cx.members.alive(peer).is_none_or(|record| record.incarnation == 0))
             .collect();
+
+        // A contact may also be given by host name. It is lost if the member found there is gone.
         lost.extend(self.names.lost(&cx.members));
         lost.extend(self.recent_losses(cx));
 
@@ -907,7 +914,8 @@ fn merge_record(
     learned: &mut Learned,
 ) {
     // The neighbour itself has restarted. It gets the time at which its earlier run may have ended,
-    // so that it can count the messages that it has missed since then.
+    // so that it can count the messages that it has missed since then. Incarnation 0 is no earlier
+    // run: it marks a peer that was listed without having been seen to run.
     let is_of_sender = peer == link.addr;
     if is_of_sender
         && let Some(earlier) = cx.members.get(&peer)

@@ -273,6 +273,7 @@ impl Strangers {
     /// the time and address of a network's first start, and identifies that network. Two networks
     /// that have joined have the foundings of both.
     pub(super) fn learn(&mut self, cx: &mut Context, conn: Conn, foundings: Vec<Founding>) {
+        // A founding is invalid if no peer can have its address, as with port 0.
         let theirs: SortedSet<Founding> =
             foundings.into_iter().filter(|founding| founding.by.is_for_peers()).collect();
         let had_network = cx.lineage.foundings().next().is_some();
@@ -291,13 +292,15 @@ impl Strangers {
         }
 
         if had_network {
-            // Two networks have joined, and `note_past` has to act on that.
+            // Two networks have joined. `note_past` then records the writers of this one, for a
+            // warning if the two stores turn out to be unrelated.
             self.has_joined = true;
         } else {
             // This peer has found its first network. An address that an operator has named is
-            // *invited* to link from any network, until this peer first meets it. But a peer that
-            // was met and is gone by now, as one that was just leaving, has never shared a network
-            // with this one. Without a new invitation the two would stay apart when it returns.
+            // *invited* to link from any network, until this peer first meets a process there. That
+            // process may be gone by now, for example because it was stopping when the two met.
+            // This peer had no network then, so the two have no founding in common. Without a new
+            // invitation they would stay apart when that peer returns.
             cx.lineage.renew_invitations(&cx.members);
         }
 
@@ -394,7 +397,8 @@ pub(super) fn origin(
     let known: Vec<Addr> = all.filter(|peer| listed.insert(*peer)).take(MAX_KNOWN).collect();
 
     // A *founding*, the first start of a network, identifies it. It counts only if this peer has
-    // writes, or has been in a network with another peer. Otherwise this peer is `Blank`.
+    // writes, or has been in a network with another peer. Otherwise this peer is `Blank`. A record
+    // with incarnation 0 does not show that: its peer is listed, but has not been seen to run.
     let has_past = !store.context().is_empty()
         || cx.lineage.foundings().any(|founding| founding.by != me)
         || cx.members.iter().any(|(peer, record)| *peer != me && record.incarnation > 0);

@@ -26,6 +26,8 @@ const MAX_BLOCKED: usize = 32;
 /// Number of links that this peer has to dial, in addition to those that are being opened. It is
 /// the most that any of three rules requires, as far as there is room.
 pub(super) fn missing_links(cx: &Context) -> usize {
+    // A *near link* is an extra one to a member close by, which a peer opens if all its older
+    // neighbours are distant. It does not count towards `--links`.
     let links = cx.config.topology.links;
     let opened =
         cx.neighbours.values().filter(|link| link.opened_here && !link.is_near_link).count();
@@ -67,7 +69,9 @@ pub(super) fn draw_neighbour(
     uniform: bool,
     may_link: impl Fn(&Addr) -> bool,
 ) -> Option<Addr> {
-    // The candidates are either the older members, or all members but this peer.
+    // The candidates are usually all members but this peer. But each peer needs a working link to
+    // an older member, since those links keep the overlay connected. While this peer has to look
+    // for one, only the older members are candidates.
     let ranking = cx.members.ranking();
     let own_rank = ranking.rank(&seniority(&cx.members, &cx.me()));
     let end = match own_rank {
@@ -152,6 +156,9 @@ fn older_dead_ends(cx: &Context) -> Option<usize> {
 /// Whether an older neighbour is taken to *limp*: it runs, but passes data on too slowly. This peer
 /// then looks for a further link. `dead_ends` is the number of older neighbours that were found
 /// broken before this one.
+///
+/// A member is *older* if it has joined before this peer. The overlay stays connected because each
+/// peer keeps a working link to one, so only those neighbours are judged.
 fn may_limp(cx: &Context, peer: &Addr, neighbour: &Neighbour, dead_ends: usize) -> bool {
     // A peer whose own disk is slow blames no neighbour. If all disks are slow, each peer would
     // otherwise link to all others.
@@ -179,7 +186,8 @@ fn may_limp(cx: &Context, peer: &Addr, neighbour: &Neighbour, dead_ends: usize) 
 
     // Of several limping members, only one may report it. So once any neighbour has, this one is
     // suspected too if it answers later than its distance explains. A starting peer cannot measure
-    // that yet, and assumes it.
+    // that yet, and assumes it. The report has to be an exception: it does not count while most
+    // members lag.
     let answers_late = cx.is_starting || neighbour.measured.has_queue();
     may_suspect && answers_late && has_exceptionally_slow_neighbour(cx)
 }

@@ -226,6 +226,8 @@ impl SeedLists {
     fn adopt(&mut self, cx: &mut Context, checked: Checked) {
         let network = cx.config.network_mut();
         let seeds_before = network.seeds().to_vec();
+        // While the seeds of its stored list do not serve this peer, it sets that list aside at
+        // times, and tries the seeds of its CONFIG file. This is then the list that was set aside.
         let latest_before = network.latest_lists().pop();
 
         for (seed, identity) in checked.identities {
@@ -243,8 +245,8 @@ impl SeedLists {
         }
         self.sent.retain(|seed, _| network.seeds().contains(seed));
 
-        // This peer may have set its own list aside to try the seeds of its CONFIG. If those have
-        // led it back to that same list, CONFIG is not worth another try.
+        // If the seeds of CONFIG have led this peer back to the list that it has set aside, CONFIG
+        // is not worth another try.
         if network.has_lists_aside()
             && latest_before.is_some_and(|aside| aside.is_same(network.list()))
         {
@@ -318,6 +320,10 @@ impl SeedLists {
     /// of the next wait.
     pub(super) fn reconsider(&mut self, cx: &mut Context, connections: &SeedConnections) {
         let now = cx.now();
+
+        // A quorum of seeds may have lost this peer's list, as after a restore, and report another
+        // one. This peer then sends them its own (*teaches* them). If they have not adopted it
+        // after `TEACHING_TIME`, this call gives the list up.
         self.yield_to_quorum(cx, connections);
 
         // The seeds have had their time to adopt an edited CONFIG.
@@ -327,8 +333,9 @@ impl SeedLists {
         }
 
         // The present seeds serve this peer if a quorum is connected and has registered it. The
-        // connections alone are enough if a seed has reported this list, and CONFIG is not an edit
-        // that requests another one.
+        // connections alone are enough if the list is settled. It is not while this peer only
+        // *assumes* it, because no seed has reported it yet. Nor is it if CONFIG was edited to
+        // request other seeds, which `course` finds by comparing CONFIG with the known lists.
         let network = &cx.config.network;
         let config_requests_change = network.course(None).is_request();
         let is_list_settled = !config_requests_change && !network.is_assumed();
@@ -345,7 +352,6 @@ impl SeedLists {
         }
 
         let trial_ends = (self.tries_config && !is_served).then_some(self.trial_ends);
-        // The time at which `yield_to_quorum` gives up a list that the seeds do not share.
         let teaching_ends = self.contradicted_since.map(|since| since + TEACHING_TIME);
         self.alarm.cancel();
         if let Some(at) = earliest([trial_ends, teaching_ends, self.adoption_ends]) {

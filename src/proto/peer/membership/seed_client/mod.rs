@@ -501,14 +501,16 @@ impl SeedClient {
         };
         cx.log_reason(severity, what, "seed", seed, reason);
 
-        // A seed denies a poll while it does not vote yet. If it has sent no list of seeds, it may
-        // be waiting for seeds that were removed. So this peer sends it all the lists that it has.
+        // A seed denies a poll for changes (`Refresh`) while it does not vote yet. If it has sent
+        // no list of seeds, it may be waiting for seeds that were removed. So this peer sends it
+        // all the lists that it has.
         if matches!(request, SeedRequest::Refresh(_)) && self.lists.last_list_of(&seed).is_none() {
             lists::teach(cx, &mut self.requests.connections, seed, 0);
         }
 
         // If the seed knows this incarnation or a later one, register again with a higher
-        // incarnation.
+        // incarnation. Incarnations are start times, and other nodes refuse one that is many years
+        // ahead of their clocks. So this peer does not try to exceed such a one (`may_exceed`).
         let is_outdated = known >= cx.own.incarnation() && may_exceed(known, cx.wall());
         if request == SeedRequest::Register(cx.own.incarnation()) && is_outdated {
             self.requests.end(id);

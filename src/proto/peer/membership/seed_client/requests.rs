@@ -169,6 +169,9 @@ impl Requests {
         let now = cx.now();
         let (_, id) = self.deadlines.due(now)?;
         let open = self.open.get_mut(&id)?;
+
+        // A leave gets no extension. This peer is stopping, and the caller asks the next seed
+        // instead.
         open.extensions += 1;
         let may_extend = open.request != SeedRequest::Leave && open.extensions <= MAX_EXTENSIONS;
 
