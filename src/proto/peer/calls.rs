@@ -225,7 +225,8 @@ impl DirectCalls {
             }
         }
 
-        // Requests wait in the outbox until the connection is open.
+        // Requests wait in the outbox until the connection is open. The caller moves its end
+        // (`until`) from now to the request's deadline or later.
         let conn = cx.dial(to, Purpose::Ask, Dial::Calls(to));
         self.outbox.blocked.insert(conn);
         self.routes.insert(to, conn);
@@ -388,6 +389,7 @@ impl DirectCalls {
 
     /// Ends a request with the answer that has come over `conn`, or from this peer's own program
     /// (None). The answer is ignored if the request has ended, or was sent another way.
+    /// `is_incomplete` flags a reply whose sender's earlier writes are still missing here.
     fn complete(
         &mut self,
         cx: &mut Context,
@@ -526,6 +528,9 @@ impl DirectCalls {
         while let Some((&idle, _)) = self.opened.iter().find(|(_, opened)| opened.until <= now) {
             self.close(cx, idle);
         }
+
+        // A connection on which a request was given up may be stuck, so later requests get a new
+        // one.
         self.replace_abandoned(cx);
 
         self.outbox.retry(cx);

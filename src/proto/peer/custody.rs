@@ -131,9 +131,9 @@ impl PeerMachine {
         let conn = link.conn;
         match message {
             Custody::State(state) => {
-                // The writes of a neighbour that stops no longer count as copies. They are recorded
-                // separately: if the whole network stops, they are still safe on that neighbour's
-                // disk.
+                // Once `neighbour_stops` has marked the neighbour, `writes_reported` no longer
+                // counts its writes as copies. It records them separately: if the whole network
+                // stops, they are still safe on that neighbour's disk.
                 if state.is_stopping {
                     self.neighbour_stops(link);
                     if let ReplicaState::Synced(writes) = &state.replica
@@ -207,6 +207,8 @@ impl PeerMachine {
         // synced replica does not wait for those.
         let awaits_writes = !self.states.is_stopping(link.conn) || !self.data.is_synced();
         if awaits_writes {
+            // An announcement may have only the changes. `copies` tracks which writes each
+            // neighbour has, and so supplies the rest from the earlier announcements.
             let earlier = self.copies.at(&link.addr);
             self.data.announced(&self.cx, &self.replica, link.addr, writes, is_whole, earlier);
         }

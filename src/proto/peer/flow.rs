@@ -227,7 +227,8 @@ impl PeerMachine {
         // detect slow clocks instead.
         let ahead_micros = self.gossip.list().ahead(&origin, incarnation);
         if ahead_micros > 0 && cx.members.alive(&origin).is_some() {
-            // The list compares with the machine's own time, from which the wall clock may differ.
+            // The message list compares with `cx.now()`, which never goes back. The wall clock
+            // differs from that by `cx.ahead()`, for example after it was set back.
             let ahead_of_wall_millis = ahead_micros.saturating_sub(cx.ahead()) / 1_000;
             let (mut turn, clocks) = cx.turn_with_clocks();
             clocks.observe_message(&mut turn, origin, ahead_of_wall_millis);
@@ -278,8 +279,10 @@ impl PeerMachine {
             _ => {}
         }
 
-        // The replica sends only a few snapshots at a time, but lets no member wait for those that
-        // lag. So a request for a new one needs to know which neighbours lag.
+        // The replica sends only a few snapshots at a time. Transfers to neighbours that *lag*
+        // (have reported that they are behind the others) may take long, and must not keep other
+        // neighbours waiting. So a request for a new snapshot needs the list of those neighbours.
+        // Such a request has the context `seen`, which a request for the next part lacks.
         let mut paths = self.paths();
         if matches!(message, ReplicaMessage::Sync(StoreSync::SnapshotAsk { seen: Some(_), .. })) {
             let lagging = self.cx.neighbours.iter().filter(|(peer, _)| self.cx.lags(peer));
@@ -300,7 +303,7 @@ impl PeerMachine {
     }
 
     /// Ends a turn: counts the payloads that it has sent, and uses the room that is left on the
-    /// uplink.
+    /// uplink. `was_small_message` is set if the turn's input was a small published message.
     pub(super) fn control_flow(&mut self, was_small_message: bool) {
         // Each link that has carried payloads gets a *mark*, a small signal that the neighbour
         // answers with a receipt. Until that receipt the payloads count as under way, and take
@@ -311,6 +314,7 @@ impl PeerMachine {
         uplink.count(turn.now, self.replica.sent());
         uplink.send_marks(turn);
 
+        // A peer is leaving only after its hand-over, which passes its data on, has ended.
         if self.cx.own.is_leaving() {
             return;
         }
@@ -338,7 +342,9 @@ impl PeerMachine {
         let gossip = &mut self.gossip;
         let replica = &mut self.replica;
 
-        // These payloads are sent without asking: writes over long links, and queued messages.
+        // These payloads are sent without asking. Writes go so over links to distant neighbours,
+        // which would otherwise idle for a round trip after each part. Owed messages go so unless
+        // they need an offer, as when they are large or the neighbour has a backlog.
         replica.feed_streams(turn, &mut flow.uplink);
         gossip.push_owed(turn, &mut flow.uplink);
 

@@ -382,6 +382,8 @@ impl HandOver {
             0
         };
 
+        // *Posted* messages were accepted from the program, and are not published yet. Gossip does
+        // not have them, so they are added in both cases.
         let writes = own.store.count_unseen(&self.writes, &elsewhere, |_| true);
         LeaveReport { writes, messages: messages + self.posted }
     }

@@ -170,7 +170,8 @@ impl PeerMachine {
         true
     }
 
-    /// Gives a connection that this peer has welcomed to the part that serves its purpose.
+    /// Gives a connection that this peer has welcomed to the part that serves its purpose. The
+    /// other side has dialled, so the parts get `false` for their parameter `opened_here`.
     fn begin_session(&mut self, conn: Conn, hello: &Hello) {
         let from = hello.from;
         let since = self.cx.now();
@@ -258,8 +259,9 @@ impl PeerMachine {
             self.cx.turn().note(severity, "link refused", keys);
         }
 
-        // `Full` normally means that a limit is reached. But a peer that is behind its neighbours
-        // also refuses comparisons as `Full`, and that is not logged.
+        // `Full` normally means that a limit is reached. But a peer that cannot keep up with the
+        // data of its neighbours also refuses a comparison of messages (`Sync`) as `Full`, because
+        // a further sender would only bring that data again. That refusal is not logged.
         match (reason, hello.purpose) {
             (Refused::Full, Purpose::Sync) if !self.cx.is_behind_neighbours() => {
                 self.cx.turn().over_limit(Limit::Guests, Some(hello.from))
@@ -490,6 +492,8 @@ impl PeerMachine {
     fn visit_received(&mut self, conn: Conn, message: Envelope) -> Result<(), Breach> {
         let cx = &mut self.cx;
         match message {
+            // In this form a message has an empty *past*: it waits for no writes. It still waits
+            // for its publisher's earlier messages, which None (unordered) would skip.
             Base(Message::Broadcast(Broadcast::Gossip(gossip))) => {
                 return self.gossip_received(conn, gossip, Some(VersionVector::new()));
             }

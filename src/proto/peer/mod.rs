@@ -660,7 +660,9 @@ impl PeerMachine {
         // The neighbours are sent the resulting state.
         self.step(Self::tick_custody);
 
-        // The room on the links is shared last, when all payloads are known.
+        // The room on the links is shared last, when all payloads are known. If this turn's input
+        // was a small published message, that may be put off, because such messages come by the
+        // thousand.
         self.control_flow(was_small_message);
 
         if cfg!(debug_assertions) {
@@ -824,7 +826,10 @@ impl PeerMachine {
 
         self.pings.wake(cx, self.flow.is_busy(cx.now()));
 
-        // Hub and full overlays save messages, so they leave out the probe of a random member.
+        // The default overlay, with random links, is *scale-free*. There a round of anti-entropy
+        // that is nearly due runs now, which saves a wake-up. In hub and full overlays it waits for
+        // its own timer. Those overlays save messages, so they also leave out the probe of a random
+        // member.
         if cx.is_scale_free() {
             self.sync_rounds.run_with_pings(cx);
             self.detector.probe_random_member(cx);

@@ -25,8 +25,9 @@ pub(super) struct WayBack {
 
 impl PeerMachine {
     /// Handles a step of a *poll*, in which the new holder of a lock asks the members which writes
-    /// they have. It travels over the links for members that take no new connection. Returns a
-    /// breach if it is malformed.
+    /// they have. A member may be unreachable for new connections, as behind a firewall. So the
+    /// question and the answer are also relayed over the existing links. Returns a breach if the
+    /// step is malformed.
     pub(super) fn poll_received(
         &mut self,
         conn: Conn,
@@ -51,9 +52,10 @@ impl PeerMachine {
                     return Ok(());
                 }
 
-                // These two qualify the answer, so they come first: which of the member's writes
-                // still wait for its disk, and whether it has restarted with all writes of its
-                // address.
+                // The answer may end the poll, so two facts that go with it are recorded first. One
+                // is which of the member's writes still wait for its disk. The other is whether it
+                // has restarted with all writes of its earlier runs. If it held the lock then, its
+                // answer names all its writes, and no other member's answer is needed for them.
                 self.order.poll.unconfirmed_reported(*member, unconfirmed);
                 if *is_recovered {
                     self.order.poll.recovery_reported(*member);

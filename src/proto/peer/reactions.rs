@@ -74,13 +74,16 @@ impl PeerMachine {
                 self.overlay.mark_reachable(&member.peer);
                 self.fill_links();
             }
-            // A member that accepts a comparison runs, which ends any suspicion of it.
+            // A member that accepts a comparison of messages runs, which ends any suspicion of it.
             PeerEvent::SyncPartnerAnswered(member) => {
                 self.detector.refuted(cx, member, member.peer);
                 self.fill_links();
             }
             PeerEvent::Refuted(member) => {
                 self.overlay.refuted(cx, member);
+                // This applies only to hub and full overlays, which save messages: unlike the
+                // default (scale-free) one, they send no suspect notices and probe no random
+                // members.
                 if !cx.is_scale_free() {
                     // If one suspect answers, a network partition has probably healed. So the other
                     // suspects may answer too, and may have data that this peer lacks.
@@ -144,6 +147,8 @@ impl PeerMachine {
             // Members.
             PeerEvent::MemberRenewed(member) => {
                 self.overlay.mark_reachable(&member.peer);
+                // The member may have restarted, so gossip no longer relies on it to hold the
+                // messages that it had as a neighbour.
                 self.gossip.forget_holder(&member.peer);
                 self.detector.member_renewed(cx, member);
             }

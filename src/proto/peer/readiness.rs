@@ -83,6 +83,7 @@ impl PeerMachine {
 
     /// Describes for an operator what the replica lacks, and for which addresses it waits.
     fn data_obstacle(&self, lack: Lack) -> Obstacle {
+        // In a network without seeds the peers decide about membership, and none registers.
         let fetching = if self.cx.peers_decide() {
             "not caught up with an existing replica yet"
         } else {

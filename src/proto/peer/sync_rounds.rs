@@ -92,13 +92,14 @@ impl SyncRounds {
         let has_called = wants_random_partner && !is_busy && call_random_member(cx, detector);
         let random_partners = usize::from(has_called);
 
-        // Neighbours take the remaining places. Messages that are still spreading are not compared.
+        // Neighbours take the remaining places.
         let all_links = cx.links();
         let wanted = cx.config.sync.fanout.saturating_sub(random_partners);
         let drawn = sample(&mut cx.rng, all_links.len(), wanted);
         let links: Vec<Conn> =
             drawn.into_iter().filter_map(|index| all_links.get(index).copied()).collect();
         for conn in &links {
+            // `false` leaves out the messages that gossip is still spreading.
             gossip.begin_sync(&mut cx.turn(), *conn, false);
         }
 

@@ -324,7 +324,9 @@ impl TagTable {
     /// differ, it sends the entries of this table, or the sums of its parts to find those that
     /// differ. A sum of 0 stands for an empty table.
     fn sum_received(&mut self, cx: &mut Context, conn: Conn, sum: u64) {
-        // A starting peer needs the neighbour's table too, and requests it with its own sum.
+        // A starting peer needs the neighbour's table too, and requests it by sending its own sum.
+        // `is_unrequested` is set if this peer is starting and has not sent that request yet.
+        // `compare` sends nothing for an empty table, whose request is sent further down instead.
         let is_unrequested = self.fetch.sum_received(conn, sum);
         if is_unrequested && sum != self.sum {
             self.compare(cx, vec![conn]);
@@ -376,6 +378,8 @@ impl TagTable {
         }
 
         let own = self.own_tags(cx);
+        // An empty table skips the comparison with a new neighbour. `pass_on` makes up for that
+        // once the table has its first entries.
         let was_empty = self.members.is_empty();
         let is_full_message = tagged.len() >= PER_MESSAGE;
         let mut news = Vec::new();
@@ -512,7 +516,9 @@ impl TagTable {
         let is_full = known.is_none() && self.members.len() >= MAX_TAGGED;
 
         // The record of a new or restarted member may arrive after its tags. So only a record of
-        // this incarnation's end, or of a later one's, rules them out.
+        // this incarnation's end, or of a later one's, rules them out. This peer's own entry is
+        // exempt. A neighbour may send one from a run that has ended, and this peer has to learn
+        // its number in order to replace it at all peers with a higher one.
         let is_gone = cx.members.get(&member).is_some_and(|record| {
             record.status != Status::Alive && record.incarnation >= tagged.incarnation
         });
@@ -532,7 +538,8 @@ impl TagTable {
 
     /// Hides another member's new tags from the program until the replica has the writes in
     /// `order.past`, and the member's earlier tags are shown. Only the names in `order.prompt` are
-    /// shown at once. Call it before the entry replaces the known one.
+    /// shown at once: those whose last change the member has made unordered. Call it before the
+    /// entry replaces the known one.
     fn wait_for_past(&mut self, cx: &mut Context, tagged: &TaggedMember, order: &TagOrder) {
         let member = tagged.member;
         let waiting = self.waiting.remove(&member);
@@ -540,14 +547,18 @@ impl TagTable {
             return;
         }
 
-        // The tags that a starting peer fetches wait for no writes. A wait also ends once it has to
-        // remember too many names. The event counts such tags as incomplete if writes are missing.
+        // The tags that a starting peer fetches wait for no writes: it serves its member list only
+        // once it has these tags. A wait also ends once it has collected too many prompt names,
+        // which it remembers from each change. The event counts such tags in the number of
+        // incomplete deliveries, if a read could miss their writes.
         if !self.fetch.is_complete() || waiting.as_ref().is_some_and(WaitingTags::is_full) {
             cx.report(PeerEvent::TagsShownEarly(order.past.clone()));
             return;
         }
 
         // The prompt changes are shown at once. If there are no others, nothing has to wait.
+        // Otherwise the event queues the tags for delivery, which calls `show` when their wait
+        // ends.
         let mut waiting =
             waiting.unwrap_or_else(|| WaitingTags::new(self.members.get(&member), tagged));
         waiting.add_prompt(tagged, &order.prompt);

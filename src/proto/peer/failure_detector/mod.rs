@@ -438,8 +438,8 @@ impl FailureDetector {
     }
 
     /// Runs at growing intervals while a suspicion is neither confirmed nor refuted. Probes the
-    /// suspect again. Then repeats the report of the death, or else the *notices*, which ask other
-    /// peers to probe the suspect and so become witnesses.
+    /// suspect again. Then repeats the report of the death to the seeds, or else the *notices*,
+    /// which ask other peers to probe the suspect and so become witnesses.
     fn follow_up(&mut self, cx: &mut Context, peer: Addr) {
         // Close the connections of earlier notices that have brought no answer.
         let is_notice =
@@ -454,17 +454,17 @@ impl FailureDetector {
         let member = MemberId { peer, incarnation: suspicion.incarnation };
         let reported = suspicion.reported.clone();
 
-        // If another peer's notice caused this suspicion, send no notices in the first follow-up.
-        // Otherwise, in a partition, every peer would soon probe every peer on the other side. That
-        // notice's sender is already a witness, so the death can be reported if the next probe
-        // fails.
+        // In a large network with seeds, a suspicion that another peer's notice has caused is
+        // *followed by others*, and its first follow-up sends no notices. Otherwise, in a
+        // partition, every peer would soon probe every peer on the other side. That notice's sender
+        // is already a witness, so the death can be reported if the next probe fails.
         let sends_notices = suspicion.follow_ups > 1 || !is_followed_by_others(cx, suspicion);
 
         self.timers.set(Timer::Suspicion(peer), cx.now() + pause);
         self.probes.start(cx, member, Reason::Suspected);
 
-        // A reported death waits for the vote of the seeds. Any other suspicion waits for a
-        // witness.
+        // A reported death waits for the vote of the seeds. Without seeds there is no vote, so the
+        // report is not repeated. Any other suspicion waits for a witness.
         if let Some(text) = reported {
             if cx.seeds_decide() {
                 cx.report(PeerEvent::DeathWitnessed { member, text });
@@ -507,8 +507,8 @@ impl FailureDetector {
     pub fn member_renewed(&mut self, cx: &mut Context, member: MemberId) {
         let MemberId { peer, incarnation } = member;
 
-        // A peer without a record cannot be suspected. If it was found dead then, probe it again
-        // now.
+        // A peer cannot be suspected before its record arrives. If a probe has found it dead during
+        // that time, probe it again now.
         if self.unregistered_dead.remove(&peer) {
             self.probes.start(cx, member, Reason::LinkLost);
         }
@@ -521,10 +521,11 @@ impl FailureDetector {
             return;
         }
 
-        // Other peers may reach the member while this one does not. Each new suspicion would then
-        // make the member refute it, and register under a new incarnation. So this peer takes a
-        // *rest*: a time in which it begins no suspicion of that member on its own. Each rest is
-        // longer than the last.
+        // Other peers may reach the member while this one does not: one has *contested* the
+        // suspicion by reporting that the member answers, and none is a witness. Each new suspicion
+        // would then make the member refute it, and register under a new incarnation. So this peer
+        // takes a *rest*: a time in which it begins no suspicion of that member on its own. Each
+        // rest is longer than the last.
         let mut pause = FOLLOW_UP.first;
         let is_reached_by_others = suspicion.is_contested && suspicion.witnesses.is_empty();
         if is_reached_by_others {

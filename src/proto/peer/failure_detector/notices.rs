@@ -132,6 +132,8 @@ impl FailureDetector {
     pub fn received(&mut self, cx: &mut Context, sender: Remote, message: Detection) {
         match message {
             Detection::SuspectNotice { peer, incarnation } => {
+                // A notice is valid if its sender is a member or a neighbour, and not the suspect.
+                // Here that decides only about the log line, because `check_report` tests it again.
                 let is_valid = may_accuse(cx, sender.addr, peer);
                 if is_valid && self.notice_lines.allows(cx.now(), NOTICE_LINES_A_MINUTE) {
                     cx.turn().log(Event::SuspectNotice { peer, from: sender.addr });

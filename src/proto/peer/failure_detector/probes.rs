@@ -95,10 +95,13 @@ impl Probe {
         };
 
         // A *notice* is another peer's request to probe its suspect. A peer that probed only for
-        // that reason sends no notices itself, or every death would wake the whole network. It
-        // pursues the suspicion if it has a reason of its own, such as a lost link.
+        // that reason sends no notices itself, or every death would wake the whole network. So a
+        // new suspicion records `is_from_notice`.
         let is_from_notice =
             self.reasons.iter().all(|reason| matches!(reason, Reason::Notice { .. }));
+
+        // A later probe clears that flag if this peer has a reason of its own, such as a lost link.
+        // `Suspected` is none: it only repeats the probe of a suspicion that exists already.
         let has_own_reason = self
             .reasons
             .iter()

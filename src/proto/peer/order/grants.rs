@@ -344,14 +344,19 @@ impl DataWaiter {
         store: &StoreState,
         caught_up: &mut Option<CaughtUp>,
     ) -> Inherited {
+        // `past` lists the writes that this holder needs. `given_up` lists those without which an
+        // earlier holder has run. They are needed only if some member still has them.
         let Split { had, lacks } = split(store, &self.needed.past);
         let still_given_up = split(store, &self.needed.given_up).lacks;
 
-        // A member that has not answered makes the grant incomplete, but only if it may have needed
-        // writes beyond those listed in `past`. A grant that does not wait has asked no member.
-        // This peer's own address then stands for them all.
+        // The grant of a claim that does not wait for writes has asked no member. This peer's own
+        // address then stands for them all.
         let mut silent =
             if self.waits() { std::mem::take(&mut self.silent) } else { vec![cx.me()] };
+
+        // A member that has not answered makes the grant incomplete, but only if it may have needed
+        // writes beyond `past`: given-up writes that are missing here, writes of holders that ended
+        // without a release (`lost_holders`), or any write if some holder is unknown (`all`).
         let names_all_writes =
             still_given_up.is_empty() && self.needed.lost_holders.is_empty() && !self.needed.all;
         if names_all_writes {
@@ -368,7 +373,12 @@ impl DataWaiter {
         }
 
         let missing = self.missing(cx, store, silent);
+
+        // The result reports the writes that are here in the form that the next holder gets:
+        // shortened, and with all writes of this store if some needed ones are lacking.
         let had = accepted.past.clone();
+
+        // Whether the wait has dropped a needed write that its writer may never have confirmed.
         let has_left_write_behind = self.has_left_write_behind;
 
         // A holder that has waited in vain, and runs all the same, gives the missing writes up. Any

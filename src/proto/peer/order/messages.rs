@@ -168,8 +168,9 @@ impl DeliveryOrder {
         audience: Audience,
         lacks_writes: bool,
     ) {
-        // Subscribers that want only new messages do not get an old one. The audience excludes them
-        // already if they have got this message ahead of the others.
+        // Subscribers that want only new messages do not get an old one. Nor do they wait for old
+        // ones: a new message that was queued behind its publisher's old ones may have been
+        // delivered to them early. Its audience is then no longer `All`, and excludes them already.
         let audience =
             if audience == Audience::All { self.new.audience_of(&arrival) } else { audience };
 

@@ -523,7 +523,8 @@ impl DeliveryOrder {
             let is_stalled = now.since(queue.progress.max(first.since)) >= REPAIR_AFTER;
             if may_repair && is_stalled {
                 needs_repair = true;
-                // That start may be what is missing, so it is requested again.
+                // The queue may be stalled because no neighbour has named the first message of this
+                // publisher that this peer has to deliver. So that number is requested again.
                 if let Item::Message(Arrival { tag, from: Some(link), .. }, _) = &first.item {
                     self.sequences.ask(cx, *tag, link.conn);
                 }
@@ -614,8 +615,9 @@ impl DeliveryOrder {
             self.bytes -= waiting.item.bytes();
 
             // If it has waited and is complete now, the data is flowing. That restarts the time
-            // limit of the deliveries behind it (`progress`), and keeps their senders slowed down
-            // for them (`advanced`).
+            // limit of the deliveries behind it (`progress`). Also, this peer slows down the
+            // senders of a publisher's messages so that its queue can drain, but only while that
+            // queue has `advanced` lately. A queue that is stuck does not hold them up.
             let is_complete = self.may_deliver(cx, sources, id, &waiting);
             let has_waited = waiting.since < cx.now();
             if is_complete
