@@ -595,7 +595,9 @@ impl PeerConfig {
         if links == 0 || links > max_links {
             return Err(InvalidConfig::Links { links, max_links });
         }
-        // The comparison is written so that NaN is refused as well.
+        // The number of links for each peer follows a power law with this exponent. The supported
+        // range is that observed in real networks. The comparison is written so that NaN is refused
+        // as well.
         if !(exponent > 2.0 && exponent <= 3.0) {
             return Err(InvalidConfig::Exponent(exponent));
         }

@@ -125,8 +125,12 @@ impl Adoption {
         adopt(cx, checked);
     }
 
-    /// Warns the operator while this seed cannot adopt newer seed lists that it had lost, because
-    /// no quorum of their seeds answers. Drops those lists and returns true once no node has sent
+    /// Warns the operator while newer seed lists wait for a quorum of their seeds to answer. This
+    /// seed had lost them in a wipe or a restore of its disk, and other nodes have sent them again.
+    /// Without that quorum it does not adopt them, since it could retire in favour of seeds that
+    /// are gone for good.
+    ///
+    /// Peers repeat such lists with each poll. Drops them and returns true once no node has sent
     /// them for [`WAITING_TIME`].
     pub fn check_waiting(&mut self, cx: &mut SeedContext<'_>) -> bool {
         let Some(newest) = self.waiting.lists.last() else { return false };
@@ -175,8 +179,10 @@ pub(super) fn lists_received(
     }
 
     // The lists have to continue this seed's own without a gap, or votes under a missing list could
-    // not be checked. A new seed with a key is exempt: all other seeds may lack the first lists
-    // too, and it could then never join.
+    // not be checked. One exception: over encrypted links, a new seed that has only its CONFIG
+    // (`is_assumed`) takes a history of several lists that begins late. There a seed drops the
+    // lists before a break in their chain of hashes. So all other seeds may lack the first lists,
+    // and the new one could never join.
     let is_first_history = cx.electorate.is_signing() && network.is_assumed() && lists.len() > 1;
     if !is_first_history && !network.is_continued_by(&lists) {
         return;
@@ -189,6 +195,7 @@ pub(super) fn lists_received(
         // The two seeds could not check each other's records, so this one gives its network up, if
         // that is less than a day old or it does not vote yet.
         cx.events.push(SeedEvent::GiveUpNetwork { holder: seed, lists });
+        // The seeds have lost data, perhaps with votes on locks that are still held.
         cx.events.push(SeedEvent::LossNoticed);
     } else if !checked.lists.is_empty() {
         adopt(cx, checked);
@@ -306,8 +313,11 @@ pub(super) fn adopt(cx: &mut SeedContext<'_>, checked: Checked) {
     }
 
     // This seed adds its signature to the lists that include it. Peers keep the signatures, and can
-    // later prove the lists to seeds that have lost them. It signs none if one was only taken on
-    // trust, without a quorum. The first list comes from CONFIG and not from a vote.
+    // later prove the lists to seeds that have lost them. The first list comes from CONFIG and not
+    // from a vote, so it is not signed.
+    //
+    // A list also passes the check without a quorum (`has_trusted`) if CONFIG supports it, and this
+    // seed has an empty disk or reaches no quorum of its own list. This seed then signs none.
     if !has_trusted {
         let me = cx.electorate.me();
         for list in &mut lists {

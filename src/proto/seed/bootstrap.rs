@@ -290,7 +290,8 @@ impl Bootstrap {
     pub fn write_stage(&mut self, cx: &mut SeedContext<'_>, stage: BootstrapStage) {
         let network = cx.electorate.network();
         if network.is_assumed() && cx.electorate.is_listed() {
-            // A network is founded with the list of CONFIG.
+            // No list is in force yet, so this seed has only assumed the seeds of its CONFIG. In
+            // either stage, they now become the network's first list.
             let first = vec![network.list().clone()];
             cx.persist(vec![PendingWrite::Lists(first)]);
         }
@@ -308,7 +309,8 @@ impl Bootstrap {
         // A founding seed takes only the marks of the seeds that are founding with it. Any other
         // marks may be those of an earlier network, and sharing one would hide that there are two.
         // A seed that begins to vote enters the network of the other seeds, so it takes all their
-        // marks. That is safe: if any seed were founding another network, no seed would vote yet.
+        // marks. They are taken to be of one network, because a seed begins a founding only while
+        // no voting seed has reported to it (`next_step`).
         for other in cx.connections.stages() {
             if other.reported == Some(stage) || stage == BootstrapStage::Voting {
                 marks.extend(other.founders);

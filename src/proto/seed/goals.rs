@@ -108,7 +108,8 @@ impl Goals {
         }
 
         // Each connected seed has to send intents. One that does not runs a protocol version before
-        // 12, and could not follow such a list.
+        // 12, and could not follow such a list. `list_at` is `None` for a seed that is not
+        // connected.
         let with_intent = self.sharing(cx, |_| true);
         let mut connected =
             cx.connections.seeds().filter(|seed| cx.connections.list_at(seed).is_some());
@@ -121,7 +122,9 @@ impl Goals {
             self.sharing(cx, |intent| own.iter().all(|pin| intent.identities.contains(pin)));
 
         // Peers do not know the new identities yet, so they could not check signatures made with
-        // them. Therefore only the unchanged seeds count, if there are enough of them for a quorum.
+        // them. Therefore only the unchanged seeds count. If those are too few for any quorum, the
+        // others have to count too, although a peer cannot check their signatures until it knows
+        // their new identities.
         if network.seeds().len() - renewed.len() >= network.quorum() {
             sharing.retain(|seed| !renewed.contains(seed));
         }

@@ -87,6 +87,9 @@ impl SeedParts {
         if hello.purpose != Purpose::Probe {
             cx.log.clocks.observe(&mut cx.turn, hello.from, hello.clock);
         }
+
+        // Seeds have no incarnation. `welcome` fills in the clock, and the receiver's host fills in
+        // the identity that the handshake has proved.
         let welcome = Welcome {
             role: Role::Seed,
             from: cx.electorate.me(),
@@ -177,6 +180,10 @@ impl SeedParts {
         if let Some(table) = self.claims.table(cx.turn.now) {
             cx.turn.send(conn, table);
         }
+
+        // A removed seed that was restarted is empty until it receives the seed list in force. A
+        // comparison would report that, and another empty seed could then count it towards founding
+        // a second network.
         if !self.lists.is_removed_and_lacks_list(cx.electorate) {
             let comparison = self.sync.first_comparison(cx, &self.bootstrap);
             cx.turn.send(conn, comparison);
@@ -190,6 +197,7 @@ impl SeedParts {
             cx.turn.send(conn, Council::LinkReports(frame));
         }
 
+        // Proposals carry the number of the seed list in force.
         let list = cx.electorate.network().told_number();
         for propose in self.proposals.messages(list) {
             cx.turn.send(conn, propose);
@@ -358,7 +366,8 @@ impl SeedParts {
     }
 
     /// Handles a peer's message about membership: a report of its links or of a death, or a
-    /// request. Fails if the peer acts in the name of another member.
+    /// request. Fails if the peer reports a death in the name of another member. A report of links
+    /// in another's name is only ignored.
     fn peer_message(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -410,6 +419,7 @@ impl SeedParts {
         message: Council,
     ) -> Result<(), Breach> {
         let ballot_id = |ballot| BallotId { proposer: seed, ballot };
+        // The number of the seed list in force here, or 0 if this seed has only its CONFIG.
         let own_list = cx.electorate.network().told_number();
         let is_seed = cx.electorate.is_seed(&seed);
 
@@ -443,8 +453,10 @@ impl SeedParts {
             }
             _ if !is_seed => {}
 
-            // A vote counts only under the seed list under which it was given. A seed with an older
-            // list is sent the new one, and then the proposal again.
+            // A vote counts only under the seed list under which it was given, so messages under
+            // another list are dropped. `list_number_received` sends a seed that is behind the new
+            // list, and then the open proposals again. `StaleVotes` is a defect that only tests
+            // plant.
             Council::Propose { list, .. } | Council::Vote { list, .. }
                 if list != own_list && cx.electorate.flaw() != Flaw::StaleVotes => {}
             // This seed would count the acknowledgement by an outdated list. It repeats its open

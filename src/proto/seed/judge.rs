@@ -392,8 +392,8 @@ impl Judge {
     /// Begins the queued probes of peers that join or leave, as far as probe slots are free.
     ///
     /// This seed votes against a change that has waited too long for a slot, or whose unanswered
-    /// probe is ended to free one. The function returns after such a vote, and
-    /// [`SeedEvent::VoteProbeEnded`] has it called again.
+    /// probe is ended to free one. The function returns after such a vote, so that the vote's
+    /// events are handled first. [`SeedEvent::VoteProbeEnded`] then has it called again.
     pub fn probe_next(&mut self, cx: &mut SeedContext<'_>) {
         while let Some(next) = self.queue.next(cx.turn.now) {
             let (key, objection) = match next {
@@ -460,6 +460,7 @@ impl Judge {
             return;
         }
 
+        // Apart from the vote, the answer serves to warn the operator if the peer's clock is wrong.
         if let Ok(welcome) = result {
             cx.log.clocks.observe(&mut cx.turn, change.peer, welcome.clock);
         }
@@ -473,8 +474,10 @@ impl Judge {
         };
 
         // A member that is reported dead was also pinged over its open connections, if it has any.
-        // An answer shows that it is alive although the probe has failed. The vote waits for that
-        // answer, but only one vote for each member can.
+        // An answer shows that it is alive although the probe has failed, so the vote waits for it.
+        //
+        // Proposals that differ in the member's incarnation or identity have separate votes.
+        // `failed_probes` holds only one for each address, so a second goes on by its probe alone.
         if outcome.is_ok()
             && let Some(pinged) = vote.pinged
             && let Err(error) = result

@@ -352,12 +352,16 @@ impl SeedParts {
     fn compare(&mut self, cx: &mut SeedContext<'_>) {
         cx.connections.compare_later(cx.turn.now);
 
-        // The votes on locks go first, so a seed that has compared its registry also has them. The
-        // intent has the seeds and identities that this seed wants in the next seed list.
+        // The votes on locks go first, so a seed that has compared its registry also has them.
         self.send_claims(cx);
+
+        // A removed seed that was restarted is empty until it receives the seed list in force. A
+        // comparison would report that, and another empty seed could then count it towards founding
+        // a second network.
         if !self.lists.is_removed_and_lacks_list(cx.electorate) {
             let comparison = self.sync.next_comparison(cx, &self.bootstrap);
             cx.broadcast(comparison);
+            // The seeds and identities that this seed wants in the next seed list.
             broadcast_intent(cx);
         }
         // Pass on which neighbours the members have reported.

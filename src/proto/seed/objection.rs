@@ -295,9 +295,10 @@ impl Objection {
         let record =
             registry.get(&change.peer).filter(|record| record.incarnation == change.incarnation);
         let is_another_process = record.is_some_and(|record| match change.kind {
-            // A record from a plain link has no identity, and fits any process. So that peer can
-            // register again over an encrypted link.
+            // A record that was made over an unencrypted link has no identity. It fits any process
+            // that joins, so that its peer can register again over an encrypted link.
             ChangeKind::Join => !record.can_be(change.identity),
+            // These end the recorded member, so they have to name exactly its identity.
             ChangeKind::Leave | ChangeKind::Dead => record.identity != change.identity,
         });
         let too_few_reporters = evidence
@@ -317,8 +318,8 @@ impl Objection {
             // to remove the member.
             (ChangeKind::Dead, None) if electorate.has_unproven(change) => too_few_reporters,
             // This seed has deleted the record long after the member was gone. The proposer may run
-            // on an old copy of its disk, in which the member is alive. No seed can send it the
-            // deleted record, so it needs a new vote.
+            // on an old copy of its disk, in which the member is alive. No seed can send the
+            // proposer the deleted record, so the death has to be voted on again.
             (ChangeKind::Dead, None)
                 if registry.last_dropped(now, &change.peer) == change.incarnation =>
             {

@@ -447,6 +447,7 @@ impl Proposals {
         ballot.accepts = cx.electorate.voters(&record).map(voted).collect();
         ballot.stage = Stage::Committing { record: record.clone(), durable: SortedSet::from([me]) };
 
+        // `true` marks the decision as committed, for the history that the other seeds keep.
         let decision = Box::new(ballot.decision(cx.turn.wall(), me, true));
         let number = self.open(Self::deadline(cx, &ballot.change), ballot);
         cx.broadcast(Council::Commit { ballot: number, peer: *peer, record, decision });

@@ -177,6 +177,9 @@ impl SeedParts {
         let status = record.status;
         let identity = record.identity;
 
+        // Changed records go to the peers in batches, called updates, which also clear the cached
+        // member list. If this peer is in the next update, `add` need not clear that cache. A flaw
+        // is a defect that only tests plant.
         let is_in_update = self.requests.has_change(&peer);
         let flaw = cx.electorate.flaw();
         let added = cx.registry.add(cx.turn.wall(), peer, record, is_in_update, flaw);

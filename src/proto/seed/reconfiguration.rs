@@ -217,15 +217,19 @@ impl SeedListChanges {
             return;
         }
 
-        // A seed that was removed, and restarted with the same CONFIG, retires again. If the list
-        // in force here names it, that list is taken to be older than the removal, unless the
-        // operator has forced it.
+        // A seed that was removed retires again after a restart. `was_removed` holds only while
+        // CONFIG is the file that it had at its removal. If the list in force here names this seed,
+        // that list is taken to be older than the removal, unless the operator has forced it.
         let is_forced_back = network.list().is_forced() && cx.electorate.is_listed();
         let stays_removed = self.was_removed && !is_forced_back;
 
-        // A process outside the list keeps running only while it applies for a place: its CONFIG
-        // names it, and is not an outdated list. A removed seed with a rewritten CONFIG may have an
-        // outdated list too, until `check_return` clears `may_return` after `RETURN_TIME`.
+        // A process keeps running if it is in the list or has accepted a next list that names it
+        // (`may_be_seed`), or while it applies for a place. It applies if its CONFIG names it, and
+        // is not an outdated list (`Behind`).
+        //
+        // A removed seed's CONFIG may have been written anew with the old seeds. It is outdated
+        // then, but the operator may want this seed back. So `may_return` gives the others
+        // `RETURN_TIME` to add it.
         let applies = (course != Course::Behind || self.may_return)
             && network.configured().contains(&cx.electorate.me());
         let has_no_place = !applies && !self.may_be_seed(cx.electorate);
@@ -392,17 +396,21 @@ impl SeedListChanges {
     /// process with a newer list or, over plain links, one that wants to become a seed. Over
     /// encrypted links the CONFIG of the seeds has to name a new seed.
     pub fn admits(&mut self, cx: &mut SeedContext<'_>, hello: &Hello) -> bool {
+        // `hello.list` and `told_number` are the numbers of the lists in force there and here. They
+        // are 0 at a process that has no list yet, and only assumes the seeds of its CONFIG.
         let network = cx.electorate.network();
         if hello.list != 0 && hello.list < network.told_number() {
             return true;
         }
 
-        // A removed seed has deleted its lists (`hello.list` is 0), but its CONFIG matches a past
-        // list. It is admitted, so that it receives the list in force.
+        // A removed seed has deleted its lists, but its CONFIG matches a past list. That cannot be
+        // the list in force, because a seed's CONFIG names the seed itself. It is admitted, so that
+        // it receives the list in force.
         let was_seed =
             hello.list == 0 && hello.config != network.seeds() && network.has_had(&hello.config);
 
-        // If both processes have only their CONFIG, neither can send the other a list.
+        // Only over plain (unencrypted) links, where nothing is signed, may any process apply. Even
+        // then one of the two needs a list that it can send the other.
         let knows_list = !network.is_assumed() || hello.list > 0;
         let may_apply = !cx.electorate.is_signing() && knows_list;
         let has_newer_list = hello.list > network.told_number();
@@ -589,18 +597,21 @@ impl SeedListChanges {
     /// connected processes are sent the new lists. This seed then continues with the new seeds,
     /// unless it was removed.
     pub fn lists_persisted(&mut self, cx: &mut SeedContext<'_>, lists: Vec<SeedList>) {
-        // `was_seed` is needed below, to detect this seed's removal. A process that applies with an
-        // empty disk may receive the old lists in several parts. If an old one names it and the
-        // next does not, that is no removal.
+        // `was_seed` is needed below, to detect this seed's removal. Being in a list that was only
+        // assumed from CONFIG does not count. Nor does it for an applicant: a process with an empty
+        // disk whose CONFIG requests a change of the list. It may receive the old lists in several
+        // parts. If an old one names it and the next does not, that is no removal.
         let is_applicant = cx.voting.stage == BootstrapStage::Fresh && course_of(cx).is_request();
         let was_seed =
             cx.electorate.is_listed() && !cx.electorate.network().is_assumed() && !is_applicant;
+        // The number of the list in force so far, or 0 if there was none.
         let known = cx.electorate.network().told_number();
         let has_changed = cx.electorate.follow(lists);
         if !has_changed {
             return;
         }
 
+        // Only changes are logged. List 1 is the one with which the network was founded.
         let list = cx.electorate.list();
         if list.number > 1 {
             let keys = vec![
@@ -742,8 +753,9 @@ impl SeedListChanges {
             return self.decline(cx, seed, number, round, reason);
         }
 
-        // Only seeds may propose. Over plain links a process that wants to become a seed may too,
-        // and no sender can prove which process it is.
+        // Over encrypted links, where votes are signed, only seeds may propose. Over unencrypted
+        // links a process that wants to become a seed may too. No sender can prove there which
+        // process it is, so none is excluded.
         let may_propose = cx.electorate.is_seed(&seed) || !cx.electorate.is_signing();
         let is_next_list = number == cx.electorate.list().number + 1;
         if !is_next_list || !may_propose {
@@ -934,7 +946,7 @@ impl SeedListChanges {
             return Some("has no registry yet that it can rely on".to_owned());
         }
         // CONFIG differs from the list in several seeds. This seed may have been restored from a
-        // backup, and peers may soon send it the lists that have led there.
+        // backup, and peers may soon send it the later lists that have led to the seeds in CONFIG.
         if cx.turn.now < *self.waits_for_peers_until && course_of(cx) == Course::Far {
             return Some("has just started, and the peers may know a later list".to_owned());
         }
@@ -955,7 +967,9 @@ impl SeedListChanges {
             return Some(format!("it says that another process is at {seed}"));
         }
 
-        // Over encrypted links a seed signs only a step towards its own CONFIG.
+        // Over encrypted links a seed signs only a step towards its own CONFIG, so a change needs
+        // the operator's edit at a quorum. Over unencrypted links a new seed may propose itself,
+        // without an edit at the others.
         let Difference { added, removed } = list.difference(&next.seeds);
         if cx.electorate.is_signing() {
             let configured = cx.electorate.network().configured();

@@ -467,7 +467,9 @@ struct ProvenRecords {
 /// the others. So a lying seed can neither invent nor remove a member here.
 fn proven(cx: &mut SeedContext<'_>, seed: Addr, mut records: Vec<(Addr, Record)>) -> ProvenRecords {
     let quorum = cx.quorum();
-    // A seed vouches for a record by its signature in it, or by sending it.
+    // A record has to name a `quorum` of voters. Over encrypted links, `enough` seeds also have to
+    // vouch for it, each by its signature in the record or by sending it. That is a quorum too,
+    // unless many seeds have lost their disks.
     let enough = vouchers_needed(cx, quorum);
     let other_seeds = cx.electorate.count().saturating_sub(1).max(1);
     // Until this seed receives the seed list in force, it derives the quorum from CONFIG, perhaps
@@ -484,8 +486,9 @@ fn proven(cx: &mut SeedContext<'_>, seed: Addr, mut records: Vec<(Addr, Record)>
             return false;
         }
 
-        // With two seeds, no third seed can vouch for a record. The other seed alone is enough if
-        // the record changes no member here.
+        // With two seeds the quorum is two, but only one other seed can send a record. `min` lets
+        // that one suffice for a harmless record: the end of an unknown member, or a known record
+        // with another time or other voters. With more seeds, `min` changes nothing.
         let is_harmless = changes_no_member(cx.registry, peer, record);
         let enough = if is_harmless { enough.min(other_seeds) } else { enough };
         let proof = cx.electorate.check_record(&seed, peer, record, quorum, enough);

@@ -477,8 +477,9 @@ impl SeedConnections {
         self.replace_seeds(&others, &SortedSet::new(), electorate.is_listed());
     }
 
-    /// Sets the other seeds from the list in force. Dials new seeds and candidates, and closes the
-    /// connections with removed ones.
+    /// Sets the other seeds from the list in force. Dials new seeds and `candidates`, and closes
+    /// the connections with those that are neither any more. Candidates are processes outside the
+    /// list that may become seeds, such as those in CONFIG or in a proposed list.
     pub fn follow_list(
         &mut self,
         turn: &mut SeedTurn<'_>,
@@ -488,6 +489,7 @@ impl SeedConnections {
         let me = electorate.me();
         let mut seeds: SortedSet<Addr> = electorate.seeds().iter().copied().collect();
         candidates.retain(|candidate| !seeds.contains(candidate) && *candidate != me);
+        // `is_listed` only decides whether this process counts itself towards a quorum.
         let is_listed = seeds.remove(&me);
 
         let SeedsReplaced { to_dial, to_close } =

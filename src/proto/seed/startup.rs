@@ -26,6 +26,8 @@ impl SeedParts {
         let quorum = cx.electorate.network().quorum();
         cx.turn.log(Event::SeedListening { quorum, of: cx.electorate.count() });
         warn_of_even_number(cx);
+        // The operator has started this seed with `--force-new-network`, to go on without a quorum
+        // that is lost. That is logged, and the new seed list is stored.
         if cx.electorate.has_forced() {
             note_forced(cx);
         }
@@ -41,8 +43,8 @@ impl SeedParts {
         self.lists.start(cx);
         cx.connections.dial_all(&mut cx.turn, cx.electorate);
 
-        // A voting seed without a list has data from a version that did not store seed lists. The
-        // seeds of its CONFIG become the first list.
+        // A voting seed that has no stored list, and only assumes that of CONFIG, has data from a
+        // version that did not store seed lists. The seeds of its CONFIG become the first list.
         if cx.voting.stage == BootstrapStage::Voting && cx.electorate.network().is_assumed() {
             let first = vec![cx.electorate.list().clone()];
             cx.persist(vec![PendingWrite::Lists(first)]);
@@ -106,8 +108,8 @@ impl SeedParts {
         self.restart_empty(cx, number);
         self.lists.persist_config(cx);
         self.lists.take_over(cx, holder, &lists);
-        // The restart has cleared the timers and closed the connections. These calls set them up
-        // again.
+        // The restart has cleared the timers and closed the connections. The registry is empty, so
+        // `remove_expired` only sets its periodic timer again.
         self.sync.remove_expired(cx);
         cx.connections.dial_all(&mut cx.turn, cx.electorate);
     }

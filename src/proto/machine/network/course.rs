@@ -39,9 +39,13 @@ pub(super) struct Decision {
     pub read_at: u64,
 }
 
-/// Decides whether the `present` seeds in CONFIG request a change of the seed list, or are merely
-/// an outdated list. The result also has `read_at`: the number of the list that was in force when
-/// CONFIG got these seeds.
+/// Decides whether the `present` seeds in CONFIG request a change of the seed list. They request
+/// none if they are the list in force (`InForce`) or an outdated one (`Behind`). A request keeps
+/// some seed and adds, removes or replaces just one (`Near`), changes more (`Far`), or keeps no
+/// seed (`Foreign`).
+///
+/// The result also has `read_at`: the number of the list that was in force when CONFIG got these
+/// seeds.
 ///
 /// `lists` are the seed lists of this process, oldest first. `last` is the CONFIG that was read
 /// before. `seed` is this process, if it wants to be a seed.
@@ -55,8 +59,8 @@ pub(super) fn decide<'a>(
         // A first CONFIG may be of any age, so it counts as older than all lists.
         None => 0,
         Some(last) if last.seeds == present => last.read_at,
-        // CONFIG was just edited. The value is lowered to the number of the list in force, below or
-        // when the first list arrives.
+        // CONFIG was just edited. `min` below turns this into the number of the list in force. If
+        // there is no list yet, a later call does that.
         Some(_) => u64::MAX,
     };
     let mut lists = lists.rev().peekable();

@@ -93,8 +93,9 @@ impl Network {
             self.meet(seed, identity);
         }
 
-        // The notes of another network do not apply. Nor do their lists, if CONFIG was changed to
-        // seeds that none of them has.
+        // The notes of another network do not apply. Nor do the stored lists if CONFIG was edited
+        // between the runs, unless one of them has exactly the new seeds. Even one added seed can
+        // thus make this process begin again from CONFIG.
         let mut notes = notes.filter(|notes| notes.network == self.name).unwrap_or_default();
         let is_config_changed = notes.config.seeds != present.seeds;
         if is_config_changed && !notes.lists.iter().any(|list| list.seeds == present.seeds) {
@@ -102,7 +103,7 @@ impl Network {
         }
 
         // Restore the CONFIG of the last run, and then apply the present one as if it had just been
-        // read. So an edit between the two runs has the same effect as one during a run.
+        // read. So an edit between the two runs is still recognised as an edit.
         self.config = notes.config;
         self.hints.extend(notes.hints);
         self.configure(present.seeds, Some(present.identities));

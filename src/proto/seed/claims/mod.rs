@@ -208,8 +208,10 @@ impl ClaimVotes {
         self.wake(cx);
 
         // A new seed, or one with a new seed list, first has to learn the votes of a quorum. Until
-        // then it neither votes nor answers lookups. It votes only for a member with the same seed
-        // list. While its disk is stalled it queues no waiter, so that they rely on other seeds.
+        // then it neither votes nor answers lookups. To vote, it also has to be in the list, and
+        // connected with a quorum that has the same list (`is_in_quorum`). It votes only for a
+        // member with that list. While its disk is stalled it queues no waiter, so that they rely
+        // on other seeds.
         let knows_votes = self.finish_adoption(cx);
         let may_vote = knows_votes && is_in_quorum(cx);
         let is_entitled = is_member && list == cx.electorate.network().told_number();
@@ -362,6 +364,7 @@ impl ClaimVotes {
 
         let now = cx.turn.now;
         let token_bound = self.token_bound;
+        // The two flaws are defects that only tests plant, to show that a checker finds them.
         let flaw = cx.electorate.flaw();
         let claim_flaw = self.flaw;
         let (decision, greatest_token) = self.change(cx, &request.name, |votes| {
@@ -369,9 +372,9 @@ impl ClaimVotes {
             (decision, votes.last)
         });
 
-        // A holder's renewal may have a lower token than an earlier vote, which it overwrites on
-        // disk. New claims have to exceed that greater token after a restart too, so it is stored
-        // as the bound for all locks.
+        // A holder's renewal may have a lower token than an earlier vote, such as one for a rival's
+        // failed claim. The renewal overwrites that vote on disk. New claims have to exceed the
+        // greater token after a restart too, so it is stored as the bound for all locks.
         if matches!(decision, Decision::Write) && request.token.0 < greatest_token {
             self.raise_bound(cx, greatest_token);
         }
