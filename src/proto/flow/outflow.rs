@@ -258,7 +258,8 @@ impl Outflow {
     /// if the link has no offer or transfer that still counts.
     pub fn load(&self, now: Time, rate: u64) -> Option<Load> {
         // An unanswered offer counts for a moment, because its transfer may begin soon. One to
-        // another region does not count: most of those are deferred, so no transfer follows.
+        // another region does not count. Its receiver usually requests nothing yet, because it
+        // expects the payloads over the broadcast tree.
         let offer = match self.offer {
             Some(offer) if !self.is_far => {
                 Some(Load { bytes: offer.bytes, until: offer.since + OFFER_HOLD })
@@ -286,6 +287,9 @@ impl Outflow {
                 bytes: one.bytes + other.bytes,
                 until: one.until.min(other.until),
             })?;
+
+        // Only a part of them counts against the limit for all links. Above all, the bytes that a
+        // link needs under way merely for its round trip are left out.
         Some(Load { bytes: self.shared_part_of(total.bytes, rate), ..total })
     }
 

@@ -77,8 +77,9 @@ impl Uplink {
             let was_late = now.since(mark.at) > MAX_DELAY + link.round_trips();
             link.frame.confirm(bytes, now.since(began), was_late);
 
-            // Only a long transfer shows the rate. A rate limiter may let a short one through at
-            // once.
+            // The payloads were either pushed unasked, or requested in answer to an offer
+            // (`was_offered`). Transfers of the second kind are timed, to pace later offers. Only a
+            // long one shows the rate, because a rate limiter may let a short one through at once.
             let was_offered = mark.offered_in.is_some();
             if was_offered {
                 self.last_transfer =
@@ -95,8 +96,9 @@ impl Uplink {
                 link.crawls_until = now;
             } else if now.since(mark.at) > SILENCE + link.round_trips() {
                 link.crawls_until = now + RATE_LIFETIME;
-                // The neighbour may only have paused during these pushes. So a further mark is
-                // sent: a prompt receipt for it ends the crawling, and the wait for a turn.
+                // The neighbour may only have paused during these pushes. A prompt receipt would
+                // show that. But while links take turns, this one may wait long for its next
+                // transfer, and so for a receipt. A further mark requests one now.
                 if is_choked && bytes > 0 && !was_offered {
                     link.wants_receipt = true;
                     self.unmarked.push(conn);
@@ -110,8 +112,8 @@ impl Uplink {
             link.was_late = Some(was_late);
             link.window.confirm(now, link.confirmed, was_late);
 
-            // Each receipt renews the bytes with which unordered messages may pass the link's
-            // queue.
+            // While a link is backed up, small unordered messages are still pushed ahead of its
+            // queue, up to a budget of bytes. Each receipt renews that budget.
             link.passed = 0;
         }
     }

@@ -59,8 +59,9 @@ impl Flow {
             let Some(link) = self.uplink.links.get(&conn) else { continue };
             let Some(ready_at) = link.ready_at().map(|at| at.max(not_before)) else { continue };
             if self.uplink.awaits_turn(now, lane, conn) {
-                // Most links are very slow, so they take turns, and one is being served. Check
-                // again later.
+                // This happens if this link and most others are very slow. The cause is then at
+                // this peer, so they are served one at a time, or each would carry the same
+                // payloads. A transfer is under way, so check again later.
                 keep_earlier(&mut later, now + SILENCE);
             } else if ready_at <= now {
                 ready.push(ReadyLink { lane, conn, link });
@@ -72,11 +73,15 @@ impl Flow {
             return NextOffer::Wait(later);
         }
 
+        // All links share the uplink, so the bytes that are offered or under way on them have a
+        // common limit. While that is reached, only slow neighbours stay ready.
         self.retain_within_shared_window(now, &mut ready, &mut later);
 
-        // Messages and writes alternate. Within a lane, neighbours that accept offers come first.
-        // So that no link starves, one that has had no offer for long may jump that order: after
-        // every few served offers, or at the time of `next_trial` if this peer is stopping.
+        // Messages and writes alternate. Within a lane, neighbours that have accepted their latest
+        // offers come first. So that no link starves, one that has had no offer for long may jump
+        // that order after every few served offers. A stopping peer needs to send only one copy of
+        // each payload, so it stays with one neighbour. It tries another only from the time
+        // `next_trial` on, in case that one is faster.
         let keeps_order = match self.uplink.next_trial {
             Some(trial) => now < trial,
             None => self.uplink.served_in_order < SERVED_IN_ORDER,
@@ -180,13 +185,15 @@ impl Uplink {
         link.offer = Some(OpenOffer { bytes: bytes as u64, since });
         link.is_batch = is_batch;
 
-        // A link that has had no offer for long may jump the order of offers only now and then. So
-        // it is noted whether this is such a link.
+        // `next_offer` lets a link that has had no offer for long come first, but only after
+        // several offers were served in the usual order. If this is such a link, `serve_offer`
+        // restarts that count.
         link.was_passed_over = link.is_passed_over(now);
         link.last_offer = now;
 
-        // A stopping peer serves one neighbour. But at intervals another one gets an offer, to show
-        // whether it is faster (a *trial*). If a trial was due, this offer counts as it.
+        // A stopping peer serves one neighbour. But at intervals a link that has had no offer for
+        // long comes first, to show whether it is faster (a *trial*). If a trial was due, such
+        // links have had their chance, whichever link was chosen. So the next interval begins.
         if self.next_trial.is_some_and(|at| at <= now) {
             self.next_trial = Some(now + TRIAL_INTERVAL);
         }

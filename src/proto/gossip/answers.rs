@@ -141,6 +141,8 @@ impl Plumtree {
             link.known.set(position);
         }
 
+        // The answer gets a serial. There is none only if the link is not up, and then no answer
+        // can be sent.
         let Some(serial) = flow.downlink.begin_answer(now, conn) else { return Ok(()) };
 
         // This peer needs the messages that it has never had, unless they are on their way over
@@ -197,7 +199,9 @@ impl Plumtree {
         needed: &Runs,
         cost: usize,
     ) -> Runs {
-        // This comes first, because an offer without needed messages ends a wait for the tree.
+        // An offer from another region is put off for a limited time, because the broadcast tree
+        // may bring its messages anyway. `leaves_to_tree` starts and ends that wait. It is called
+        // even if nothing is needed: the wait is then over, and has to be cleared.
         let is_left_to_tree = self.leaves_to_tree(now, flow, conn, tag, needed);
 
         let Some((first, _)) = needed.first() else { return Runs::new() };

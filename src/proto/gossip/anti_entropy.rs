@@ -184,8 +184,7 @@ impl Plumtree {
     /// has the same digest, the answer ends the round. Otherwise it is the first step of the search
     /// for the difference.
     ///
-    /// Returns a breach if the count of messages is
-    /// more than a peer can hold.
+    /// Returns a breach if the count of messages is more than a peer can hold.
     pub(crate) fn on_sync_digest(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -198,6 +197,8 @@ impl Plumtree {
             return Err(Breach);
         }
 
+        // Bring the index of compared messages up to date. It has to cover the same ones as the
+        // other side's digest, which includes the very newest messages only if `fresh` is set.
         self.list.settle(turn.now, fresh);
         let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
         link.comparison.bytes += DIGEST_BYTES;
@@ -228,8 +229,9 @@ impl Plumtree {
             return Ok(());
         };
 
-        // `unshared` has the IDs that this peer counts without holding their messages, and that the
-        // other side lacked. Digests leave them out, and this round finds them anew.
+        // The index also has the IDs of messages that this peer has refused or cannot check yet, so
+        // that they are not sent again. `unshared` has those that the other side lacked in the last
+        // round. Digests leave them out, and this round finds them anew.
         link.comparison.unshared = Vec::new();
 
         // `send_step` fills in `round` and `floor`.
@@ -401,8 +403,9 @@ impl Plumtree {
     /// Chooses the messages that may be sent now, among those that a comparison has found `lacking`
     /// at the other side. Takes and returns log positions, the result in order of arrival.
     ///
-    /// `question` is this peer's digest or step whose answer has shown the difference. The other
-    /// side accepts only messages younger than `max_age`.
+    /// `question` is this peer's request whose answer has shown the difference: the digest that
+    /// begins a comparison, or a later step that narrows it down. The other side accepts only
+    /// messages younger than `max_age`.
     pub(super) fn sendable(
         &mut self,
         now: Time,
@@ -424,7 +427,10 @@ impl Plumtree {
             })
         });
 
-        // Also leave out those that have to wait for a later round, or that gossip will bring.
+        // Also leave out those that gossip will bring, and those that have to wait for a later
+        // round. A guest (a link for one comparison) gets large messages only after the neighbours,
+        // and an origin's later messages wait behind the first such one (`first_withheld`). And an
+        // earlier release may need a lower rate.
         let first_withheld = self.first_withheld(now, link, &lacking);
         let mut resent = 0;
         lacking.retain(|position| {
@@ -438,9 +444,8 @@ impl Plumtree {
 
             // The message was sent before. It is lost only if it was sent before the question, and
             // was by then old enough to have arrived. The time of the question counts, since the
-            // answer may have been queued for long. A guest (a link for one comparison) gets no
-            // large message twice: it may have dropped the first copy, and cannot decline a second
-            // one.
+            // answer may have been queued for long. A guest gets no large message twice: it may
+            // have dropped the first copy, and cannot decline a second one.
             let is_lost = is_settled(question.asked, &entry)
                 && question.accounts_for(*position)
                 && !is_large_for_guest(link, &entry);
@@ -472,8 +477,8 @@ impl Plumtree {
     }
 
     /// Whether a message that a comparison has found missing at the other side has to wait for a
-    /// later round. `first_withheld` has each origin's lowest number that is held back from this
-    /// link.
+    /// later round. `first_withheld` has each origin's lowest number among the ordered messages
+    /// that are held back from this link.
     fn has_to_wait(
         &self,
         now: Time,
@@ -488,15 +493,16 @@ impl Plumtree {
             return true;
         }
 
-        // No message may pass a withheld one of its origin, unless one of the two is unordered.
+        // An ordered message must not pass a withheld ordered one of its origin.
         let first = first_withheld.get(&entry.origin.tag);
         if first.is_some_and(|first| *first < entry.number()) && is_ordered(entry) {
             return true;
         }
 
         // An earlier release has a lower rate limit for each origin, and might refuse the message.
-        // If it takes no offers, it cannot set the pace itself. So the message waits while it is so
-        // recent that gossip may still deliver it.
+        // If it takes *offers*, which name messages so that it can request them, it sets the pace
+        // itself. Otherwise the message waits while it is so recent that gossip may still deliver
+        // it.
         let takes_offers = uplink.has(conn);
         !takes_offers
             && link.is_too_fast(now, self.list.origin(entry.origin_index()), takes_offers)
@@ -504,7 +510,8 @@ impl Plumtree {
     }
 
     /// Whether a comparison does not send a message that the other side lacks, because ordinary
-    /// gossip is likely to bring it. The message was never sent over this link.
+    /// gossip is likely to bring it. Called only for a message whose payload was never sent over
+    /// this link.
     fn is_left_to_gossip(
         &self,
         now: Time,
@@ -513,14 +520,16 @@ impl Plumtree {
         link: &Link,
         entry: &HeldMessage<'_>,
     ) -> bool {
-        // Only a message that arrived while this link was up was pushed or announced over it.
+        // Gossip over this link covers only the messages that arrived while it was up.
         if entry.received() <= link.since {
             return false;
         }
 
         // In a flood, new messages have lately replaced all held ones of the origin. A repair is
         // then of no use: the other side has dropped this message, or it is on its way. If it is
-        // really missing, the next message shows the gap, and the other side requests it.
+        // really missing, the next message shows the gap, and the other side requests it. This rule
+        // is only for a neighbour that takes *offers*: lists of messages from which it requests
+        // what it lacks. Guests and the oldest releases take none.
         let origin = entry.origin_index();
         let takes_offers = uplink.has(conn);
         let is_flooded =

@@ -136,6 +136,8 @@ impl Author {
     /// Builds and signs the next message of this peer. It counts as published only after
     /// `record_published`.
     pub fn next_message(&self, now: Time, payload: Bytes) -> (Gossip, MessageId) {
+        // An incarnation is a Unix time in milliseconds, normally that of the peer's start. The
+        // message carries its time of publication as an `offset` from that.
         let millis = |millis| i64::try_from(millis).unwrap_or(i64::MAX);
         let mut gossip = Gossip {
             origin: self.me,
@@ -148,7 +150,8 @@ impl Author {
         };
         let id = message_id(&gossip);
 
-        // A peer that checks nothing itself still signs while another member checks.
+        // This peer signs if its own settings ask for signatures (`signed`), or while another
+        // member checks them (`is_needed`).
         if let Some(signer) = &self.signing
             && (self.signed || self.is_needed)
         {
@@ -191,8 +194,9 @@ impl Author {
     }
 
     /// Checks that the origin of a message has signed it, or has signed `burst`, a list of several
-    /// messages that includes this one. `origin` is the signer's identity, if already known from an
-    /// earlier message of the same incarnation.
+    /// messages. The caller passes a burst only if that lists this message's ID and own signature.
+    /// `origin` is the signer's identity, if already known from an earlier message of the same
+    /// incarnation.
     ///
     /// Returns the identity of the origin. None if signatures are off, or the message is this
     /// peer's own. The error is `Unknown` if the message has to wait for its origin's member

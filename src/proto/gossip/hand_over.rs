@@ -211,6 +211,9 @@ impl Plumtree {
         let due: Vec<u64> = due.collect();
         self.custody.open = Some(open);
 
+        // An *offer* names messages, and the neighbour requests those that it still lacks. The
+        // uplink lists only the links that take offers. The others (guests and the oldest releases)
+        // get the messages at once. `false` means that none is sent a second time.
         let takes_offers = uplink.has(conn);
         if takes_offers {
             self.owe_lacking(turn.now, conn, &due, Debt::Offer);

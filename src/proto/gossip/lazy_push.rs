@@ -217,7 +217,7 @@ impl Plumtree {
     }
 
     /// Chooses the missing messages of an origin that are requested now, and the link for each.
-    /// `delay` is a few round trips.
+    /// `delay` is a few round trips. The timeout of these requests is a multiple of it.
     fn take_due_requests(
         &mut self,
         now: Time,
@@ -228,7 +228,9 @@ impl Plumtree {
         let is_answering = |conn| flow.downlink.link(conn).map(|link| link.is_answering(now));
         self.missing.update(now, tag, self.list.seen(&tag), is_answering);
 
-        // Nothing is requested while the origin's backlog here leaves no room.
+        // `lowest` is the first missing message that is announced or on its way. Without one there
+        // is nothing to request. Nor is anything requested while there is no room for it, because
+        // too many of the origin's messages wait here to be passed on or delivered.
         let lowest = self.lowest_expected(now, flow, &tag);
         if lowest.is_none_or(|first| self.room_for(now, &tag, first) == 0) {
             return Vec::new();
@@ -301,8 +303,9 @@ impl Plumtree {
             self.answer_for_dropped(turn, uplink, conn, index, runs);
 
             // The messages have to be queued if others of their origin are queued for this link, to
-            // keep their order. The same holds if a neighbour of an earlier release would refuse
-            // them for their rate. With offers it sets the pace itself.
+            // keep their order. They are also queued if a neighbour of an earlier release would
+            // refuse them for their rate: queued messages are offered, and it then requests them at
+            // its own pace. That works only if it takes offers, so otherwise the rate is ignored.
             if let Some(link) = link {
                 let is_behind_owed = link.owed.origins().contains_key(tag);
                 let takes_offers = uplink.has(conn);

@@ -62,8 +62,10 @@ pub(super) struct Link {
     pub slow_since: Option<Time>,
     /// Whether the other side speaks protocol version 12, and so takes bursts and any rate.
     pub takes_bursts: bool,
-    /// The last burst that was received, and the last one that was sent.
+    /// The last burst that was received. The messages that it lists are checked against it.
     pub received_burst: Option<Arc<Burst>>,
+    /// The last burst that was sent. The other side remembers it, so it is not sent again for each
+    /// of its messages.
     pub sent_burst: Option<Arc<Burst>>,
     pub shown: Shown,
 }

@@ -409,8 +409,9 @@ impl MessageList {
         if let Some(origin) = self.origins.get_mut(index) {
             origin.identity = origin.identity.or(identity);
             origin.seen.insert(gossip.number);
-            // A neighbour whose link is older than message 1 has to expect all messages of this
-            // origin (`start_for`).
+            // `began` is when message 1 was published. Neighbours are sent the number at which
+            // their deliveries of this origin start (`start_for`). That is 1 if their link was up
+            // by then, even if the message has been dropped here since.
             if gossip.number == 1 {
                 origin.began = Some(now.saturating_sub(Duration::from_millis(gossip.age)));
             }
@@ -696,8 +697,9 @@ impl MessageList {
                 origin.in_order.start = origin.in_order.start.max(number + 1);
 
                 // A burst (a common signature) and a past (the writes that deliveries wait for)
-                // each cover a range of numbers. So they end only when the lowest message goes.
-                // With 0, only a surplus of them is forgotten.
+                // each cover a range of numbers. So they end only when the lowest message goes
+                // (`at == 0`). Otherwise `below` is 0, which ends none. In both cases the oldest
+                // ones are also forgotten if there are more than the held messages can need.
                 let below = if at == 0 { number + 1 } else { 0 };
                 origin.forget_bursts(below);
                 origin.forget_pasts(below);
@@ -962,8 +964,9 @@ impl MessageList {
                 origin.compared_from = limit;
                 has_advanced = true;
             } else if limit + AGE_ERROR < origin.compared_from {
-                // Errors of ages cannot explain so large a step back. So the clock of the origin
-                // was estimated too far ahead.
+                // The origin's clock is estimated from the ages that its messages carry, which may
+                // be off by `AGE_ERROR`. So a smaller step back is ignored. One this large shows
+                // that the clock was estimated too far ahead.
                 origin.compared_from = limit;
                 has_moved_back = true;
             }

@@ -155,15 +155,18 @@ impl MissedMessages {
             return Ok(None);
         }
 
-        // A report begins at the first message that this peer has had, if that is among the dropped
-        // ones. Otherwise there is nothing to report so far. Numbers begin at 1.
+        // The neighbour has dropped all numbers below `held_from`. The next report counts those
+        // that this peer never had in `unreported_from..below`. Messages before the first one that
+        // it has had may be from before its start, so that range begins there. If it has had none
+        // of the dropped ones, the range begins empty. Numbers begin at 1.
         let first_seen = origin.and_then(|origin| origin.seen.first()).unwrap_or(u64::MAX);
         let from = evicted.held_from.min(first_seen).max(1);
         let dropped = self.origins.entry(tag).or_insert(Dropped::new(from, evicted.held_from));
 
-        // A later notice may reach higher numbers than an earlier one. The messages in between may
-        // all be from before this peer's start, so the start of a report moves up past them.
-        // `report` moves it back if their ages show that this peer should have got them.
+        // A later notice may reach higher numbers than an earlier one, and those too may be from
+        // before this peer's start. So the range's start moves up, but only if no report was made
+        // (`reported_from`) and the range is empty. Otherwise missed messages could be skipped.
+        // `report` moves it back if the ages show that this peer should have got the messages.
         let has_no_gap =
             dropped.reported_from.is_none() && dropped.unreported_from >= dropped.below;
         if has_no_gap {
@@ -172,8 +175,9 @@ impl MissedMessages {
         dropped.below = dropped.below.max(evicted.held_from);
         dropped.notice = Some(Notice { evicted, arrived: now });
 
-        // Another neighbour may be offering the dropped messages. They are not reported while it
-        // does.
+        // `origin.offered` has the lowest needed number of the latest offer from any neighbour, and
+        // its time. If that number is among the dropped ones, they may still arrive. So `report`
+        // leaves out the numbers from there on while that offer is recent.
         if let Some(origin) = origin
             && origin.offered.number < dropped.below
         {
@@ -200,21 +204,25 @@ impl MissedMessages {
         let origin = list.origin_of(&tag);
         let known = self.origins.get(&tag);
 
-        // `from` is the number at which the next report would begin. For the first gap of an
-        // origin, that is the first message that this peer has had or should have been sent.
+        // Reports move upwards through the numbers, and `from` is where the next one would go on.
+        // For the first gap of an origin, that is the first message that this peer has had or
+        // should have been sent.
         let first_seen = origin.and_then(|origin| origin.seen.first()).unwrap_or(u64::MAX);
         let from =
             known.map_or(dropped_from.min(first_seen).max(1), |dropped| dropped.unreported_from);
 
-        // Reports cover the numbers from `counted_from` on. Lower ones may have arrived since the
-        // first gap was noted, and the holes between those are gaps too.
+        // `counted_from` is where the first report began, or would begin. There is a gap if this
+        // peer lacks a dropped message from `from` on. There is also one if a message below
+        // `counted_from` has arrived late, and some between the two are lacking: no report has
+        // counted those.
         let counted_from =
             known.and_then(|dropped| dropped.reported_from).unwrap_or(from).min(held_from);
         let has_gap = match origin {
             Some(origin) => {
                 lacks_any(origin, first_seen, counted_from) || lacks_any(origin, from, held_from)
             }
-            // This peer has had no message of the origin, so it lacks all dropped ones.
+            // This peer has had no message of the origin, so it lacks all dropped ones. Such a gap
+            // is ignored if too many origins are recorded already, which bounds the memory.
             None => from < held_from && self.origins.len() < MAX_UNKNOWN_ORIGINS,
         };
         if has_gap {

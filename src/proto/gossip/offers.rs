@@ -150,8 +150,9 @@ impl Plumtree {
 
         // Three cases need an offer. Owed messages were dropped here, which only an offer can
         // report. Or a message was sent before: the receiver may have had and dropped it, and can
-        // decline only an offer. Or the messages are small and were queued for an offer, from which
-        // a stream exempts only large ones.
+        // decline only an offer. Or the messages are small, and were marked for an offer when they
+        // were queued, as happens behind a long queue. A stream exempts only large ones from that.
+        // `is_batch` tests whether the average message is small.
         let has_gap = batch.dropped_from < batch.held_from;
         let was_sent_before = positions.iter().any(|position| link.sent.get(*position));
         let is_small = is_batch(&batch);
@@ -160,9 +161,10 @@ impl Plumtree {
             return false;
         }
 
-        // A long queue is normally offered, so that the receiver sets the pace. An earlier release
-        // takes only short offers, so the queue is pushed. That receiver refuses what exceeds the
-        // publisher's rate, so the next batch waits for the time that this one costs there.
+        // Many small messages are normally offered, so that the receiver sets the pace. An earlier
+        // release takes only short offers, so they are pushed. That receiver limits each
+        // publisher's messages per second, whatever their size. So after a batch of small ones, the
+        // next batch waits for the time that this one costs there.
         let pause = if !link.takes_long_offers && is_small {
             rate_cost(positions.len() as u32, self.count_checks(&positions))
         } else {
@@ -263,9 +265,11 @@ impl Plumtree {
         turn.send(conn, Signal::Offer(offer));
     }
 
-    /// Sends a neighbour that rarely gets an offer the messages that wait behind those of the
-    /// origin `offered`, as notices. Their turn may come later than a delivery waits without a sign
-    /// of progress.
+    /// Sends a neighbour that rarely gets an offer a *notice* for the next origins whose messages
+    /// are queued behind those of the origin `offered`. A notice names one origin's next message,
+    /// and shows that it is still coming. The neighbour's ordered deliveries wait for a missing
+    /// message only for a limited time without such a sign, and the origin's turn may come later
+    /// than that.
     fn name_next_in_line(
         &self,
         turn: &mut PeerTurn<'_>,
@@ -273,11 +277,14 @@ impl Plumtree {
         conn: Conn,
         offered: Tag,
     ) {
+        // A neighbour of an earlier release, which takes no long offers, gets none of these
+        // notices.
         let Some(link) = self.links.get(&conn) else { return };
         if !link.takes_long_offers || !uplink.is_passed_over(turn.now, conn) {
             return;
         }
 
+        // `MAX_HOPS` marks a notice as having travelled its full way, so it is not passed on.
         let others = link.owed.in_turn().filter(|(tag, _)| **tag != offered);
         let cargoes = others.map(|(tag, range)| Cargo::Message(*tag, range.numbers().start));
         let notices: Vec<Notice> =

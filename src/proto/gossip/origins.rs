@@ -415,7 +415,8 @@ impl OriginState {
         let ahead = clock_ahead(now, gossip);
 
         // The recent message with the shortest transit is the baseline for the delays of later
-        // ones. This one becomes the baseline if no delay can be measured against the old one.
+        // ones. This one replaces it if `delay_of` is None: if its transit was shorter still, if
+        // there is no recent baseline, or if its delay exceeds `TRANSIT_HORIZON`.
         if self.delay_of(now, gossip).is_none() {
             self.promptest = Some(ClockSample { ahead, at: now });
         }

@@ -169,6 +169,10 @@ impl NewMessage {
         let is_own = self.from.is_none();
         let is_large = self.bytes >= LARGE;
         let mode = uplink.mode(turn.now, conn);
+
+        // `ahead` is how many earlier messages of this origin are queued (*owed*) for the link. An
+        // ordered message must not pass them. A *bulk* message is large, or has arrived in a large
+        // batch with which it travels on. It is offered, because a needless copy would cost more.
         let ahead = self.owed_ahead(uplink, conn, link);
         let is_bulk = is_large || self.stays_in_batch(link);
 
@@ -180,8 +184,8 @@ impl NewMessage {
             && uplink.reserve_passing(conn, share_of(self.bytes));
 
         // A neighbour of an earlier release limits each origin to a lower rate, and would refuse a
-        // push beyond it. If it takes no offers, a full send queue also stops the pushes, except
-        // for a budget of own messages.
+        // push beyond it. The oldest releases also take no offers. For those, a full send queue
+        // stops the pushes too, except for a budget of own messages.
         let takes_offers = mode != Mode::Unpaced;
         let is_queue_full = !takes_offers && uplink.is_congested(conn);
         let would_overrun = is_eager
@@ -432,7 +436,7 @@ impl Plumtree {
     /// floods.
     ///
     /// `version` is None for a *guest*: a link that is open for one comparison of lists only.
-    /// Nothing is pushed over it.
+    /// Its `edge` starts eager too, but nothing is pushed over it: `choose_links` skips guests.
     pub(crate) fn link_up(
         &mut self,
         now: Time,
@@ -468,7 +472,8 @@ impl Plumtree {
                 awaited: SortedMap::new(),
                 forged: 0,
                 unprovable: 0,
-                // A peer that can report whether it checks signatures is assumed to check.
+                // A release that can report whether it checks signatures is assumed to check until
+                // it reports otherwise. An unsigned message from it then counts as forged.
                 is_checked: has(Ability::ReportsNeeds),
                 takes_long_offers: has(Ability::TakesLongOffers),
                 slow_since: None,
@@ -538,6 +543,8 @@ impl Plumtree {
     /// is not the root, it wants them from all neighbours.
     pub(super) fn update_edges(&mut self, turn: &mut PeerTurn<'_>, flow: &mut flow::Flow) {
         let is_orphan = self.tree.parent.is_none() && !self.tree.is_root;
+        // A *guest* is linked for one comparison of lists only. It is no neighbour, and never
+        // pushes.
         for (conn, link) in self.links.iter_mut().filter(|(_, link)| !link.guest) {
             link.edge.grafted_until = link.edge.grafted_until.filter(|until| *until > turn.now);
             let wants_push =
@@ -797,9 +804,13 @@ impl Plumtree {
         });
     }
 
-    /// Returns the links over which the caller has to push a new message at once. For the other
-    /// links that need the message, queues a batched push, an offer (the neighbour may then request
-    /// the payload) or an announcement (it requests the payload only if no push brings it).
+    /// Returns the links over which the caller has to push a new message at once. For each other
+    /// link that needs the message, queues one of these:
+    ///
+    /// - A push for when the link has room (`Way::Queue`).
+    /// - An offer, after which the neighbour may request the payload.
+    /// - An announcement, after which it requests the payload only if no push brings it.
+    /// - A push that waits for the next batch (`gathered`).
     fn choose_links(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -818,8 +829,9 @@ impl Plumtree {
         let mut push = Vec::new();
         let mut is_announced = false;
         for (conn, link) in &mut self.links {
-            // A guest link serves only a comparison. And a message is not sent if it was too old
-            // for the link's history when the link came up.
+            // A guest link serves only a comparison. A link's *history* is the greatest age of
+            // messages that both peers keep. A message that was older when the link came up is not
+            // sent.
             let has_message = Some(*conn) == message.from || link.known.get(position);
             if has_message || link.guest || link.is_before_history(message.published) {
                 continue;
@@ -838,8 +850,9 @@ impl Plumtree {
                     self.owing.insert(*conn);
                 }
                 Way::Announce => {
-                    // A link of the tree should have got a push. The bit records that the neighbour
-                    // may still lack the message.
+                    // A link of the tree gets an announcement only if its neighbour takes no
+                    // offers, and is congested or would refuse the rate. The bit records that the
+                    // neighbour may still lack the message.
                     if is_eager {
                         link.backpressure.withheld.set(position);
                     }

@@ -99,7 +99,10 @@ impl Plumtree {
                 self.send_burst(turn, flow);
             }
         } else {
-            // Members that check nothing pass no burst on, so the others check each signature.
+            // This peer checks nothing, but signs while another member checks. It sends no bursts,
+            // so that member checks each signature, and charges the check to this peer's rate
+            // limit. The same is charged here, so that this peer does not publish faster than that
+            // member accepts.
             if gossip.signature.is_some() {
                 self.list.count_check(turn.now, &gossip, None);
             }

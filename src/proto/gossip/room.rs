@@ -220,16 +220,18 @@ impl Plumtree {
             return true;
         }
 
-        // The message is safe if no neighbour still waits for it. It may be queued for a link. A
-        // link that takes no offers has no queue, so its push may have been withheld instead.
+        // The message is safe if no neighbour still waits for it. It may be queued for a link
+        // (`owes`). The oldest releases get no such queue: if their link is congested, the message
+        // is only announced, and they have yet to request it (`has_not_fetched`).
         let is_lacking =
             self.links.values().any(|link| link.owes(position) || link.has_not_fetched(position));
         if !is_lacking {
             return false;
         }
 
-        // Some neighbour lacks it. That one may seem slow only because this peer's own uplink is,
-        // so the message is safe only once a neighbour that is not slow has it. A guest does not
+        // Some neighbour lacks it. This peer does not normally wait for slow neighbours. But if its
+        // own uplink is slow, they only seem so, and the message would reach nobody. So it is safe
+        // only once a neighbour that is not slow has it, and can pass it on. A guest does not
         // count, because it may be gone before the message has arrived.
         let pace = flow.pace(now);
         let mut fast =
