@@ -413,7 +413,7 @@ fn set_aside(database: &Database, file: &Path) -> Result<(), redb::Error> {
     copied
 }
 
-/// Copies the tables of the registry into a new database, except that of the last holders.
+/// Copies all tables of the registry into a new database.
 fn copy(database: &Database, file: &Path) -> Result<(), redb::Error> {
     let from = database.begin_read()?;
     let copy = Database::create(file)?;
@@ -424,6 +424,7 @@ fn copy(database: &Database, file: &Path) -> Result<(), redb::Error> {
     copy_table(&from, &to, FOUNDERS)?;
     copy_table(&from, &to, LISTS)?;
     copy_table(&from, &to, CLAIMS)?;
+    copy_table(&from, &to, LAST_HOLDERS)?;
 
     to.commit()?;
     Ok(())
@@ -703,6 +704,27 @@ mod tests {
         assert_eq!((aside.records().len(), aside.founders()), (1, &[7, 9][..]));
         assert_eq!(aside.standing(), BootstrapStage::Voting);
         assert_eq!(aside.claims(), [forgotten_claims(42)]);
+    }
+
+    #[test]
+    fn a_registry_that_is_set_aside_has_the_last_holders() {
+        let mut holders = LastHolders::default();
+        holders.add_lost(addr(6000), 42);
+        let changes = vec![
+            SeedWrite::LastHolders("lock".into(), Some(holders.clone())),
+            SeedWrite::Base(SeedChange::SetAside(5)),
+        ];
+
+        let dir = tempfile::tempdir().unwrap();
+        let open = OpenStore::open(dir.path()).unwrap();
+        let store = open.start_writer(|_| {}, |error| panic!("the disk failed: {error}")).unwrap();
+        store.submit(1, changes);
+        drop(store);
+
+        let other = tempfile::tempdir().unwrap();
+        fs::copy(dir.path().join("registry-5.redb"), other.path().join(FILE)).unwrap();
+        let aside = OpenStore::open(other.path()).unwrap();
+        assert_eq!(aside.state.last_holders, [("lock".into(), holders)]);
     }
 
     #[test]
