@@ -347,6 +347,8 @@ fn command_word<'a>(words: &'a [Cow<'_, str>]) -> Option<&'a str> {
     let mut with_value: Vec<&str> = commands
         .iter()
         .flat_map(clap::Command::get_opts)
+        // `get_opts` also returns the flags of a command that clap has not built yet.
+        .filter(|option| option.get_action().takes_values())
         .filter(|option| !option.is_require_equals_set())
         .filter_map(clap::Arg::get_long)
         .collect();
@@ -360,4 +362,30 @@ fn command_word<'a>(words: &'a [Cow<'_, str>]) -> Option<&'a str> {
         }
     }
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn arguments(line: &str) -> Vec<OsString> {
+        format!("peer --attach 127.0.0.1:8000 {line}").split(' ').map(OsString::from).collect()
+    }
+
+    #[test]
+    fn options_before_the_command_do_not_hide_it() {
+        for option in ["--fenced", "--unordered", "--keep-children", "--require-data", "--wait 1s"]
+        {
+            let args = arguments(&format!("{option} lock name -- true"));
+            LockArgs::try_parse_from(&args).unwrap();
+            assert_eq!(AttachSyntax::of(&args), AttachSyntax::Lock, "{option}");
+        }
+
+        // The key has the name of another command.
+        for option in ["--versions", "--raw", "--json"] {
+            let args = arguments(&format!("{option} get links"));
+            ConsoleArgs::try_parse_from(&args).unwrap();
+            assert_eq!(AttachSyntax::of(&args), AttachSyntax::Console, "{option}");
+        }
+    }
 }
