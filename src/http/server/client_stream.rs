@@ -31,10 +31,11 @@ const UNREAD_WHEN_SHORT: Duration = Duration::from_secs(2);
 /// How much of a request's head has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RequestHead {
-    /// Nothing since the last answer.
+    /// Nothing since the last answer, or only some empty lines.
     Idle,
-    /// A part, whose last line has `line_bytes` so far. An empty line ends the head.
-    Coming { line_bytes: usize },
+    /// A part, whose last line has `line_bytes` so far. An empty line ends the head once the
+    /// request line has arrived.
+    Coming { line_bytes: usize, has_request_line: bool },
     /// All of it. The request is being answered.
     Read,
 }
@@ -62,7 +63,7 @@ pub struct ClientStream<S> {
     head: RequestHead,
     head_timeout: Duration,
     deadline: Pin<Box<Sleep>>,
-    /// Bytes of the present head.
+    /// Bytes of the present head, with the empty lines before it.
     head_bytes: usize,
     long_head: LongHead,
     lane: Arc<WantedLane>,
@@ -78,7 +79,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
     pub fn new(stream: S, head_timeout: Duration) -> Self {
         Self {
             stream,
-            head: RequestHead::Coming { line_bytes: 0 },
+            head: RequestHead::Coming { line_bytes: 0, has_request_line: false },
             head_timeout,
             deadline: Box::pin(sleep(head_timeout)),
             head_bytes: 0,
@@ -97,29 +98,41 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
     /// Follows the progress of a request's head through the bytes that were just read, so that the
     /// time limit applies only while a head is incomplete.
     fn record_read(&mut self, bytes: &[u8]) {
-        // The first byte after an answer begins the next request.
-        if self.head == RequestHead::Idle && !bytes.is_empty() {
+        if self.head == RequestHead::Read {
+            return;
+        }
+        self.head_bytes += bytes.len();
+
+        // A client may send an empty line after a body, so that begins no request. But hyper keeps
+        // such lines in its buffer, so many of them count as a long head.
+        let begins_request = self.head == RequestHead::Idle
+            && (self.head_bytes >= MAX_READ || bytes.iter().any(|byte| !b"\r\n".contains(byte)));
+        if begins_request {
             let deadline = Instant::now() + self.head_timeout;
             self.deadline.as_mut().reset(deadline);
-            self.head = RequestHead::Coming { line_bytes: 0 };
-            self.head_bytes = 0;
+            self.head = RequestHead::Coming { line_bytes: 0, has_request_line: false };
         }
 
-        // The head ends with its first empty line.
-        let RequestHead::Coming { mut line_bytes } = self.head else { return };
-        self.head_bytes += bytes.len();
+        // The head ends with the first empty line after the request line. hyper skips earlier ones.
+        let RequestHead::Coming { mut line_bytes, mut has_request_line } = self.head else {
+            return;
+        };
         for byte in bytes {
             match byte {
                 b'\r' => {}
-                b'\n' if line_bytes == 0 => {
+                b'\n' if line_bytes > 0 => {
+                    line_bytes = 0;
+                    has_request_line = true;
+                }
+                b'\n' if has_request_line => {
                     self.head = RequestHead::Read;
                     return;
                 }
-                b'\n' => line_bytes = 0,
+                b'\n' => {}
                 _ => line_bytes += 1,
             }
         }
-        self.head = RequestHead::Coming { line_bytes };
+        self.head = RequestHead::Coming { line_bytes, has_request_line };
     }
 
     /// Waits until more of a request's head (its first line and headers) may be read. A short head
@@ -205,9 +218,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
         // Each answer but `100 Continue` ends the present request.
         if self.head == RequestHead::Read && !bytes.starts_with(b"HTTP/1.1 100") {
             self.head = RequestHead::Idle;
+            self.head_bytes = 0;
         }
 
-        let is_in_first_line = self.head == RequestHead::Coming { line_bytes: self.head_bytes };
+        let is_in_first_line = self.head
+            == RequestHead::Coming { line_bytes: self.head_bytes, has_request_line: false };
         self.answer = with_body(bytes, is_in_first_line).unwrap_or_default();
         !self.answer.is_empty()
     }
@@ -354,6 +369,35 @@ mod tests {
         let (_near, far) = duplex(1_024);
         let never = ClientStream::new(far, TIMEOUT).read(&mut bytes).await;
         assert!(never.is_err(), "one that never begins");
+    }
+
+    /// Whether the connection times out after these reads. With `is_reused`, they follow an answer.
+    async fn times_out_after(reads: &[&str], is_reused: bool) -> bool {
+        let (_near, far) = duplex(1_024);
+        let mut client = ClientStream::new(far, TIMEOUT);
+        if is_reused {
+            client.record_read(b"GET / HTTP/1.1\r\n\r\n");
+            client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+        }
+
+        for read in reads {
+            client.record_read(read.as_bytes());
+        }
+        tokio::time::timeout(10 * TIMEOUT, client.read(&mut [0; 64])).await.is_ok()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn empty_lines_before_a_request_do_not_end_its_head() {
+        let many_lines = "\n".repeat(MAX_READ / 2 + 1);
+        for is_reused in [false, true] {
+            assert!(times_out_after(&["\r\nGET / HT"], is_reused).await);
+            assert!(times_out_after(&["\n", "\r\n", "GET / HTTP/1.1\r\n"], is_reused).await);
+            assert!(times_out_after(&[&many_lines, &many_lines], is_reused).await);
+            assert!(!times_out_after(&["\r\nGET / HTTP/1.1\r\n", "\r\n"], is_reused).await);
+        }
+
+        assert!(times_out_after(&["\r\n"], false).await, "the first request has not arrived");
+        assert!(!times_out_after(&["\r\n"], true).await, "the connection is still idle");
     }
 
     #[tokio::test(start_paused = true)]
