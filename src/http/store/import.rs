@@ -79,6 +79,8 @@ struct Import<'a> {
     refused: Vec<Refusal>,
     /// Number of all refused lines.
     refused_count: usize,
+    /// The last line of which a value did not fit into the store.
+    last_unfit_line: Option<u64>,
     /// The key of the last line, if all its values had expired. The next value that is added to
     /// that key replaces its present values.
     unreplaced: Option<Arc<str>>,
@@ -97,6 +99,7 @@ impl<'a> Import<'a> {
             expired: 0,
             refused: Vec::new(),
             refused_count: 0,
+            last_unfit_line: None,
             unreplaced: None,
             frame: None,
         }
@@ -215,7 +218,12 @@ impl<'a> Import<'a> {
         }
 
         for value in values.chunks(1) {
-            if let Some(refusal) = self.write(value, adds).await? {
+            let Some(refusal) = self.write(value, adds).await? else { continue };
+
+            // A line counts once, even if several of its siblings are refused. They follow each
+            // other, but may be in different batches.
+            if self.last_unfit_line != Some(refusal.line) {
+                self.last_unfit_line = Some(refusal.line);
                 self.refuse(refusal);
             }
         }
@@ -257,11 +265,6 @@ impl<'a> Import<'a> {
 
     /// Records a line that is not imported, so that the answer can list it.
     fn refuse(&mut self, refusal: Refusal) {
-        // The siblings of one line may be refused one by one.
-        if self.refused.last().is_some_and(|last| last.line == refusal.line) {
-            return;
-        }
-
         // A line is refused when it is read or when its batch is written, so refusals come out of
         // order.
         self.refused_count += 1;
@@ -361,4 +364,40 @@ pub async fn import(peer: &PeerHandle, sent_metadata: &RequestMetadata, body: Bo
         body["expired"] = import.expired.into();
     }
     Ok(answer(StatusCode::OK, &body))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::{Peer, Seed, bind};
+    use crate::proto::machine::config::{PeerConfig, SeedConfig};
+    use crate::proto::machine::network::Network;
+
+    #[tokio::test]
+    async fn a_line_with_several_refused_siblings_counts_once() {
+        let listener = bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let seed = listener.local_addr().unwrap().into();
+        let network = Network::new("test", [seed]);
+        let _seed = Seed::start(listener, SeedConfig::new(seed, network.clone())).unwrap();
+
+        let listener = bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let config = PeerConfig::new(listener.local_addr().unwrap().into(), network);
+        let peer = Peer::start(listener, config.gossip_count(0).max_store_bytes(1_000)).unwrap();
+        peer.ready().await.unwrap();
+        let peer = peer.handle();
+
+        // No sibling fits into the store.
+        let siblings = ["a", "b", "c"].map(|letter| letter.repeat(2_000));
+        let too_large = format!("{}\n", json!({ "key": "key", "siblings": siblings }));
+        let before_invalid_line = format!("{too_large}invalid\n");
+        let beyond_the_list = "invalid\n".repeat(MAX_LISTED) + &too_large;
+
+        for body in [before_invalid_line, beyond_the_list] {
+            let count = body.lines().count();
+            let mut import = Import::new(&peer, 50);
+            assert!(import.run(&mut Lines::new(body.into())).await.is_ok());
+            assert_eq!(import.refused_count, count);
+            assert!(import.refused.is_sorted_by(|one, next| one.line < next.line));
+        }
+    }
 }
