@@ -470,9 +470,11 @@ impl NodeLinks {
 
     /// Handles the answer to this node's open request: a welcome or a refusal.
     fn finish_opening<C>(&mut self, conn: Conn, bytes: &[u8]) -> Result<Input<C>, String> {
-        self.opening.remove(&conn);
+        // An undecodable answer is skipped. The deadline then stays, so that `overdue` fails the
+        // connection.
         let (_, response) = codec::decode_response(bytes, VersionRange::ours())
             .map_err(|error| error.to_string())?;
+        self.opening.remove(&conn);
 
         match OpenFailure::check(response) {
             Ok(welcome) => Ok(Input::Opened { conn, welcome, version: LINK_VERSION }),
@@ -523,5 +525,27 @@ impl<'a> Frame<'a> {
         let number = number.as_u64().ok_or("no number of a connection")?;
         let bytes = hex::parse(digits).ok_or("not hex")?;
         Ok(Self { number, is_from_opener: *is_from_opener, kind, bytes })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_open_request_with_an_undecodable_answer_fails_at_its_deadline() {
+        let me: Addr = ([10, 0, 0, 1], 1).into();
+        let other: Addr = ([10, 0, 0, 2], 1).into();
+        let nodes = [("n1".to_owned(), me), ("n2".to_owned(), other)];
+        let mut links = NodeLinks::new(me, 1, nodes.into_iter(), Duration::ZERO, true);
+
+        let deadline = Time::default() + Duration::from_secs(1);
+        links.remember(2, ConnName { node: "n2".to_owned(), number: 2, is_opened_here: true });
+        links.opening.insert(2, deadline);
+
+        let answer = json!([2, false, "answer", "ff"]);
+        assert!(links.receive_frame::<()>("n2", other, &answer).is_err());
+        assert!(matches!(links.overdue::<()>(deadline)[..], [Input::OpenFailed { conn: 2, .. }]));
+        assert!(links.conns.is_empty() && links.conn_names.is_empty());
     }
 }
