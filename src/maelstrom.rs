@@ -14,6 +14,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use crate::clock::Clock;
+use crate::proto::base::time::Time;
 use crate::proto::machine::event::Severity;
 
 mod body;
@@ -49,7 +50,7 @@ pub fn run(options: Options, rng_seed: u64, least: Severity) -> io::Result<()> {
 
     let mut out = Vec::new();
     loop {
-        match lines.recv_timeout(time_until_wake(&node, &clock)) {
+        match lines.recv_timeout(time_until_wake(&node, clock.now())) {
             Ok(line) => node.line(clock.now(), &line?, &mut out),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => break,
@@ -89,7 +90,7 @@ fn send_remaining_gossip(
         }
 
         write(node, &mut out, least)?;
-        std::thread::sleep(time_until_wake(node, clock).min(deadline.since(clock.now())));
+        std::thread::sleep(pause_before_exit(node, clock.now(), deadline));
 
         // A payload that was held back may start a new batch in this tick, which gets its own time.
         let had_held_back = node.has_unsaid();
@@ -105,8 +106,17 @@ fn send_remaining_gossip(
     write(node, &mut out, least)
 }
 
-fn time_until_wake(node: &Node, clock: &Clock) -> Duration {
-    node.wake_at().map_or(IDLE, |at| at.since(clock.now()))
+/// How long a node whose input has ended sleeps before its next tick. `deadline` ends its wait for
+/// a batch.
+fn pause_before_exit(node: &Node, now: Time, deadline: Time) -> Duration {
+    let until_wake = time_until_wake(node, now);
+
+    // The wait for payloads that are held back outlasts the deadline, which may have passed.
+    if node.has_unsaid() { until_wake } else { until_wake.min(deadline.since(now)) }
+}
+
+fn time_until_wake(node: &Node, now: Time) -> Duration {
+    node.wake_at().map_or(IDLE, |at| at.since(now))
 }
 
 /// Starts the thread that reads stdin, so that the node can wait for a line with a timeout. Returns
@@ -163,4 +173,32 @@ fn write(node: &Node, out: &mut Vec<Out>, least: Severity) -> io::Result<()> {
         stdout.flush()?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_node_without_batching_sleeps_while_payloads_are_held_back() {
+        let now = Clock::start().now();
+        let mut node = Node::new(Options::new(Duration::ZERO), 1);
+        let request = |node: &mut Node, body: Value| {
+            let line = json!({"src": "c1", "dest": "n1", "body": body});
+            node.line(now, &line.to_string(), &mut Vec::new());
+        };
+
+        request(&mut node, json!({"type": "init", "node_id": "n1", "node_ids": ["n1"]}));
+        let is_held_back = (0..100_000).any(|message| {
+            request(&mut node, json!({"type": "broadcast", "message": message}));
+            node.has_unsaid()
+        });
+        assert!(is_held_back);
+        node.tick(now, &mut Vec::new());
+
+        // Without batching, the deadline for a batch is always the present.
+        assert!(pause_before_exit(&node, now, now) > Duration::ZERO);
+    }
 }
