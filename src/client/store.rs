@@ -548,9 +548,8 @@ impl Client {
 
         let request = ApiRequest { method: &method, path: &path, body: &body, header };
         self.servers.answer_time = answer_time;
-        let answer = self.send_in_session(request).await;
-        self.servers.answer_time = ANSWER_TIMEOUT;
-        answer
+        let guard = AnswerTimeGuard { client: self };
+        guard.client.send_in_session(request).await
     }
 
     /// Sends a request, and keeps the causal metadata of its answer for the next request. That
@@ -628,6 +627,17 @@ impl Client {
     }
 }
 
+/// Resets a client's time limit for answers when a request ends, also if the caller cancels it.
+struct AnswerTimeGuard<'a> {
+    client: &'a mut Client,
+}
+
+impl Drop for AnswerTimeGuard<'_> {
+    fn drop(&mut self) {
+        self.client.servers.answer_time = ANSWER_TIMEOUT;
+    }
+}
+
 /// Removes the single write `name` from metadata, and raises its replica's floor to it. The next
 /// replica still needs that write, but a write of this client no longer replaces it.
 fn move_to_floor(seen: &mut Map<String, Value>, name: &str) {
@@ -687,4 +697,23 @@ pub(crate) fn encoded(text: &str) -> String {
         }
     }
     encoded
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_cancelled_write_leaves_the_time_limit_of_later_requests() {
+        // The system accepts connections to this port, but no process answers them.
+        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = Client::new([silent.local_addr().unwrap().to_string()]);
+        let mut client = client.copies(2, Duration::from_secs(3_600));
+
+        assert!(timeout(Duration::from_millis(5), client.delete("key")).await.is_err());
+        assert_eq!(client.servers.answer_time, ANSWER_TIMEOUT);
+    }
 }
