@@ -48,6 +48,7 @@ impl Upload {
                 let chunk = match input.read(&mut buffer) {
                     Ok(0) => return,
                     Ok(length) => Ok(Bytes::copy_from_slice(&buffer[..length])),
+                    Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                     Err(error) => Err(error),
                 };
                 if sender.blocking_send(chunk).is_err() {
@@ -162,4 +163,31 @@ async fn upload(
 /// The error of an export that has ended early.
 fn incomplete(reason: impl Display) -> ClientError {
     ClientError::Nonsense(format!("the export is incomplete: {reason}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An empty input whose first read is interrupted.
+    struct InterruptedOnce {
+        was_read: bool,
+    }
+
+    impl Read for InterruptedOnce {
+        fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+            if self.was_read {
+                return Ok(0);
+            }
+            self.was_read = true;
+            Err(io::ErrorKind::Interrupted.into())
+        }
+    }
+
+    #[test]
+    fn an_upload_repeats_an_interrupted_read() {
+        let mut upload = Upload::start(InterruptedOnce { was_read: false }.chain(&b"line"[..]));
+        assert_eq!(upload.chunks.blocking_recv().unwrap().unwrap(), "line");
+        assert!(upload.chunks.blocking_recv().is_none());
+    }
 }
