@@ -745,7 +745,12 @@ impl Plumtree {
         self.counters.payloads_sent += conns.len() as u64;
         let past = match self.list.entry(position) {
             Some(entry) => entry.origin.past_of(gossip.number),
-            None => Some(VersionVector::new()),
+            // A full list may have evicted the message on its arrival. Its past is then only in
+            // the queue for deliveries, which it has just entered.
+            None => match self.arrivals.back() {
+                Some(arrival) if arrival.position == position => arrival.past.clone(),
+                _ => Some(VersionVector::new()),
+            },
         };
         self.sent.send_gossip(turn, conns, gossip, past);
     }

@@ -10,6 +10,7 @@ use crate::proto::base::runs::count_of;
 use crate::proto::flow::LARGE;
 use crate::proto::gossip::MAX_AGE;
 use crate::proto::gossip::delivered::Undelivered;
+use crate::proto::gossip::list::MAX_MESSAGES_OF_PEER;
 use crate::proto::machine::delivery::Audience;
 use crate::proto::machine::event::Event;
 use crate::proto::machine::interface::Effect;
@@ -388,6 +389,55 @@ fn an_answer_to_a_needless_offer_declines_the_later_messages_too() {
     assert_eq!(declined(new, 2_001, 10), [(2_001, 500)]);
     assert_eq!(declined(earlier, 1, 10), [(1, 10)]);
     assert_eq!(declined(new, 95, 10), [(95, 5), (101, 4)]);
+}
+
+#[test]
+fn a_message_that_is_evicted_on_arrival_is_passed_on_with_its_own_past() {
+    let mut writes = VersionVector::new();
+    writes.raise(&"writer".into(), 7);
+
+    for past in [Some(writes), None] {
+        // The publisher's quota is full, and message 1 is older than all that are held.
+        let mut peer = TestPeer::new();
+        peer.link_down(SLOW);
+        let payload_bytes = 10;
+        for number in 2..2 + MAX_MESSAGES_OF_PEER as u64 {
+            peer.now = peer.now + Duration::from_millis(1);
+            peer.hear(number, payload_bytes);
+        }
+        let onward = 5;
+        peer.link_up(onward, addr(5), Some(VERSION_16));
+        peer.said.clear();
+
+        let late = Gossip {
+            origin: addr(9),
+            life: START.millis(),
+            number: 1,
+            offset: 0,
+            age: 0,
+            payload: vec![8; payload_bytes].into(),
+            signature: None,
+        };
+        let is_member = |_: &Addr, _: Incarnation| true;
+        let received = peer.act(|plumtree, turn, flow| {
+            plumtree.on_gossip(turn, flow, FAST, late, past.clone(), &is_member)
+        });
+        assert!(received.is_ok());
+        let newest = peer.plumtree.list.next_position() - 1;
+        assert!(peer.plumtree.list.entry(newest).is_none(), "the late message is evicted");
+
+        let mut sent = peer.said.iter().filter_map(|effect| match effect {
+            Effect::Send { message, .. } | Effect::SendMany { message, .. } => Some(message),
+            _ => None,
+        });
+        let pushed = sent.find(|message| message.gossip().is_some()).unwrap();
+        let gossip = pushed.gossip().unwrap().clone();
+        let expected = match past {
+            Some(past) => Ordered::Gossip(gossip, past),
+            None => Ordered::Unordered(gossip),
+        };
+        assert_eq!(*pushed, expected.into());
+    }
 }
 
 #[test]
