@@ -37,6 +37,9 @@ use crate::task;
 /// Time for which a claim that does not wait ignores that its client has closed the connection. A
 /// client such as `nc -N` closes its sending side at once, and still reads the answer.
 const HALF_CLOSED: Duration = Duration::from_millis(250);
+/// Least time for which an event waits for room in its client's stream, however little of the lease
+/// is left.
+const LEAST_SEND_TIME: Duration = Duration::from_millis(250);
 /// Longest time for which a release waits until the seeds have it. The peer repeats it afterwards.
 const RELEASING: Duration = Duration::from_millis(500);
 /// Maximum number of changes of a holder that wait for one client. Its stream ends at the next one.
@@ -437,9 +440,9 @@ async fn hold(claim: &Claim, events: EventSender, client: Option<&ClientSocket>)
             data["left_ms"] = json!(left.as_millis());
             data["held_ms"] = json!(held.as_millis());
             // The send has a time limit, so a client that does not read misses renewals. The event
-            // `lost` may have no time left, so the limit has a minimum. `HALF_CLOSED` is only a
-            // short time here.
-            let _ = timeout(left.max(HALF_CLOSED), events.send_urgent(named(kind, &data))).await;
+            // `lost` may have no time left, so the limit has a minimum.
+            let _ =
+                timeout(left.max(LEAST_SEND_TIME), events.send_urgent(named(kind, &data))).await;
             if kind == "lost" {
                 break;
             }

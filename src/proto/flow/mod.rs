@@ -71,8 +71,8 @@ pub(crate) const LEAST_RATE: u64 = 125_000;
 pub(crate) const STREAM_BYTES: usize = 256 << 10;
 /// Time for which the tree may take longer than another far link.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
-/// Maximum number of payloads that wait for their receipt on one link. A neighbour has room for so
-/// many messages after it has asked for offers (`gossip::room`).
+/// Number of payloads without a receipt at which a link gets no further push or offer. A neighbour
+/// has room for so many messages after it has asked for offers (`gossip::room`).
 pub(crate) const MAX_UNCONFIRMED: usize = 4_096;
 
 /// Bytes a second.

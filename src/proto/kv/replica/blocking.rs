@@ -75,10 +75,10 @@ impl Replication {
         self.blocked.insert(token, request);
         self.timers.set(ReplicaTimer::RequestTimeout(token), turn.now + self.config.causal_wait);
 
-        // `request_context` also sends this replica's own context (its version vector). Each
-        // neighbour finds from that which writes are missing here, and sends those that it has.
+        // Each neighbour finds from this replica's context (its version vector) which writes are
+        // missing here, and sends those that it has.
         for &conn in &paths.all {
-            self.request_context(turn, conn);
+            self.exchange_contexts(turn, conn);
         }
     }
 

@@ -13,7 +13,7 @@ impl Replication {
 
     /// Sends a neighbour this replica's context and requests the neighbour's, unless that was done
     /// just now.
-    pub(super) fn request_context(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
+    pub(super) fn exchange_contexts(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
         if self.neighbours.was_just_asked(turn.now, conn) {
             return;
         }

@@ -151,11 +151,7 @@ impl Feeds {
                 if feed.stream.bytes <= MAX_STREAM_QUEUE {
                     continue;
                 }
-                // A queue over the limit is never empty, so `had_queue` is always true here.
-                let had_queue = feed.drop_queue();
-                if !had_queue {
-                    continue;
-                }
+                feed.drop_queue();
             }
 
             // Only small writes are pushed, and only over the tree's (eager) links. A neighbour

@@ -61,11 +61,10 @@ impl Replication {
             return Err(Breach);
         }
 
-        // A write waits for its causal past. `request_context` also sends this replica's own
-        // context (its version vector), from which the sender finds the writes that are missing
-        // here.
+        // A write waits for its causal past. From this replica's context (its version vector) the
+        // sender finds the writes that are missing here.
         if has_gap && conn != backlog::NO_LINK {
-            self.request_context(turn, conn);
+            self.exchange_contexts(turn, conn);
         }
         Ok(())
     }
