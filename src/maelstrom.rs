@@ -72,7 +72,9 @@ pub fn run(options: Options, rng_seed: u64, least: Severity) -> io::Result<()> {
 ///
 /// - A batch, which the machine still collects. The node waits for it for at most `batch_time`.
 /// - Payloads that the rate limit holds back. Clients already have an acknowledgement for them, so
-///   the node waits for all of them.
+///   the node waits for all of them (`has_unsaid`).
+///
+/// `least` is the least severity that is logged meanwhile.
 fn send_remaining_gossip(
     node: &mut Node,
     clock: &Clock,

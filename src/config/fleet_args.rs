@@ -327,6 +327,8 @@ impl AttachSyntax {
             ["--topic", "--unordered", "--lines"].contains(&&**word) || word.starts_with("--topic=")
         });
 
+        // The prompt takes the commands of `FLEET_WORDS` too. The five before them work only on the
+        // command line.
         match command {
             "lock" => Self::Lock,
             "members" | "peers" if has_tag => Self::Fleet,

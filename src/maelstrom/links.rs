@@ -268,6 +268,8 @@ impl NodeLinks {
             return;
         }
 
+        // `HIGHEST` is the newest protocol version. Encoding fails only if the message does not fit
+        // a frame.
         let mut bytes = Vec::new();
         if codec::encode_envelope(message, HIGHEST, &mut bytes).is_err() {
             return;

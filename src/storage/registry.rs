@@ -316,6 +316,7 @@ impl<'a> Tables<'a> {
     /// to its table.
     fn apply_base(&mut self, change: &SeedChange) -> Result<(), redb::Error> {
         match change {
+            // The standing is the seed's bootstrap stage: fresh, founding or voting.
             SeedChange::Standing(standing) => {
                 self.meta.insert(STANDING_KEY, encode_standing(*standing))?;
             }
@@ -336,6 +337,7 @@ impl<'a> Tables<'a> {
             SeedChange::Vow(vow) => {
                 self.lists.insert(VOW, json(vow).as_slice())?;
             }
+            // From the modification time of CONFIG, the next start detects an edit.
             SeedChange::Config(modified) => {
                 self.meta.insert(CONFIG_KEY, modified)?;
             }

@@ -94,8 +94,8 @@ impl SmallFile {
     }
 
     /// Reads one item from each line with `parse`. A missing file has no items. An incomplete last
-    /// line is left out: earlier releases did not write these files atomically. Any other bad line
-    /// is an error, which says what was `expected`.
+    /// line that does not parse is left out: earlier releases did not write these files atomically.
+    /// Any other bad line is an error, which says what was `expected`.
     pub fn read_lines<T>(
         &self,
         expected: &str,
