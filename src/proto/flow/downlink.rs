@@ -306,9 +306,12 @@ impl Downlink {
 
 /// The methods that also need the distance of a link, which the uplink has.
 impl Flow {
-    /// Ends the fetches over a link whose neighbour has signalled that it has sent the messages for
-    /// all answers up to the serial `served`. Their durations update the rate of the downlink.
-    /// `on_ended` is called with each of them.
+    /// Ends the fetches that a neighbour has served, and calls `on_ended` with each. Their
+    /// durations update the rate of the downlink.
+    ///
+    /// A neighbour offers messages, and this peer requests those that it wants in a numbered
+    /// answer. Their transfer is a *fetch*. `served` is the number of the last answer whose
+    /// messages the neighbour has sent.
     pub fn end_fetches(
         &mut self,
         now: Time,

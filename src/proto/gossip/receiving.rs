@@ -256,8 +256,8 @@ impl Plumtree {
         Ok(())
     }
 
-    /// Records a message that may be genuine, and that this peer will never be able to check.
-    /// Comparisons then count it as held, and the program learns that it has missed one.
+    /// Records a message that may be genuine, and that this peer will never be able to check. It is
+    /// then not fetched again, and the program learns that it has missed one.
     fn record_unprovable(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -273,8 +273,9 @@ impl Plumtree {
             link.unprovable += 1;
         }
 
-        // Comparisons get the bare ID (a *placeholder*), so that no neighbour sends the message
-        // again. If they have it, the message is recorded already.
+        // Peers periodically compare the IDs in their message lists, and send each other what is
+        // missing. So the list gets the bare ID (a *placeholder*), and the message counts as held.
+        // If the list has that ID, the message is recorded already.
         let id = message_id(gossip);
         if !self.list.add_placeholder(id) {
             return;

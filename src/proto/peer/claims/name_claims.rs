@@ -757,11 +757,12 @@ impl NameClaims {
         None
     }
 
-    /// Requests the writes of the name's last holders, once a waiter has won the seeds' votes. The
-    /// next holder has to see those writes, so the grant waits for them. The outcome is passed to
-    /// `wait_ended`.
+    /// Finds out whether this peer has the writes of the name's last holders, once a waiter has won
+    /// the seeds' votes. Every grant waits for that outcome (`awaits_writes`), which is known at
+    /// once or passed to `wait_ended`. Only an *ordered* claim, whose holder wants to see those
+    /// writes, also waits for the missing ones to arrive.
     fn await_writes(&mut self, cx: &mut Context, common: &Common) {
-        // None if the claim does not wait for writes.
+        // The claim's settings for the wait for missing writes. None for an unordered claim.
         let data = self.next_waiter(cx.now()).and_then(|waiter| waiter.data);
         let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.awaits_writes()) else {
             return;
@@ -788,6 +789,9 @@ impl NameClaims {
         } else if let Some(data) = data
             && (data.is_required || !cx.config.delivery_wait.is_zero())
         {
+            // A `delivery_wait` of zero turns waiting off. But a claim that requires the writes is
+            // never granted without them, so it fetches them even then.
+            //
             // Missing writes may take long, and the votes block all other waiters meanwhile. So
             // this waiter keeps the votes only for a *grace period*, and then gives them back while
             // the fetch goes on. The other branches wait for no writes, and need no such limit.
@@ -795,8 +799,8 @@ impl NameClaims {
             // Only tests plant this bug.
             grace_ends = (common.flaw != ClaimFlaw::BlocksTheLine).then_some(end);
         } else {
-            // A claim that does not wait still has to know what it lacks, and what the holder after
-            // it needs.
+            // A claim that does not wait for missing writes still has to know what it lacks, and
+            // what the holder after it needs.
             fetch::request(cx, held, &inheritance, Patience::None);
         }
         attempt.won = Some(Won { inheritance, inherited, grace_ends });

@@ -388,8 +388,9 @@ pub(super) fn origin(
     named: impl Iterator<Item = Addr>,
     is_waiting: bool,
 ) -> Option<Origin> {
-    // Only a few addresses fit. This peer comes first, then its contacts, the living members, and
-    // the former ones.
+    // If the caller's network is older and knows all addresses in `known`, it takes this one for
+    // its own members that have restarted without data. Only a few addresses fit. This peer comes
+    // first, then its contacts, the living members, and the former ones.
     let me = cx.me();
     let members = cx.members.members().chain(cx.members.iter()).map(|(peer, _)| *peer);
     let all = [me].into_iter().chain(named).chain(members);
@@ -402,6 +403,8 @@ pub(super) fn origin(
     let has_past = !store.context().is_empty()
         || cx.lineage.foundings().any(|founding| founding.by != me)
         || cx.members.iter().any(|(peer, record)| *peer != me && record.incarnation > 0);
+    // Networks that have joined keep the foundings of both. The first is the oldest, and shows the
+    // caller which network is younger.
     if has_past && let Some(founding) = cx.lineage.foundings().next() {
         return Some(Origin::Founded { founding, known });
     }
