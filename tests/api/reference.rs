@@ -109,7 +109,7 @@ const SOURCES: &[(&str, Unit, &str, &str)] = &[
     ("received requests that the program has not read", Count, "MAX_REQUESTS", "incoming requests"),
     ("bytes of such requests", Bytes, "MAX_REQUEST_BYTES", ""),
     ("answer that `Client` reads", Bytes, "MAX_ANSWER", ""),
-    ("wait for the log file", Time, "PATIENCE", "logging/"),
+    ("wait for the log file", Time, "MAX_WAIT_BUDGET", ""),
     ("lines that wait for the log file", Bytes, "MAX_QUEUED", "logging/"),
     ("free space that the log leaves", Bytes, "MAX_LEFT_TO_DATA", ""),
     ("size of CONFIG", Bytes, "MAX_CONFIG", ""),
