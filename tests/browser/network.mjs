@@ -1,7 +1,7 @@
 // Starts and ends a network of real processes.
 
 import { spawn } from 'node:child_process';
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdtempSync, readFileSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
@@ -82,4 +82,18 @@ export async function until(what, holds, patience = 20_000) {
     if (Date.now() > end) throw new Error(`not in time: ${what}`);
     await new Promise((done) => setTimeout(done, 25));
   }
+}
+
+/** Stops a node with SIGSTOP. On a busy machine its threads run on for a moment, so this waits until all have stopped. */
+export async function freeze({ child }) {
+  child.kill('SIGSTOP');
+  const threads = `/proc/${child.pid}/task`;
+  const isStopped = (thread) => {
+    try {
+      return readFileSync(join(threads, thread, 'status'), 'utf8').includes('State:\tT');
+    } catch {
+      return false; // The thread has just ended, and is not in the next list.
+    }
+  };
+  await until('it has stopped', () => readdirSync(threads).every(isStopped));
 }

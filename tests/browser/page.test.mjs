@@ -10,7 +10,7 @@ import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 import { chromium } from 'playwright-core';
-import { Network, until } from './network.mjs';
+import { Network, freeze, until } from './network.mjs';
 
 const AXE = readFileSync(createRequire(import.meta.url).resolve('axe-core/axe.min.js'), 'utf8');
 const shots = fileURLToPath(new URL('../../target/browser', import.meta.url));
@@ -467,7 +467,7 @@ test('the first page of a seed and of a peer names a member with a slow disk, an
   // A first message shows the publisher's clock. The next one arrives five seconds late.
   await ask(writer, 'gossip', 'POST', { payload: 'prompt' });
   await until('it has arrived', async () => (await ask(late, 'gossip')).messages.length);
-  late.child.kill('SIGSTOP');
+  await freeze(late);
   await ask(writer, 'gossip', 'POST', { payloads: Array(20).fill('late') });
   setTimeout(() => late.child.kill('SIGCONT'), 5000);
   await until('the lag', () => areNamed(`${late.address} is `), 60_000);
