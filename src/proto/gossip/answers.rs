@@ -10,6 +10,7 @@
 use super::MAX_PAYLOAD;
 use super::list::{cost_of, share_of};
 use super::missing::RECHECK;
+use super::offers::offered_positions;
 use super::owed::{MAX_OFFERED, fits_offer};
 use super::plumtree::{Plumtree, PlumtreeTimer};
 use crate::proto::base::runs::{count_of, without};
@@ -134,7 +135,7 @@ impl Plumtree {
 
         // The neighbour has the offered messages, so they need not be sent to it. It has dropped
         // those below `held_from`, so they have to be requested from others.
-        let held = self.positions_of(tag, runs);
+        let held = offered_positions(&self.list, tag, runs);
         self.remove_announcer(now, conn, *tag, offer.held_from);
         let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
         for position in held {

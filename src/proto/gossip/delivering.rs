@@ -77,22 +77,6 @@ impl Plumtree {
         number < self.missed.dropped_below(&tag) && !self.is_coming(now, flow, tag, number)
     }
 
-    /// The first number from `number` on that is not that of a held, unordered message.
-    pub(crate) fn skip_unordered(&self, tag: &Tag, mut number: u64) -> u64 {
-        let Some(origin) = self.list.origin_of(tag) else {
-            return number;
-        };
-        while origin.unordered.contains(&number) {
-            number += 1;
-        }
-        number
-    }
-
-    /// The lowest number of an origin that is held, and was published after this time.
-    pub(crate) fn lowest_after(&self, tag: &Tag, time: Time) -> Option<u64> {
-        self.list.lowest_compared(self.list.by_tag(tag)?, time)
-    }
-
     /// The lowest number of an origin that a neighbour has to expect. If the link is older than
     /// message 1, that is 1 although a flood may have dropped it here: the neighbour may be
     /// fetching it elsewhere. Otherwise it is the lowest one that a comparison brings.
@@ -107,6 +91,6 @@ impl Plumtree {
         }
 
         let history = link.map_or(self.history, |link| link.history);
-        self.lowest_after(tag, now.saturating_sub(history))
+        self.list.lowest_after(tag, now.saturating_sub(history))
     }
 }

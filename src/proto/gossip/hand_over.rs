@@ -35,6 +35,27 @@ pub(crate) struct OpenMessages {
     pub numbers: MessageNumbers,
 }
 
+impl MessageList {
+    /// The messages of a stopping neighbour's question that this peer lacks. Those that it has had
+    /// and dropped are left out, with all lower ones. Returns a breach if the question is
+    /// malformed.
+    pub(crate) fn lacking_of(&self, messages: &MessageNumbers) -> Result<MessageNumbers, Breach> {
+        check(messages)?;
+        let lacking = messages.iter().map(|(tag, runs)| {
+            let index = self.by_tag(tag);
+            let origin = index.and_then(|index| self.origin(index));
+            let held_from = index.map_or(0, |index| self.lowest_held(index));
+
+            let numbers = runs.iter().flat_map(|(first, many)| *first..first + many);
+            let lacking = numbers.filter(|number| {
+                *number >= held_from && origin.is_none_or(|origin| !origin.seen.contains(*number))
+            });
+            (*tag, gather(lacking))
+        });
+        Ok(lacking.filter(|(_, runs)| !runs.is_empty()).collect())
+    }
+}
+
 impl Plumtree {
     /// What a link shows about the messages of its neighbour. Links deliver in order, so the
     /// answers to a ping and to all marks confirm what was sent before.
@@ -104,25 +125,6 @@ impl Plumtree {
         OpenMessages { asked, numbers: runs.collect() }
     }
 
-    /// The messages of a stopping neighbour's question that this peer lacks. Those that it has had
-    /// and dropped are left out, with all lower ones. Returns a breach if the question is
-    /// malformed.
-    pub(crate) fn lacking_of(&self, messages: &MessageNumbers) -> Result<MessageNumbers, Breach> {
-        check(messages)?;
-        let lacking = messages.iter().map(|(tag, runs)| {
-            let index = self.list.by_tag(tag);
-            let origin = index.and_then(|index| self.list.origin(index));
-            let held_from = index.map_or(0, |index| self.list.lowest_held(index));
-
-            let numbers = runs.iter().flat_map(|(first, many)| *first..first + many);
-            let lacking = numbers.filter(|number| {
-                *number >= held_from && origin.is_none_or(|origin| !origin.seen.contains(*number))
-            });
-            (*tag, gather(lacking))
-        });
-        Ok(lacking.filter(|(_, runs)| !runs.is_empty()).collect())
-    }
-
     /// Before this peer stops, it asks a neighbour that stays which of its messages that one lacks.
     /// This handles the answer. The neighbour holds all `asked` messages except `lacking`, so those
     /// count as passed on, and it is sent the rest. Returns a breach if the answer is malformed.
@@ -141,11 +143,7 @@ impl Plumtree {
 
         // The stop does not wait for messages that the neighbour will never take: `evidence` shows
         // that they have reached it, but it cannot verify their origin.
-        let positions = lacking.iter().flat_map(|(tag, runs)| {
-            let index = self.list.by_tag(tag).unwrap_or(usize::MAX);
-            let list = &self.list;
-            runs.iter().flat_map(move |(first, many)| list.positions_in(index, *first, *many))
-        });
+        let positions = lacking.iter().flat_map(|(tag, runs)| self.list.positions_of(tag, runs));
         let lacking: SortedSet<u64> = positions
             .filter(|position| !self.was_refused(&evidence, checks_signatures, *position, members))
             .collect();

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::link::Link;
-use super::list::MAX_MESSAGES_OF_PEER;
+use super::list::{MAX_MESSAGES_OF_PEER, MessageList};
 use super::owed::{Debt, MAX_OFFERED};
 use super::plumtree::{Plumtree, PlumtreeTimer};
 use crate::proto::base::bound::Bound;
@@ -70,13 +70,9 @@ impl Plumtree {
         // A few bytes can name thousands of messages, so the lookups for one frame are limited.
         let mut unscanned = MAX_SCANNED;
         for (tag, runs) in have {
-            // The announced messages that this peer holds need not be sent to the announcer. An
-            // unknown origin gets an index that finds none.
+            // The announced messages that this peer holds need not be sent to the announcer.
             let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
-            let index = self.list.by_tag(&tag).unwrap_or(usize::MAX);
-            let held =
-                runs.iter().flat_map(|(first, many)| self.list.positions_in(index, *first, *many));
-            for position in held.take(unscanned) {
+            for position in self.list.positions_of(&tag, &runs).take(unscanned) {
                 link.known.set(position);
                 unscanned -= 1;
             }
@@ -300,7 +296,17 @@ impl Plumtree {
                 );
             }
             let Some(index) = self.list.by_tag(tag) else { continue };
-            self.answer_for_dropped(turn, uplink, conn, index, runs);
+
+            // A request below the held messages gets a notice of evictions. Without an answer the
+            // neighbour would go on waiting for them.
+            let wants_dropped =
+                runs.first().is_some_and(|(first, _)| *first < self.list.lowest_held(index));
+            if wants_dropped
+                && uplink.has(conn)
+                && let Some(evicted) = self.list.evicted_of(turn.now, index, None)
+            {
+                turn.send(conn, Signal::Evicted(evicted));
+            }
 
             // The messages have to be queued if others of their origin are queued for this link, to
             // keep their order. They are also queued if a neighbour of an earlier release would
@@ -314,10 +320,8 @@ impl Plumtree {
                 has_to_wait |= is_behind_owed || is_too_fast;
             }
 
-            for (first, many) in runs {
-                let room = MAX_SCANNED - positions.len();
-                positions.extend(self.list.positions_in(index, *first, *many).take(room));
-            }
+            let room = MAX_SCANNED - positions.len();
+            positions.extend(self.list.positions_of(tag, runs).take(room));
         }
 
         // A message is never sent twice over a link.
@@ -328,39 +332,13 @@ impl Plumtree {
         // has room, if the neighbour's release accepts so many in one offer.
         let is_bulk = link.takes_long_offers
             && positions.len() > 1
-            && self.length_on_link(&positions) >= LARGE;
+            && length_on_link(&self.list, &positions) >= LARGE;
         if has_to_wait || is_bulk || uplink.mode(turn.now, conn) == Mode::BackedUp {
             self.owe_lacking(turn.now, conn, &positions, Debt::Offer);
         } else {
             self.send_messages(turn, uplink, conn, &positions, false);
         }
         Ok(())
-    }
-
-    /// Sends a notice of evictions if a request begins below the held messages of the origin with
-    /// this index. Without an answer the neighbour would go on waiting for them.
-    fn answer_for_dropped(
-        &self,
-        turn: &mut PeerTurn<'_>,
-        uplink: &Uplink,
-        conn: Conn,
-        index: usize,
-        runs: &Runs,
-    ) {
-        let wants_dropped =
-            runs.first().is_some_and(|(first, _)| *first < self.list.lowest_held(index));
-        if wants_dropped
-            && uplink.has(conn)
-            && let Some(evicted) = self.list.evicted_of(turn.now, index, None)
-        {
-            turn.send(conn, Signal::Evicted(evicted));
-        }
-    }
-
-    /// Approximate bytes that the messages at these log positions take on a link.
-    fn length_on_link(&self, positions: &[u64]) -> usize {
-        let entries = positions.iter().filter_map(|position| self.list.entry(*position));
-        entries.map(|entry| GOSSIP_BYTES + entry.bytes()).sum()
     }
 
     /// Counts the messages in these runs that this peer published and has dropped since.
@@ -451,4 +429,10 @@ fn within_bounds(named: &[(Tag, Runs)]) -> bool {
         }
     }
     total <= MAX_NUMBERS
+}
+
+/// Approximate bytes that the messages at these log positions take on a link.
+fn length_on_link(list: &MessageList, positions: &[u64]) -> usize {
+    let entries = positions.iter().filter_map(|position| list.entry(*position));
+    entries.map(|entry| GOSSIP_BYTES + entry.bytes()).sum()
 }

@@ -368,7 +368,7 @@ impl MessageList {
 
     /// The lowest number of an origin that is held, not too old for a comparison, and published
     /// after the time `from`.
-    pub(super) fn lowest_compared(&self, index: usize, from: Time) -> Option<u64> {
+    pub(crate) fn lowest_after(&self, tag: &Tag, from: Time) -> Option<u64> {
         let compared = |short_position: &u32| {
             let message = self.entry(self.log.full_position(*short_position))?;
             let is_compared = message.published() >= message.origin.compared_from
@@ -377,7 +377,7 @@ impl MessageList {
         };
 
         // Higher numbers were published later, so a binary search finds the first one.
-        let held = &self.origin(index)?.held;
+        let held = &self.origin_of(tag)?.held;
         let place = held.partition_point(|short_position| compared(short_position).is_none());
         Some(compared(held.get(place)?)?.number())
     }
@@ -1054,6 +1054,23 @@ impl MessageList {
     /// messages from before that time may still be missing.
     pub(super) fn cutoff_with_quotas(&self) -> Option<Time> {
         self.cutoff.max(self.quota_cutoff)
+    }
+
+    /// Log positions of an origin's held messages with these numbers.
+    pub(super) fn positions_of(&self, tag: &Tag, runs: &Runs) -> impl Iterator<Item = u64> {
+        let index = self.by_tag(tag).unwrap_or(usize::MAX);
+        runs.iter().flat_map(move |(first, many)| self.positions_in(index, *first, *many))
+    }
+
+    /// The first number from `number` on that is not that of a held, unordered message.
+    pub(crate) fn skip_unordered(&self, tag: &Tag, mut number: u64) -> u64 {
+        let Some(origin) = self.origin_of(tag) else {
+            return number;
+        };
+        while origin.unordered.contains(&number) {
+            number += 1;
+        }
+        number
     }
 }
 

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use super::link::Link;
+use super::list::MessageList;
 use super::origins::{Amount, rate_cost};
 use super::owed::{Debt, MAX_OFFERED, NextBatch, fits_offer, is_batch};
 use super::plumtree::Plumtree;
@@ -145,7 +146,7 @@ impl Plumtree {
         }
         // If nothing of this origin is owed any more, the next origin has its turn.
         let Some(batch) = self.next_batch(turn, conn, tag, room) else { return true };
-        let positions = self.positions_of(&tag, &batch.runs);
+        let positions = offered_positions(&self.list, &tag, &batch.runs);
         let Some(link) = self.links.get(&conn) else { return false };
 
         // Three cases need an offer. Owed messages were dropped here, which only an offer can
@@ -166,7 +167,7 @@ impl Plumtree {
         // publisher's messages per second, whatever their size. So after a batch of small ones, the
         // next batch waits for the time that this one costs there.
         let pause = if !link.takes_long_offers && is_small {
-            rate_cost(positions.len() as u32, self.count_checks(&positions))
+            rate_cost(positions.len() as u32, count_checks(&self.list, &positions))
         } else {
             Duration::ZERO
         };
@@ -180,20 +181,6 @@ impl Plumtree {
             link.owed.pause(&tag, now + pause);
         }
         sent > 0
-    }
-
-    /// Number of signatures that the receiver of these messages checks. A burst counts once, with
-    /// its first message.
-    fn count_checks(&self, positions: &[u64]) -> u32 {
-        let messages = positions.iter().filter_map(|position| self.list.entry(*position));
-        let checked = messages.filter(|held| {
-            held.is_signed()
-                && held
-                    .origin
-                    .burst_at(held.number())
-                    .is_none_or(|burst| burst.first == held.number())
-        });
-        checked.count() as u32
     }
 
     /// Makes the next offer over a link. Origins of which nothing is owed any more are skipped.
@@ -336,8 +323,8 @@ impl Plumtree {
         }
         uplink.set_intake(turn.now, conn, *intake);
 
-        let mut wanted_positions = self.positions_of(tag, wanted);
-        let declined_positions = self.positions_of(tag, declined);
+        let mut wanted_positions = offered_positions(&self.list, tag, wanted);
+        let declined_positions = offered_positions(&self.list, tag, declined);
         let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
 
         // The neighbour has the declined messages, or gets them elsewhere.
@@ -374,14 +361,6 @@ impl Plumtree {
         }
         Ok(())
     }
-
-    /// Log positions of the held messages with these numbers.
-    pub(super) fn positions_of(&self, tag: &Tag, runs: &Runs) -> Vec<u64> {
-        let Some(index) = self.list.by_tag(tag) else { return Vec::new() };
-        let positions =
-            runs.iter().flat_map(|(first, many)| self.list.positions_in(index, *first, *many));
-        positions.take(2 * MAX_OFFERED).collect()
-    }
 }
 
 /// A sum over the numbers from which messages are kept for a link. It shows an assertion whether
@@ -389,4 +368,20 @@ impl Plumtree {
 fn checksum_of_kept(link: &Link) -> u64 {
     let kept = link.owed.origins().values().filter_map(|range| range.kept_from);
     kept.fold(0, u64::wrapping_add)
+}
+
+/// Log positions of the held messages that an offer or its answer names.
+pub(super) fn offered_positions(list: &MessageList, tag: &Tag, runs: &Runs) -> Vec<u64> {
+    list.positions_of(tag, runs).take(2 * MAX_OFFERED).collect()
+}
+
+/// Number of signatures that the receiver of these messages checks. A burst counts once, with
+/// its first message.
+fn count_checks(list: &MessageList, positions: &[u64]) -> u32 {
+    let messages = positions.iter().filter_map(|position| list.entry(*position));
+    let checked = messages.filter(|held| {
+        held.is_signed()
+            && held.origin.burst_at(held.number()).is_none_or(|burst| burst.first == held.number())
+    });
+    checked.count() as u32
 }

@@ -150,7 +150,7 @@ impl PeerMachine {
             // state instead.
             Custody::Question { .. } if self.cx.own.is_stopping() => self.send_state(vec![conn]),
             Custody::Question { serial, messages } => {
-                let lacking = self.gossip.lacking_of(&messages)?;
+                let lacking = self.gossip.list().lacking_of(&messages)?;
                 self.replica.announce_to(&mut self.cx.turn(), conn);
                 self.cx.turn().send(conn, Custody::Answer { serial, lacking });
             }

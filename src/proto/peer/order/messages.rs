@@ -283,7 +283,7 @@ impl DeliveryOrder {
         // reached it late. The subscribers would then silently skip new messages. So the number is
         // lowered to that of the first new message that is here.
         let lowest_new_here =
-            self.new.since.and_then(|since| sources.gossip.lowest_after(&tag, since));
+            self.new.since.and_then(|since| sources.gossip.list().lowest_after(&tag, since));
         let number = number.min(lowest_new_here.unwrap_or(u64::MAX));
 
         // A full table keeps only the publishers whose old messages are still awaited, because only
@@ -314,7 +314,7 @@ impl DeliveryOrder {
             // New messages keep their order among each other, so only the next one may go ahead.
             // Unordered messages never wait, so their numbers are skipped.
             let least = end.first_new.max(end.passed).max(self.sequences.next(&tag).unwrap_or(0));
-            let number = sources.gossip.skip_unordered(&tag, least);
+            let number = sources.gossip.list().skip_unordered(&tag, least);
             let places =
                 PlaceInQueue { number, arrival: 0 }..=PlaceInQueue { number, arrival: u64::MAX };
             let place = queue.waiting.range(places).next().map(|(place, _)| *place);

@@ -68,7 +68,7 @@ impl Sequences {
             if let Some(next) = sequence.next {
                 // The start is known. Unordered messages are delivered at once, so their numbers
                 // are skipped.
-                sequence.next = Some(gossip.skip_unordered(&tag, next));
+                sequence.next = Some(gossip.list().skip_unordered(&tag, next));
                 // A neighbour may have earlier messages than the one that was asked. The start then
                 // moves back, unless a message was delivered already.
                 if number < next {
@@ -163,7 +163,7 @@ impl Sequences {
         if let Some(sequence) = self.origins.get_mut(&tag)
             && !sequence.has_delivered
         {
-            sequence.next = Some(gossip.skip_unordered(&tag, number.min(sequence.lowest)));
+            sequence.next = Some(gossip.list().skip_unordered(&tag, number.min(sequence.lowest)));
             self.answer_askers(cx, gossip, tag);
         }
     }
@@ -173,7 +173,7 @@ impl Sequences {
         let tag = message.tag;
         let after = message.gossip.number.saturating_add(1);
         let sequence = self.origins.entry(tag).or_default();
-        sequence.next = sequence.next.max(Some(gossip.skip_unordered(&tag, after)));
+        sequence.next = sequence.next.max(Some(gossip.list().skip_unordered(&tag, after)));
         sequence.has_delivered = true;
 
         if !sequence.askers.is_empty() {
