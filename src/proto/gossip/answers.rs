@@ -8,7 +8,8 @@
 //! A *fetch* is the transfer of the messages that one answer has requested.
 
 use super::MAX_PAYLOAD;
-use super::list::{cost_of, share_of};
+use super::link::Link;
+use super::list::{MessageList, cost_of, share_of};
 use super::missing::RECHECK;
 use super::offers::offered_positions;
 use super::owed::{MAX_OFFERED, fits_offer};
@@ -33,7 +34,7 @@ impl Plumtree {
         conn: Conn,
         signal: Signal,
     ) -> Result<(), Breach> {
-        if !self.links.contains_key(&conn) {
+        if self.links.get(conn).is_none() {
             return Ok(());
         }
         // Any signal shows that the neighbour understands signals, and so takes offers.
@@ -87,8 +88,11 @@ impl Plumtree {
         // A receipt carries that request. One is sent at once, because the next mark may wait
         // behind many seconds of pushes. Its serial 0 confirms no mark.
         if begins_to_lag {
-            for (conn, _) in self.links.iter().filter(|(_, link)| link.takes_long_offers) {
-                turn.send(*conn, Signal::Receipt(0, self.intake(turn.now, downlink, *conn)));
+            for link in self.links.iter().filter(|link| link.takes_long_offers) {
+                turn.send(
+                    link.conn,
+                    Signal::Receipt(0, self.intake(turn.now, downlink, link.conn)),
+                );
             }
         }
     }
@@ -98,7 +102,7 @@ impl Plumtree {
     fn intake(&self, now: Time, downlink: &Downlink, conn: Conn) -> Intake {
         // Short offers would carry less over a long link than pushes, so the lag would never end.
         let lags =
-            downlink.is_lagging && self.links.get(&conn).is_some_and(|link| link.takes_long_offers);
+            downlink.is_lagging && self.links.get(conn).is_some_and(|link| link.takes_long_offers);
         let is_backlogged = lags || self.is_backlogged(now, conn);
         Intake { rate: downlink.rate().unwrap_or(0), is_backlogged }
     }
@@ -109,7 +113,7 @@ impl Plumtree {
             // The queues of the other links were paused, so that this batch of small messages is
             // passed on in one offer. It is whole now, so those pauses end `now`.
             if fetch.is_bulk {
-                for onward in self.links.values_mut().filter(|link| link.takes_long_offers) {
+                for onward in self.links.iter_mut().filter(|link| link.takes_long_offers) {
                     onward.owed.pause(&fetch.tag, now);
                 }
             }
@@ -137,7 +141,7 @@ impl Plumtree {
         // those below `held_from`, so they have to be requested from others.
         let held = offered_positions(&self.list, tag, runs);
         self.remove_announcer(now, conn, *tag, offer.held_from);
-        let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
+        let Some(link) = self.links.get_mut(conn) else { return Ok(()) };
         for position in held {
             link.known.set(position);
         }
@@ -183,7 +187,8 @@ impl Plumtree {
 
         // If this peer has all offered messages, it also declines the next ones that it has, which
         // saves further offers. The answer also reports how fast it can take payloads.
-        let declined = self.seen_beyond(conn, offer).unwrap_or_else(|| without(runs, &needed));
+        let beyond = self.links.get(conn).and_then(|link| seen_beyond(&self.list, link, offer));
+        let declined = beyond.unwrap_or_else(|| without(runs, &needed));
         let intake = self.intake(now, &flow.downlink, conn);
         turn.send(conn, Signal::Answer(Answer { tag: *tag, serial, intake, wanted, declined }));
         Ok(())
@@ -203,7 +208,7 @@ impl Plumtree {
         // An offer from another region is put off for a limited time, because the broadcast tree
         // may bring its messages anyway. `leaves_to_tree` starts and ends that wait. It is called
         // even if nothing is needed: the wait is then over, and has to be cleared.
-        let is_left_to_tree = self.leaves_to_tree(now, flow, conn, tag, needed);
+        let is_left_to_tree = self.links.leaves_to_tree(now, flow, conn, tag, needed);
 
         let Some((first, _)) = needed.first() else { return Runs::new() };
         self.list.note_offered(now, &tag, *first);
@@ -212,26 +217,6 @@ impl Plumtree {
             return Runs::new();
         }
         self.fetchable(now, flow, &tag, needed, cost)
-    }
-
-    /// The messages to decline if this peer has seen all offered ones, and the next ones too: one
-    /// run from the first offered number on, as far as an answer can name it. None otherwise.
-    ///
-    /// The neighbour is likely to owe the later ones too. A link that carries nothing has a small
-    /// window, so its offers alone would clear that debt more slowly than it grows. The neighbour
-    /// would then have no room for new messages.
-    fn seen_beyond(&self, conn: Conn, offer: &Offer) -> Option<Runs> {
-        let (first, _) = *offer.runs.first()?;
-        let (last_run, many) = *offer.runs.last()?;
-        let offered_span = last_run + many - first;
-
-        // Count the consecutive seen numbers from the first offered one on.
-        let most = (MAX_OFFERED as u64).min(u64::MAX - first);
-        let gap = self.list.seen(&offer.tag).gaps(first, most).next();
-        let seen = gap.map_or(most, |(first_unseen, _)| first_unseen - first);
-
-        let takes_long_offers = self.links.get(&conn)?.takes_long_offers;
-        (takes_long_offers && seen > offered_span).then(|| vec![(first, seen)])
     }
 
     /// The numbers of an origin that are on their way, over any link but `except`. The runs ascend,
@@ -301,4 +286,23 @@ fn new_fetch(serial: u64, since: Time, tag: Tag, runs: Runs, cost: usize) -> Fet
     let length_on_link = GOSSIP_BYTES + cost.saturating_sub(cost_of(0));
     let is_bulk = count > 1 && count * length_on_link >= LARGE;
     Fetch { serial, since, tag, runs, bytes: count * cost, is_bulk }
+}
+
+/// The messages to decline if this peer has seen all offered ones, and the next ones too: one
+/// run from the first offered number on, as far as an answer can name it. None otherwise.
+///
+/// The neighbour is likely to owe the later ones too. A link that carries nothing has a small
+/// window, so its offers alone would clear that debt more slowly than it grows. The neighbour
+/// would then have no room for new messages.
+fn seen_beyond(list: &MessageList, link: &Link, offer: &Offer) -> Option<Runs> {
+    let (first, _) = *offer.runs.first()?;
+    let (last_run, many) = *offer.runs.last()?;
+    let offered_span = last_run + many - first;
+
+    // Count the consecutive seen numbers from the first offered one on.
+    let most = (MAX_OFFERED as u64).min(u64::MAX - first);
+    let gap = list.seen(&offer.tag).gaps(first, most).next();
+    let seen = gap.map_or(most, |(first_unseen, _)| first_unseen - first);
+
+    (link.takes_long_offers && seen > offered_span).then(|| vec![(first, seen)])
 }

@@ -78,15 +78,10 @@ pub(crate) struct ReceivedDigest {
 }
 
 impl Plumtree {
-    /// Whether an answer from the other side is still missing.
-    pub(crate) fn is_sync_pending(&self, conn: Conn) -> bool {
-        self.links.get(&conn).is_some_and(|link| link.comparison.has_pending())
-    }
-
     /// Begins a round with the peer at the other end. With `all`, it also compares messages that
     /// gossip is still spreading.
     pub(crate) fn begin_sync(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, all: bool) {
-        if let Some(link) = self.links.get_mut(&conn) {
+        if let Some(link) = self.links.get_mut(conn) {
             link.comparison.consecutive_rounds = 0;
         }
 
@@ -98,7 +93,7 @@ impl Plumtree {
 
     /// Begins a round whatever the budget of comparisons is.
     pub(super) fn next_round(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, all: bool) {
-        if let Some(link) = self.links.get_mut(&conn) {
+        if let Some(link) = self.links.get_mut(conn) {
             link.comparison.confirmations = 0;
         }
         self.counters.sync.rounds += 1;
@@ -121,8 +116,8 @@ impl Plumtree {
             return;
         }
 
-        let Some(link) = self.links.get_mut(&conn) else { return };
-        let is_busy = uplink.is_congested(conn) || self.owing.contains(&conn);
+        let is_busy = uplink.is_congested(conn) || self.links.is_owing(conn);
+        let Some(link) = self.links.get_mut(conn) else { return };
         if is_busy || link.comparison.confirmations >= MAX_CONFIRMATIONS {
             return;
         }
@@ -146,7 +141,7 @@ impl Plumtree {
         // The digest is an open question until its answer names `round`. A match will show that the
         // other side has the messages before `digested_before`.
         let start = self.list.first_position();
-        let Some(link) = self.links.get_mut(&conn) else { return };
+        let Some(link) = self.links.get_mut(conn) else { return };
         let round = link.comparison.ask(turn.now, start);
         link.comparison.last_digest = round;
         link.comparison.digested_before = self.list.settled_before();
@@ -167,7 +162,7 @@ impl Plumtree {
 
     /// Ends a round: the other side holds the same messages.
     pub(crate) fn on_sync_matched(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, to: u64) {
-        let Some(link) = self.links.get_mut(&conn) else { return };
+        let Some(link) = self.links.get_mut(conn) else { return };
         if link.comparison.take_answered(to).is_none() {
             return;
         }
@@ -200,7 +195,7 @@ impl Plumtree {
         // Bring the index of compared messages up to date. It has to cover the same ones as the
         // other side's digest, which includes the very newest messages only if `fresh` is set.
         self.list.settle(turn.now, fresh);
-        let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
+        let Some(link) = self.links.get_mut(conn) else { return Ok(()) };
         link.comparison.bytes += DIGEST_BYTES;
         self.counters.sync.bytes += DIGEST_BYTES;
 
@@ -244,7 +239,7 @@ impl Plumtree {
     /// messages. If the step needs an answer, a timer sends a new digest in case none comes.
     fn send_step(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, mut ranges: Ranges) {
         let start = self.list.first_position();
-        let Some(link) = self.links.get_mut(&conn) else { return };
+        let Some(link) = self.links.get_mut(conn) else { return };
         if ranges.parts.is_question() {
             ranges.round = link.comparison.ask(turn.now, start);
             self.timers.set(PlumtreeTimer::Confirm(conn), turn.now + CONFIRM_AFTER);
@@ -285,7 +280,7 @@ impl Plumtree {
         }
 
         // A step that answers no open question is ignored.
-        let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
+        let Some(link) = self.links.get_mut(conn) else { return Ok(()) };
         let Some(question) = link.comparison.take_answered(ranges.to) else { return Ok(()) };
         self.timers.cancel(&PlumtreeTimer::Confirm(conn));
 
@@ -313,7 +308,7 @@ impl Plumtree {
             self.send_messages(turn, uplink, conn, &lacking, true)
         };
         self.counters.sync.sent += sent as u64;
-        if let Some(link) = self.links.get_mut(&conn) {
+        if let Some(link) = self.links.get_mut(conn) {
             link.comparison.sent += sent as u64;
             // The ranges that were left out are compared once the offers are served.
             link.owed.resumes_sync |= is_offered && cut;
@@ -338,7 +333,7 @@ impl Plumtree {
     /// Returns the messages that the other side lacks, and the reply. The messages that are found
     /// on both sides are recorded, so that they are not sent or announced to it.
     fn compare_step(&mut self, now: Time, conn: Conn, ranges: &Ranges) -> Findings {
-        let Some(link) = self.links.get_mut(&conn) else { return Findings::default() };
+        let Some(link) = self.links.get_mut(conn) else { return Findings::default() };
         let bytes = wire_bytes(&ranges.parts);
         link.comparison.bytes += bytes;
         self.counters.sync.bytes += bytes;
@@ -386,15 +381,15 @@ impl Plumtree {
         let entries = lacking.iter().filter_map(|position| self.list.entry(*position));
         let bytes: usize = entries.map(|entry| entry.bytes()).sum();
         let is_much = bytes >= LARGE || lacking.len() > MAX_OFFERED_EARLIER;
-        let would_pass_owed = !lacking.is_empty() && self.owing.contains(&conn);
+        let would_pass_owed = !lacking.is_empty() && self.links.is_owing(conn);
         let was_sent =
-            |position: &u64| self.links.get(&conn).is_some_and(|link| link.sent.get(*position));
+            |position: &u64| self.links.get(conn).is_some_and(|link| link.sent.get(*position));
         is_much || would_pass_owed || lacking.iter().any(was_sent)
     }
 
     /// Counts a round that would follow the last one at once. Returns whether it may begin.
     fn count_consecutive_round(&mut self, conn: Conn) -> bool {
-        let Some(link) = self.links.get_mut(&conn) else { return false };
+        let Some(link) = self.links.get_mut(conn) else { return false };
         let rounds = &mut link.comparison.consecutive_rounds;
         *rounds = rounds.saturating_add(1);
         *rounds <= MAX_CONSECUTIVE_ROUNDS
@@ -415,7 +410,7 @@ impl Plumtree {
         question: &PendingQuestion,
         max_age: Option<Duration>,
     ) -> Vec<u64> {
-        let Some(link) = self.links.get(&conn) else { return Vec::new() };
+        let Some(link) = self.links.get(conn) else { return Vec::new() };
 
         // Leave out the messages that the other side would refuse for their age, or has just
         // declined. Those near the age limit of comparisons may only seem to be lacking.
@@ -463,7 +458,7 @@ impl Plumtree {
     /// that wait for offers have had the uplink, and time to pass it on.
     fn is_withheld(&self, now: Time, link: &Link, entry: &HeldMessage<'_>) -> bool {
         is_large_for_guest(link, entry)
-            && (self.owes_any() || now.since(entry.received()) <= SETTLE_TIME)
+            && (self.links.owes_any() || now.since(entry.received()) <= SETTLE_TIME)
     }
 
     /// For each origin, the lowest number among the unsent, ordered messages of `lacking` that are
@@ -557,7 +552,7 @@ impl Plumtree {
     /// one.
     fn log_comparison(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
         let bytes_of_all_ids = self.list.index().len() as u64 * ID_BYTES;
-        let Some(link) = self.links.get_mut(&conn) else { return };
+        let Some(link) = self.links.get_mut(conn) else { return };
         let comparison = &mut link.comparison;
         let bytes = std::mem::take(&mut comparison.bytes);
         let saved = bytes_of_all_ids.saturating_sub(bytes);

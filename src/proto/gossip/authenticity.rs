@@ -71,7 +71,7 @@ impl<F: Fn(&Addr, Incarnation) -> bool> KnownMembers for F {
 
 /// This peer as the origin of messages.
 #[derive(Debug)]
-pub(super) struct Author {
+pub(crate) struct Author {
     me: Addr,
     incarnation: Incarnation,
     tag: Tag,

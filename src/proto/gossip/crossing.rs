@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::link::Awaited;
+use super::link::{Awaited, Links};
 use super::plumtree::Plumtree;
 use crate::proto::base::time::Time;
 use crate::proto::flow::{Flow, PATIENCE};
@@ -24,23 +24,24 @@ const MAX_AWAITED: usize = 256;
 impl Plumtree {
     /// Requests streams over the far links of the tree, and ends the others.
     pub(super) fn update_streams(&mut self, turn: &mut PeerTurn<'_>, flow: &mut Flow) {
-        for (conn, link) in &self.links {
-            let is_of_tree = link.edge.eager || self.tree.parent == Some(*conn);
-            let wants_stream = is_of_tree && flow.uplink.is_far(*conn);
-            let has_changed = flow.downlink.set_stream(*conn, wants_stream);
+        for link in self.links.iter() {
+            let is_of_tree = link.edge.eager || self.tree.parent == Some(link.conn);
+            let wants_stream = is_of_tree && flow.uplink.is_far(link.conn);
+            let has_changed = flow.downlink.set_stream(link.conn, wants_stream);
             if has_changed {
-                turn.send(*conn, Signal::Stream(wants_stream));
+                turn.send(link.conn, Signal::Stream(wants_stream));
             }
         }
     }
+}
 
+impl Links {
     /// How long offers over a link are deferred in favour of the tree. None if they are not.
     pub(crate) fn patience(&self, flow: &Flow, conn: Conn) -> Option<Duration> {
         if !flow.uplink.is_far(conn) {
             return None;
         }
-        let is_of_tree =
-            flow.downlink.link(conn)?.is_stream || self.links.get(&conn)?.edge.wants_push;
+        let is_of_tree = flow.downlink.link(conn)?.is_stream || self.get(conn)?.edge.wants_push;
         if is_of_tree {
             return None;
         }
@@ -60,7 +61,7 @@ impl Plumtree {
         wanted: &Runs,
     ) -> bool {
         let patience = self.patience(flow, conn);
-        let Some(link) = self.links.get_mut(&conn) else { return false };
+        let Some(link) = self.get_mut(conn) else { return false };
         let awaited = &mut link.awaited;
 
         // `patience` is None for a near link or a link of the tree, whose offers are not deferred.

@@ -7,7 +7,6 @@ use super::delivered::{Arrival, Deliveries};
 use super::plumtree::Plumtree;
 use crate::proto::base::time::Time;
 use crate::proto::flow::Flow;
-use crate::proto::machine::Conn;
 use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::delivery::{Audience, Delivered, Delivery, Incomplete};
 use crate::proto::machine::event::Event;
@@ -75,22 +74,5 @@ impl Plumtree {
     /// Whether a neighbour has dropped a missing message, and no other one is sending it.
     pub(crate) fn is_gone(&self, now: Time, flow: &Flow, tag: Tag, number: u64) -> bool {
         number < self.missed.dropped_below(&tag) && !self.is_coming(now, flow, tag, number)
-    }
-
-    /// The lowest number of an origin that a neighbour has to expect. If the link is older than
-    /// message 1, that is 1 although a flood may have dropped it here: the neighbour may be
-    /// fetching it elsewhere. Otherwise it is the lowest one that a comparison brings.
-    pub(crate) fn start_for(&self, now: Time, conn: Conn, tag: &Tag) -> Option<u64> {
-        let link = self.links.get(&conn);
-        if let Some(link) = link
-            && !link.guest
-            && let Some(began) = self.list.origin_of(tag).and_then(|origin| origin.began)
-            && link.since <= began
-        {
-            return Some(1);
-        }
-
-        let history = link.map_or(self.history, |link| link.history);
-        self.list.lowest_after(tag, now.saturating_sub(history))
     }
 }

@@ -60,7 +60,7 @@ impl Plumtree {
     /// What a link shows about the messages of its neighbour. Links deliver in order, so the
     /// answers to a ping and to all marks confirm what was sent before.
     pub(super) fn evidence(&self, flow: &Flow, conn: Conn) -> Option<Evidence> {
-        let link = self.links.get(&conn)?;
+        let link = self.links.get(conn)?;
         Some(Evidence {
             peer: link.peer,
             known: link.known.clone(),
@@ -71,7 +71,7 @@ impl Plumtree {
                 flow.downlink.link(conn)?.answered_ping
             },
             // With a short history, equal digests show nothing about older messages.
-            synced_before: if link.history < MAX_AGE { 0 } else { link.backpressure.synced_before },
+            synced_before: if link.history < MAX_AGE { 0 } else { link.synced_before },
         })
     }
 
@@ -139,7 +139,7 @@ impl Plumtree {
     ) -> Result<(), Breach> {
         check(lacking)?;
         let Some(evidence) = self.evidence(flow, conn) else { return Ok(()) };
-        let checks_signatures = self.links.get(&conn).is_some_and(|link| link.is_checked);
+        let checks_signatures = self.links.get(conn).is_some_and(|link| link.is_checked);
 
         // The stop does not wait for messages that the neighbour will never take: `evidence` shows
         // that they have reached it, but it cannot verify their origin.
@@ -182,7 +182,7 @@ impl Plumtree {
             // A neighbour that was only announced a message of another member has other sources.
             let entry = plumtree.list.entry(position);
             let is_own = entry.is_some_and(|entry| entry.origin.tag == plumtree.author.tag());
-            let is_owed = plumtree.links.get(&conn).is_some_and(|link| link.owes(position));
+            let is_owed = plumtree.links.get(conn).is_some_and(|link| link.owes(position));
             let depends_on_this_peer = is_own || is_owed || evidence.sent.get(position);
             depends_on_this_peer && !plumtree.is_shown_by(&evidence, position)
         });
@@ -199,7 +199,7 @@ impl Plumtree {
         lacks: impl Fn(&Self, u64) -> bool,
     ) {
         let open: Vec<u64> = self.open().filter(|position| lacks(self, *position)).collect();
-        let Some(link) = self.links.get(&conn) else { return };
+        let Some(link) = self.links.get(conn) else { return };
 
         // Messages that were sent or are owed already are on their way.
         let due = open

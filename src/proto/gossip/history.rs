@@ -11,11 +11,13 @@ use std::time::Duration;
 use super::MAX_AGE;
 use super::custody::Evidence;
 use super::delivered::Undelivered;
-use super::list::HeldMessage;
+use super::link::Links;
+use super::list::{HeldMessage, MessageList};
 use super::missed::MAX_UNKNOWN_ORIGINS;
 use super::plumtree::Plumtree;
 use super::room::FIRST_COMPARISON;
 use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::time::Time;
 use crate::proto::flow::Flow;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
@@ -27,7 +29,7 @@ use crate::proto::message::signal::Signal;
 /// requested.
 const KEPT_LONGER: Duration = Duration::from_secs(30);
 
-impl Plumtree {
+impl Links {
     /// Sends the history over a new link, unless it has the full length.
     pub(crate) fn send_history(&self, turn: &mut PeerTurn<'_>, conn: Conn) {
         if self.history < MAX_AGE {
@@ -35,32 +37,35 @@ impl Plumtree {
         }
     }
 
-    /// Handles the history of the other side of a link.
-    pub(crate) fn on_history(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, history: Duration) {
-        let Some(link) = self.links.get_mut(&conn) else { return };
-
-        // Only the first shorter one counts, because each costs a walk through the list.
-        if link.history == self.history && history < self.history {
-            link.history = history;
-            self.send_evicted(turn, conn);
-        }
-    }
-
     /// The neighbour with the longest history, if that is longer than the one of this link.
-    pub(crate) fn link_with_longer_history(&self, conn: Conn) -> Option<Conn> {
-        let history = self.links.get(&conn)?.history;
-        let longer = self.links.iter().filter(|(_, link)| !link.guest && link.history > history);
-        longer.max_by_key(|(_, link)| link.history).map(|(conn, _)| *conn)
+    pub(crate) fn with_longer_history(&self, conn: Conn) -> Option<Conn> {
+        let history = self.get(conn)?.history;
+        let longer = self.neighbours().filter(|link| link.history > history);
+        longer.max_by_key(|link| link.history).map(|link| link.conn)
     }
 
     /// Sends a new neighbour notices of the messages that it cannot get from this peer.
-    pub(crate) fn send_evicted(&self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        let Some(link) = self.links.get(&conn).filter(|link| !link.guest) else { return };
+    pub(crate) fn send_evicted(&self, turn: &mut PeerTurn<'_>, list: &MessageList, conn: Conn) {
+        let Some(link) = self.get(conn).filter(|link| !link.guest) else { return };
         // Messages that leave the history before the first comparison are not sent.
         let from = (link.history < MAX_AGE)
             .then(|| turn.now.saturating_sub(link.history) + FIRST_COMPARISON);
-        for evicted in self.list.evicted(turn.now, from).take(MAX_UNKNOWN_ORIGINS) {
+        for evicted in list.evicted(turn.now, from).take(MAX_UNKNOWN_ORIGINS) {
             turn.send(conn, Signal::Evicted(evicted));
+        }
+    }
+}
+
+impl Plumtree {
+    /// Handles the history of the other side of a link.
+    pub(crate) fn on_history(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, history: Duration) {
+        let own = self.links.history;
+        let Some(link) = self.links.get_mut(conn) else { return };
+
+        // Only the first shorter one counts, because each costs a walk through the list.
+        if link.history == own && history < own {
+            link.history = history;
+            self.links.send_evicted(turn, &self.list, conn);
         }
     }
 
@@ -68,7 +73,7 @@ impl Plumtree {
     /// keep them, unless they are still needed. It runs regularly. With the full history it has
     /// nothing to do, because the list drops messages at `MAX_AGE` itself.
     pub(super) fn trim_history(&mut self, turn: &PeerTurn<'_>, flow: &Flow) {
-        if self.history >= MAX_AGE {
+        if self.links.history >= MAX_AGE {
             return;
         }
 
@@ -77,9 +82,9 @@ impl Plumtree {
         let undelivered_then =
             std::mem::replace(&mut self.undelivered_at_trim, self.undelivered.clone());
         let neighbours: Vec<Evidence> =
-            self.links.keys().filter_map(|conn| self.evidence(flow, *conn)).collect();
+            self.links.iter().filter_map(|link| self.evidence(flow, link.conn)).collect();
 
-        let before = turn.now.saturating_sub(self.history + KEPT_LONGER);
+        let before = turn.now.saturating_sub(self.links.history + KEPT_LONGER);
         let old = self.list.iter().take_while(|(_, message)| message.received() < before);
         let unneeded = old.filter(|(position, message)| {
             !self.is_still_needed(*position, message, &neighbours, &undelivered_then)
@@ -114,6 +119,23 @@ impl Plumtree {
         let mut waiting =
             [undelivered_then.get(&tag), self.undelivered.get(&tag)].into_iter().flatten();
         waiting.any(|waiting| message.number() >= waiting.first)
-            || self.links.values().any(|link| link.owes(position))
+            || self.links.iter().any(|link| link.owes(position))
+    }
+
+    /// The lowest number of an origin that a neighbour has to expect. If the link is older than
+    /// message 1, that is 1 although a flood may have dropped it here: the neighbour may be
+    /// fetching it elsewhere. Otherwise it is the lowest one that a comparison brings.
+    pub(crate) fn start_for(&self, now: Time, conn: Conn, tag: &Tag) -> Option<u64> {
+        let link = self.links.get(conn);
+        if let Some(link) = link
+            && !link.guest
+            && let Some(began) = self.list.origin_of(tag).and_then(|origin| origin.began)
+            && link.since <= began
+        {
+            return Some(1);
+        }
+
+        let history = link.map_or(self.links.history, |link| link.history);
+        self.list.lowest_after(tag, now.saturating_sub(history))
     }
 }

@@ -4,6 +4,7 @@
 //! An announcement names messages by their origin and runs of numbers. Many announcements share one
 //! frame, so they stay far smaller than the messages. A message is never sent twice over a link.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use super::link::Link;
@@ -12,7 +13,7 @@ use super::owed::{Debt, MAX_OFFERED};
 use super::plumtree::{Plumtree, PlumtreeTimer};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::limits::Limit;
-use crate::proto::base::runs::{count_of, gather, is_sane, lowest, without};
+use crate::proto::base::runs::{count_of, is_sane, lowest, without};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::flow::outflow::Mode;
@@ -63,15 +64,14 @@ impl Plumtree {
         // The wait for a push allows for the round trips of the announcer, and of the links over
         // which messages are pushed. Other links do not count: they bring no push, and one that has
         // always been overloaded would look far away.
-        let wait_for_push = self.graft_delay(flow, |other, link| {
-            other == conn || link.edge.wants_push || link.edge.eager
-        });
+        let is_source = |link: &&Link| link.conn == conn || link.edge.wants_push || link.edge.eager;
+        let wait_for_push = graft_delay(flow, self.links.iter().filter(is_source));
 
         // A few bytes can name thousands of messages, so the lookups for one frame are limited.
         let mut unscanned = MAX_SCANNED;
         for (tag, runs) in have {
             // The announced messages that this peer holds need not be sent to the announcer.
-            let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
+            let Some(link) = self.links.get_mut(conn) else { return Ok(()) };
             for position in self.list.positions_of(&tag, &runs).take(unscanned) {
                 link.known.set(position);
                 unscanned -= 1;
@@ -103,7 +103,7 @@ impl Plumtree {
 
         let fits = self.missing.add(conn, tag, runs, turn.now + delay);
         if !fits {
-            turn.over_limit(Limit::Announced, self.links.get(&conn).map(|link| link.peer));
+            turn.over_limit(Limit::Announced, self.links.get(conn).map(|link| link.peer));
         }
 
         // One timer serves all missing messages of an origin.
@@ -115,13 +115,7 @@ impl Plumtree {
 
     /// Requests the messages with these numbers from one neighbour after another. They have not
     /// arrived, and the delivery of a later one waits for them.
-    pub(crate) fn request_gap(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        uplink: &Uplink,
-        tag: Tag,
-        numbers: std::ops::Range<u64>,
-    ) {
+    pub(crate) fn request_gap(&mut self, turn: &mut PeerTurn<'_>, tag: Tag, numbers: Range<u64>) {
         // A request is of no use for messages that are gone. A neighbour holds at most the latest
         // `MAX_MESSAGES_OF_PEER` of a publisher, and may have reported that it has dropped more.
         let within_quota = numbers.end.saturating_sub(MAX_MESSAGES_OF_PEER as u64);
@@ -132,7 +126,7 @@ impl Plumtree {
         // Announced messages will be requested from their announcers. Any neighbour may have the
         // others, so each is recorded as a source of them.
         let unannounced = self.missing.named(&tag).fold(gap, |gap, named| without(&gap, named));
-        for conn in self.paths(turn.now, uplink).all {
+        for conn in self.links.neighbours().map(|link| link.conn).collect::<Vec<_>>() {
             self.add_source(turn, conn, tag, unannounced.clone(), Duration::ZERO);
         }
     }
@@ -154,19 +148,6 @@ impl Plumtree {
         first_gaps.map(|(first, _)| first).min()
     }
 
-    /// The wait for a message that is expected over one of the links that are `chosen`. It is a few
-    /// round trips of the slowest link. But a round trip counts only as far as the distance of the
-    /// chosen links explains it, so that a neighbour that limps does not lengthen the wait.
-    fn graft_delay(&self, flow: &Flow, chosen: impl Fn(Conn, &Link) -> bool) -> Duration {
-        let links = self.links.iter().filter(|(conn, link)| chosen(**conn, link));
-        let distance = links.map(|(conn, _)| flow.uplink.distance(*conn)).max().unwrap_or_default();
-
-        let slowest = flow.downlink.slowest_round_trip().unwrap_or(FIRST_ROUND_TRIP);
-        let slowest = slowest.min(flow.downlink.healthy_round_trip(distance));
-        let delay = slowest.saturating_mul(GRAFT_ROUND_TRIPS);
-        delay.clamp(MIN_GRAFT_DELAY, MAX_GRAFT_DELAY)
-    }
-
     /// Requests the announced messages of these origins that have not arrived in time. If the
     /// parent in the tree is silent, one announcer is also asked to push in its place for a while.
     pub(super) fn request_missing(
@@ -176,7 +157,7 @@ impl Plumtree {
         tags: Vec<Tag>,
     ) {
         let now = turn.now;
-        let delay = self.graft_delay(flow, |_, _| true);
+        let delay = graft_delay(flow, self.links.iter());
 
         // The requests of all origins are grouped by link, so that they share frames.
         let mut wants: SortedMap<Conn, Vec<(Tag, Runs)>> = SortedMap::new();
@@ -198,7 +179,7 @@ impl Plumtree {
             // One stand-in is enough. Each further one would push one more copy.
             if is_parent_silent
                 && !self.has_stand_in(now)
-                && let Some(link) = self.links.get_mut(&conn)
+                && let Some(link) = self.links.get_mut(conn)
             {
                 link.edge.grafted_until = Some(now + GRAFTED_FOR);
             }
@@ -209,7 +190,7 @@ impl Plumtree {
     /// Whether some neighbour pushes in place of the parent, and has more than half of its time
     /// left.
     fn has_stand_in(&self, now: Time) -> bool {
-        self.links.values().any(|link| link.edge.grafted_until > Some(now + GRAFTED_FOR / 2))
+        self.links.iter().any(|link| link.edge.grafted_until > Some(now + GRAFTED_FOR / 2))
     }
 
     /// Chooses the missing messages of an origin that are requested now, and the link for each.
@@ -282,7 +263,7 @@ impl Plumtree {
             return Err(Breach);
         }
 
-        let link = self.links.get(&conn);
+        let link = self.links.get(conn);
         let mut positions = Vec::new();
         let mut has_to_wait = false;
         for (tag, runs) in want {
@@ -376,7 +357,7 @@ impl Plumtree {
                 break;
             }
 
-            let Some(link) = self.links.get_mut(&conn) else { break };
+            let Some(link) = self.links.get_mut(conn) else { break };
             let Some(entry) = self.list.entry(*position) else { continue };
             if link.sent.get(*position) && !may_repeat {
                 continue;
@@ -388,32 +369,6 @@ impl Plumtree {
             self.send(turn, vec![conn], *position, entry.outgoing(turn.now));
         }
         sent
-    }
-
-    /// Sends the announcements queued for each link. One frame names the messages of each origin as
-    /// runs of numbers.
-    pub(super) fn send_announcements(&mut self, turn: &mut PeerTurn<'_>) {
-        for (conn, link) in &mut self.links {
-            // The neighbour needs no announcement of a message that it has got meanwhile.
-            let mut announce = std::mem::take(&mut link.announce);
-            announce.retain(|announcement| !link.known.get(announcement.position));
-
-            announce.sort_unstable();
-            let mut have = Vec::new();
-            for of_origin in announce.chunk_by(|one, other| one.origin == other.origin) {
-                let origin = of_origin.first().and_then(|first| self.list.origin(first.origin));
-                let Some(origin) = origin else { continue };
-                self.counters.announced += of_origin.len() as u64;
-                have.push((
-                    origin.tag,
-                    gather(of_origin.iter().map(|announcement| announcement.number)),
-                ));
-            }
-
-            if !have.is_empty() {
-                turn.send(*conn, Broadcast::Have(have));
-            }
-        }
     }
 }
 
@@ -435,4 +390,16 @@ fn within_bounds(named: &[(Tag, Runs)]) -> bool {
 fn length_on_link(list: &MessageList, positions: &[u64]) -> usize {
     let entries = positions.iter().filter_map(|position| list.entry(*position));
     entries.map(|entry| GOSSIP_BYTES + entry.bytes()).sum()
+}
+
+/// The wait for a message that is expected over one of these links. It is a few round trips of the
+/// slowest link of all. But a round trip counts only as far as the distance of these links explains
+/// it, so that a neighbour that limps does not lengthen the wait.
+fn graft_delay<'a>(flow: &Flow, links: impl Iterator<Item = &'a Link>) -> Duration {
+    let distance = links.map(|link| flow.uplink.distance(link.conn)).max().unwrap_or_default();
+
+    let slowest = flow.downlink.slowest_round_trip().unwrap_or(FIRST_ROUND_TRIP);
+    let slowest = slowest.min(flow.downlink.healthy_round_trip(distance));
+    let delay = slowest.saturating_mul(GRAFT_ROUND_TRIPS);
+    delay.clamp(MIN_GRAFT_DELAY, MAX_GRAFT_DELAY)
 }

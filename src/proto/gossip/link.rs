@@ -1,25 +1,46 @@
-//! The state of gossip over one link: what the other side has, and whether messages are pushed to
-//! it.
+//! The state of gossip over each link: what the other side has, whether messages are pushed to it,
+//! and what is queued for it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::MAX_AGE;
+use rand::RngExt;
+use rand::rngs::SmallRng;
+
+use super::list::MessageList;
 use super::origins::OriginState;
-use super::owed::{BatchSize, MAX_OFFERED, MAX_OFFERED_EARLIER, Owed};
+use super::owed::{BatchSize, Debt, MAX_OFFERED, MAX_OFFERED_EARLIER, Owed};
+use super::plumtree::{ANNOUNCE_INTERVAL, GossipTimers, PlumtreeTimer};
 use super::reconcile::Comparison;
+use super::room::watch_backlogs;
+use super::way::{NewMessage, Way};
+use super::{Counters, MAX_AGE};
 use crate::proto::base::address::Addr;
-use crate::proto::base::runs::BitWindow;
-use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::bound::Bound;
+use crate::proto::base::protocol_version::{Ability, ProtocolVersion};
+use crate::proto::base::runs::{BitWindow, gather};
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
-use crate::proto::flow::uplink::OfferRoom;
-use crate::proto::flow::{SILENCE, WINDOW};
-use crate::proto::message::Tag;
-use crate::proto::message::burst::Burst;
+use crate::proto::flow::uplink::{OfferRoom, Uplink};
+use crate::proto::flow::{MAX_DELAY, SILENCE, WINDOW};
+use crate::proto::machine::Conn;
+use crate::proto::machine::config::{Overlay, PeerConfig};
+use crate::proto::machine::turn::PeerTurn;
+use crate::proto::message::burst::{Burst, MAX_BURST};
+use crate::proto::message::{Breach, Broadcast, Tag};
+
+/// Number of announcements for one link after which all announcements are sent early.
+const ANNOUNCE_BATCH: usize = 4_096;
+
+/// Payload bytes of this peer's own messages that are still pushed over a congested link. Messages
+/// of other peers are only announced there, since the neighbour may get them elsewhere. The budget
+/// equals the queue's high-water mark, so it can at most double a slow reader's queue.
+pub(super) const OWN_PUSH_BUDGET: usize = 256 << 10;
 
 /// The state of gossip over one link.
 #[derive(Debug)]
 pub(super) struct Link {
+    pub conn: Conn,
     pub peer: Addr,
     /// Log positions of the messages that were sent over this link.
     pub sent: BitWindow,
@@ -41,8 +62,15 @@ pub(super) struct Link {
     /// Log positions of the messages queued for the next batched push over this link.
     pub gathered: Vec<u64>,
     /// Messages to announce.
-    pub announce: Vec<Announcement>,
-    pub backpressure: Backpressure,
+    announce: Vec<Announcement>,
+    /// Payload bytes of own messages that may still be pushed while the link is congested. It
+    /// limits pushes to a neighbour that reads slowly, and is of a release without offers.
+    own_push_budget: usize,
+    /// Log positions of the messages that were only announced because the link was congested.
+    withheld: BitWindow,
+    /// The other side had every message before this log position, according to the last matching
+    /// digest.
+    pub synced_before: u64,
     pub owed: Owed,
     /// The origins whose offers over this link are left to the tree.
     pub awaited: SortedMap<Tag, Awaited>,
@@ -59,7 +87,7 @@ pub(super) struct Link {
     pub takes_long_offers: bool,
     /// The time since which the other side is owed messages, and is much slower than the other
     /// neighbours.
-    pub slow_since: Option<Time>,
+    slow_since: Option<Time>,
     /// Whether the other side speaks protocol version 12, and so takes bursts and any rate.
     pub takes_bursts: bool,
     /// The last burst that was received. The messages that it lists are checked against it.
@@ -86,18 +114,6 @@ pub(super) struct Awaited {
     pub since: Time,
 }
 
-/// Limits pushes to a neighbour that reads slowly, and is of a release without offers.
-#[derive(Debug)]
-pub(super) struct Backpressure {
-    /// Payload bytes of own messages that may still be pushed while the link is congested.
-    pub own_push_budget: usize,
-    /// Log positions of the messages that were only announced because the link was congested.
-    pub withheld: BitWindow,
-    /// The other side had every message before this log position, according to the last matching
-    /// digest.
-    pub synced_before: u64,
-}
-
 impl Link {
     /// Whether this peer drops messages that the other side still needs, instead of waiting for it.
     /// A healthy neighbour may seem slow for a moment.
@@ -121,7 +137,7 @@ impl Link {
 
     /// Records that the other side has every message before this log position.
     pub fn mark_synced(&mut self, before: u64) {
-        self.backpressure.synced_before = self.backpressure.synced_before.max(before);
+        self.synced_before = self.synced_before.max(before);
     }
 
     /// Records that a message is sent over this link.
@@ -134,9 +150,9 @@ impl Link {
     /// Whether a message has to be announced and not pushed while the link is congested.
     /// Own messages are pushed until their budget is used.
     pub fn must_withhold(&mut self, is_own: bool, bytes: usize) -> bool {
-        let is_pushed = is_own && bytes <= self.backpressure.own_push_budget;
+        let is_pushed = is_own && bytes <= self.own_push_budget;
         if is_pushed {
-            self.backpressure.own_push_budget -= bytes;
+            self.own_push_budget -= bytes;
         }
         !is_pushed
     }
@@ -158,8 +174,8 @@ impl Link {
 
     /// Whether a message was not pushed, and the other side may still lack it.
     pub fn has_not_fetched(&self, position: u64) -> bool {
-        let is_withheld = self.backpressure.withheld.get(position) && !self.known.get(position);
-        (is_withheld || self.is_due(position)) && position >= self.backpressure.synced_before
+        let is_withheld = self.withheld.get(position) && !self.known.get(position);
+        (is_withheld || self.is_due(position)) && position >= self.synced_before
     }
 }
 
@@ -182,4 +198,342 @@ pub(super) struct Announcement {
     pub origin: usize,
     pub number: u64,
     pub position: u64,
+}
+
+/// The links of this peer, with the messages and announcements that are queued for them.
+#[derive(Debug)]
+pub(crate) struct Links {
+    by_conn: SortedMap<Conn, Link>,
+    /// Batching delay for pushes to neighbours other than the parent.
+    gather: Duration,
+    /// Batching delay for the next announcements: `ANNOUNCE_INTERVAL` with jitter.
+    announce_interval: Duration,
+    /// Whether every peer is linked to every other. Then each sends its own messages to all, and
+    /// none forwards.
+    is_full_mesh: bool,
+    /// The links to which messages are owed.
+    owing: SortedSet<Conn>,
+    /// This peer's own history, with which each link begins.
+    pub(super) history: Duration,
+}
+
+impl Links {
+    pub(super) fn new(config: &PeerConfig) -> Self {
+        Self {
+            by_conn: SortedMap::new(),
+            gather: config.broadcast.gather,
+            announce_interval: ANNOUNCE_INTERVAL,
+            is_full_mesh: config.topology.overlay == Overlay::Full,
+            owing: SortedSet::new(),
+            history: config.history,
+        }
+    }
+
+    /// Adds a new link to a neighbour, with its protocol version. It starts *eager*: both sides
+    /// push each message over it until the other one asks them to stop. So a small or new network
+    /// floods.
+    ///
+    /// `version` is None for a *guest*: a link that is open for one comparison of lists only.
+    /// Its `edge` starts eager too, but nothing is pushed over it: `choose_links` skips guests.
+    pub(crate) fn add(
+        &mut self,
+        now: Time,
+        list: &MessageList,
+        conn: Conn,
+        peer: Addr,
+        version: Option<ProtocolVersion>,
+    ) {
+        let has = |ability| version.is_some_and(|version| version.has(ability));
+
+        // The bitmaps of the link are indexed by log position, and begin at the oldest held
+        // message.
+        let start = list.first_position();
+        let link = Link {
+            conn,
+            peer,
+            sent: BitWindow::starting(start),
+            known: BitWindow::starting(start),
+            declined: BitWindow::starting(start),
+            since: now,
+            guest: version.is_none(),
+            history: self.history,
+            comparison: Comparison::default(),
+            edge: Edge { eager: true, wants_push: true, grafted_until: None },
+            gathered: Vec::new(),
+            announce: Vec::new(),
+            own_push_budget: 0,
+            withheld: BitWindow::starting(start),
+            synced_before: start,
+            owed: Owed::new(list),
+            awaited: SortedMap::new(),
+            forged: 0,
+            unprovable: 0,
+            // A release that can report whether it checks signatures is assumed to check until
+            // it reports otherwise. An unsigned message from it then counts as forged.
+            is_checked: has(Ability::ReportsNeeds),
+            takes_long_offers: has(Ability::TakesLongOffers),
+            slow_since: None,
+            takes_bursts: has(Ability::TakesBursts),
+            received_burst: None,
+            sent_burst: None,
+            shown: Shown::default(),
+        };
+        self.by_conn.insert(conn, link);
+    }
+
+    pub(super) fn remove(&mut self, conn: Conn) {
+        self.by_conn.remove(&conn);
+        self.owing.remove(&conn);
+    }
+
+    pub(super) fn get(&self, conn: Conn) -> Option<&Link> {
+        self.by_conn.get(&conn)
+    }
+
+    pub(super) fn get_mut(&mut self, conn: Conn) -> Option<&mut Link> {
+        self.by_conn.get_mut(&conn)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Link> {
+        self.by_conn.values()
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Link> {
+        self.by_conn.values_mut()
+    }
+
+    /// All links but the guests, which are open for one comparison only.
+    pub(super) fn neighbours(&self) -> impl Iterator<Item = &Link> {
+        self.iter().filter(|link| !link.guest)
+    }
+
+    /// The links to which messages are owed.
+    pub(super) fn owing(&self) -> impl Iterator<Item = &Link> {
+        self.owing.iter().filter_map(|conn| self.get(*conn))
+    }
+
+    pub(super) fn is_owing(&self, conn: Conn) -> bool {
+        self.owing.contains(&conn)
+    }
+
+    pub(crate) fn owes_any(&self) -> bool {
+        !self.owing.is_empty()
+    }
+
+    /// Sets whether a neighbour checks the messages that it forwards.
+    pub(crate) fn set_checked(&mut self, conn: Conn, is_checked: bool) {
+        if let Some(link) = self.by_conn.get_mut(&conn) {
+            link.is_checked = is_checked;
+        }
+    }
+
+    /// Sets the round trip that the status of a link shows.
+    pub(crate) fn show_round_trip(&mut self, conn: Conn, round_trip: Option<Duration>) {
+        if let Some(link) = self.by_conn.get_mut(&conn) {
+            link.shown.round_trip = round_trip;
+        }
+    }
+
+    /// Records that the queue of a link has filled up or emptied.
+    pub(crate) fn set_congested(&mut self, uplink: &mut Uplink, conn: Conn, congested: bool) {
+        if let Some(link) = self.by_conn.get_mut(&conn) {
+            uplink.set_congested(conn, congested);
+            link.shown.is_congested = congested;
+            link.own_push_budget = OWN_PUSH_BUDGET;
+        }
+    }
+
+    /// Notes the time from which some subscribers of a neighbour want messages.
+    pub(crate) fn set_new_since(&mut self, conn: Conn, time: Time) {
+        if let Some(link) = self.by_conn.get_mut(&conn) {
+            link.owed.new_since = Some(time);
+        }
+    }
+
+    /// Notes the burst of the messages that follow over a link. It is checked with the first new
+    /// one.
+    pub(crate) fn on_burst(&mut self, conn: Conn, burst: Arc<Burst>) -> Result<(), Breach> {
+        if burst.stamps.len() > MAX_BURST {
+            return Err(Breach);
+        }
+        if let Some(link) = self.by_conn.get_mut(&conn) {
+            link.received_burst = Some(burst);
+        }
+        Ok(())
+    }
+
+    /// Whether an answer from the other side is still missing.
+    pub(crate) fn is_sync_pending(&self, conn: Conn) -> bool {
+        self.by_conn.get(&conn).is_some_and(|link| link.comparison.has_pending())
+    }
+
+    /// Returns the links over which the caller has to push a new message at once. For each other
+    /// link that needs the message, queues one of these:
+    ///
+    /// - A push for when the link has room (`Way::Queue`).
+    /// - An offer, after which the neighbour may request the payload.
+    /// - An announcement, after which it requests the payload only if no push brings it.
+    /// - A push that waits for the next batch (`gathered`).
+    pub(super) fn choose_links(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        uplink: &mut Uplink,
+        timers: &mut GossipTimers,
+        parent: Option<Conn>,
+        message: &NewMessage<'_>,
+    ) -> Vec<Conn> {
+        // In a full mesh the origin reaches all others itself.
+        if self.is_full_mesh && message.from.is_some() {
+            return Vec::new();
+        }
+
+        let now = turn.now;
+        let Announcement { number, position, .. } = message.announcement;
+        let link_count = self.by_conn.len();
+        let mut push = Vec::new();
+        let mut is_announced = false;
+        for (conn, link) in &mut self.by_conn {
+            // A guest link serves only a comparison. A link's *history* is the greatest age of
+            // messages that both peers keep. A message that was older when the link came up is not
+            // sent.
+            let has_message = Some(*conn) == message.from || link.known.get(position);
+            if has_message || link.guest || link.is_before_history(message.published) {
+                continue;
+            }
+
+            let is_parent = parent == Some(*conn);
+            let is_eager = link.edge.eager || is_parent;
+            match message.choose_way(turn, uplink, link, is_eager) {
+                way @ (Way::Queue | Way::Offer) => {
+                    let debt = if way == Way::Queue { Debt::Push } else { Debt::Offer };
+                    // The message waits in the link's queue. If it has arrived in a batch, it waits
+                    // a moment longer, so that the rest of that batch joins the same offer.
+                    let not_before =
+                        if message.stays_in_batch(link) { now + MAX_DELAY } else { now };
+                    link.owed.add(message.tag, number, position, debt, not_before);
+                    self.owing.insert(*conn);
+                }
+                Way::Announce => {
+                    // A link of the tree gets an announcement only if its neighbour takes no
+                    // offers, and is congested or would refuse the rate. The bit records that the
+                    // neighbour may still lack the message.
+                    if is_eager {
+                        link.withheld.set(position);
+                    }
+                    link.announce.push(message.announcement);
+                    is_announced = true;
+                    if Bound::Announced.is_reached(link.announce.len(), ANNOUNCE_BATCH) {
+                        timers.set(PlumtreeTimer::Announce, now);
+                    }
+                }
+                // The settings may ask for pushes in batches, except towards the parent.
+                Way::Push if !self.gather.is_zero() && !is_parent => {
+                    link.gathered.push(position);
+                    timers.set_if_unset(PlumtreeTimer::Push, now + self.gather);
+                }
+                Way::Push => {
+                    link.mark_sent(position);
+                    // Allocate only when needed: most peers are leaves and push to no link.
+                    push.reserve_exact(link_count - push.len());
+                    push.push(*conn);
+                }
+            }
+        }
+
+        // The list has to keep the queued messages, which the review of the backlogs arranges.
+        if self.owes_any() {
+            watch_backlogs(now, timers);
+        }
+        if is_announced {
+            timers.set_if_unset(PlumtreeTimer::Announce, now + self.announce_interval);
+        }
+        push
+    }
+
+    /// Starts serving a link, if messages are owed to it.
+    pub(super) fn begin_owing(&mut self, conn: Conn) {
+        if self.get(conn).is_some_and(|link| !link.owed.origins().is_empty()) {
+            self.owing.insert(conn);
+        }
+    }
+
+    /// Stops serving a link to which nothing is owed any more. Returns whether a comparison has
+    /// waited for that.
+    pub(super) fn end_if_paid(&mut self, conn: Conn) -> bool {
+        let Some(link) = self.by_conn.get_mut(&conn) else { return false };
+        if !link.owed.origins().is_empty() {
+            return false;
+        }
+
+        self.owing.remove(&conn);
+        std::mem::take(&mut link.owed.resumes_sync)
+    }
+
+    /// Makes pending announcements due immediately.
+    pub(super) fn announce_now(&mut self, now: Time, timers: &mut GossipTimers) {
+        if self.by_conn.values().any(|link| !link.announce.is_empty()) {
+            timers.set(PlumtreeTimer::Announce, now);
+        }
+    }
+
+    /// Sends the announcements queued for each link. One frame names the messages of each origin as
+    /// runs of numbers.
+    pub(super) fn send_announcements(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        list: &MessageList,
+        counters: &mut Counters,
+        rng: &mut SmallRng,
+    ) {
+        for (conn, link) in &mut self.by_conn {
+            // The neighbour needs no announcement of a message that it has got meanwhile.
+            let mut announce = std::mem::take(&mut link.announce);
+            announce.retain(|announcement| !link.known.get(announcement.position));
+
+            announce.sort_unstable();
+            let mut have = Vec::new();
+            for of_origin in announce.chunk_by(|one, other| one.origin == other.origin) {
+                let origin = of_origin.first().and_then(|first| list.origin(first.origin));
+                let Some(origin) = origin else { continue };
+                counters.announced += of_origin.len() as u64;
+                have.push((
+                    origin.tag,
+                    gather(of_origin.iter().map(|announcement| announcement.number)),
+                ));
+            }
+
+            if !have.is_empty() {
+                turn.send(*conn, Broadcast::Have(have));
+            }
+        }
+
+        // Add jitter. Neighbours that announce simultaneously send each other the same
+        // announcements. If one goes first, the other can skip those messages.
+        self.announce_interval = ANNOUNCE_INTERVAL.mul_f64(rng.random_range(0.5..1.5));
+    }
+
+    /// Forgets the log positions before `first`, which is that of the oldest held message.
+    pub(super) fn forget_before(&mut self, first: u64) {
+        // `declined` is cleared entirely: a neighbour may have declined a message that it expected
+        // from elsewhere and never got, so it may be offered again.
+        for link in self.by_conn.values_mut() {
+            link.sent.forget_before(first);
+            link.known.forget_before(first);
+            link.declined = BitWindow::starting(first);
+            link.withheld.forget_before(first);
+            link.owed.forget_before(first);
+            link.comparison.forget_before(first);
+        }
+    }
+
+    /// Records which of the neighbours that are owed messages are much slower than the others.
+    pub(super) fn mark_slow(&mut self, now: Time, is_slow: impl Fn(Conn) -> bool) {
+        for (conn, link) in &mut self.by_conn {
+            if self.owing.contains(conn) && is_slow(*conn) {
+                link.slow_since.get_or_insert(now);
+            } else {
+                link.slow_since = None;
+            }
+        }
+    }
 }

@@ -2,7 +2,8 @@
 //!
 //! - `plumtree` pushes messages along a tree. `lazy_push` announces them over all other links, and
 //!   requests those that did not arrive. `parent_watch` notices when the pushes stop.
-//! - `publishing` and `receiving` are where messages enter. `link` has the state of each link.
+//! - `publishing` and `receiving` are where messages enter. `link` has the `Links`, with the state
+//!   and the queues of each.
 //! - `delivering` gives messages to the program. `delivered` has those that wait for that, and the
 //!   order of the deliveries.
 //! - `way` chooses how a message crosses a link. `owed` is the queue of those that cannot be pushed

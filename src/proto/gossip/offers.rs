@@ -5,11 +5,12 @@
 
 use std::time::Duration;
 
-use super::link::Link;
+use super::link::{Link, Links};
 use super::list::MessageList;
 use super::origins::{Amount, rate_cost};
 use super::owed::{Debt, MAX_OFFERED, NextBatch, fits_offer, is_batch};
 use super::plumtree::Plumtree;
+use super::room::watch_backlogs;
 use crate::proto::base::runs::count_of;
 use crate::proto::base::time::Time;
 use crate::proto::flow::outflow::Traffic;
@@ -37,12 +38,15 @@ struct Pacing {
     newest: u64,
 }
 
-impl Plumtree {
+impl Links {
     /// The links that need an offer.
-    pub(crate) fn owing_links(&self, uplink: &Uplink) -> impl Iterator<Item = Candidate> {
-        let pacing = if self.owing.is_empty() { None } else { self.pacing(uplink) };
-        self.owing.iter().filter_map(move |conn| {
-            let link = self.links.get(conn)?;
+    pub(crate) fn candidates(
+        &self,
+        list: &MessageList,
+        uplink: &Uplink,
+    ) -> impl Iterator<Item = Candidate> {
+        let pacing = if self.owes_any() { self.pacing(list, uplink) } else { None };
+        self.owing().filter_map(move |link| {
             let mut not_before = link.owed.ready_at()?;
 
             // The pause holds only for a neighbour that lacks just the newest message. One that
@@ -53,7 +57,7 @@ impl Plumtree {
             {
                 not_before = not_before.max(end);
             }
-            Some(Candidate { lane: Traffic::Messages, conn: *conn, not_before })
+            Some(Candidate { lane: Traffic::Messages, conn: link.conn, not_before })
         })
     }
 
@@ -63,13 +67,13 @@ impl Plumtree {
     /// A hub that sends copies as fast as it can is still busy when the next message comes. That
     /// one then spreads later, so even more neighbours need the hub. A pause for the time of one
     /// transfer lets them find other sources. It ends with the next message, or when that is due.
-    fn pacing(&self, uplink: &Uplink) -> Option<Pacing> {
-        let before = self.list.next_position().checked_sub(2)?;
+    fn pacing(&self, list: &MessageList, uplink: &Uplink) -> Option<Pacing> {
+        let before = list.next_position().checked_sub(2)?;
         let position = before + 1;
-        let newest = self.list.entry(position).filter(|newest| newest.bytes() >= LARGE)?;
-        let interval = newest.received().since(self.list.entry(before)?.received());
+        let newest = list.entry(position).filter(|newest| newest.bytes() >= LARGE)?;
+        let interval = newest.received().since(list.entry(before)?.received());
 
-        let copies = self.links.values().filter(|link| link.sent.get(position)).count();
+        let copies = self.iter().filter(|link| link.sent.get(position)).count();
         let transfer = uplink.last_transfer();
         let can_fill_uplink = interval < transfer.took.saturating_mul(FILLING_COPIES);
         if copies < PROMPT_COPIES || !can_fill_uplink {
@@ -80,50 +84,97 @@ impl Plumtree {
         Some(Pacing { end: (transfer.ended + transfer.took).min(next_due), newest: position })
     }
 
-    pub(crate) fn owes_any(&self) -> bool {
-        !self.owing.is_empty()
-    }
-
     /// Number of the messages that a link owes, and the bytes that are owed or unconfirmed.
-    pub(crate) fn backlog_of(&self, uplink: &Uplink, conn: Conn) -> Amount {
+    pub(crate) fn backlog_of(&self, list: &MessageList, uplink: &Uplink, conn: Conn) -> Amount {
         let mut backlog = Amount { count: 0, bytes: uplink.under_way(conn) as usize };
-        for (tag, range) in self.links.get(&conn).into_iter().flat_map(|link| link.owed.origins()) {
-            let owed = self.list.held_between(tag, range.numbers());
+        for (tag, range) in self.get(conn).into_iter().flat_map(|link| link.owed.origins()) {
+            let owed = list.held_between(tag, range.numbers());
             backlog.count += owed.count;
             backlog.bytes += owed.bytes;
         }
         backlog
     }
 
-    /// Age of the oldest own message that is owed, and has been sent to no neighbour.
-    pub(crate) fn unsent_for(&self, now: Time) -> Duration {
-        let links = self.owing.iter().filter_map(|conn| self.links.get(conn));
-        links.filter_map(|link| self.age_of_unsent(now, link)).max().unwrap_or_default()
+    /// Age of the oldest owed message that no neighbour has, of the origin `own`. Only the first
+    /// owed message of each link counts.
+    pub(crate) fn unsent_for(&self, now: Time, list: &MessageList, own: &Tag) -> Duration {
+        let firsts = self.owing().filter_map(|link| {
+            let first = link.owed.origins().get(own)?.kept_from?;
+            list.positions_in(list.by_tag(own)?, first, u64::MAX - first).next()
+        });
+        let ages = firsts.filter_map(|position| {
+            let age = now.since(list.entry(position)?.received());
+            let is_elsewhere = self.iter().any(|link| link.known.get(position));
+            if is_elsewhere { None } else { Some(age) }
+        });
+        ages.max().unwrap_or_default()
+    }
+}
+
+impl Link {
+    /// Takes the next batch of an origin's owed messages. None if nothing of it is owed any more.
+    ///
+    /// If the neighbour has subscribers that want only new messages, it is first sent the number at
+    /// which those begin.
+    fn next_batch(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        list: &MessageList,
+        tag: Tag,
+        room: OfferRoom,
+    ) -> Option<Offer> {
+        let size = self.batch_size(room);
+        let NextBatch { offer, first_new } = self.owed.next_batch(list, &self.known, tag, size)?;
+        if let Some(number) = first_new {
+            turn.send(self.conn, Ordered::FirstNew(tag, number));
+        }
+        Some(offer)
     }
 
-    /// Age of the first own message that a link owes. None if there is none, or if some neighbour
-    /// has it.
-    fn age_of_unsent(&self, now: Time, link: &Link) -> Option<Duration> {
-        let tag = self.author.tag();
-        let first = link.owed.origins().get(&tag)?.kept_from?;
-        let position =
-            self.list.positions_in(self.list.by_tag(&tag)?, first, u64::MAX - first).next()?;
-        let age = now.since(self.list.entry(position)?.received());
+    fn send_offer(&self, turn: &mut PeerTurn<'_>, uplink: &mut Uplink, offer: Offer) {
+        self.name_next_in_line(turn, uplink, offer.tag);
+        let bytes = offer.bytes as usize;
+        uplink.begin_offer(turn, Traffic::Messages, self.conn, bytes, is_batch(&offer));
 
-        let is_elsewhere = self.links.values().any(|other| other.known.get(position));
-        if is_elsewhere { None } else { Some(age) }
+        turn.send(self.conn, Signal::Offer(offer));
     }
 
+    /// Sends a neighbour that rarely gets an offer a *notice* for the next origins whose messages
+    /// are queued behind those of the origin `offered`. A notice names one origin's next message,
+    /// and shows that it is still coming. The neighbour's ordered deliveries wait for a missing
+    /// message only for a limited time without such a sign, and the origin's turn may come later
+    /// than that.
+    fn name_next_in_line(&self, turn: &mut PeerTurn<'_>, uplink: &Uplink, offered: Tag) {
+        // A neighbour of an earlier release, which takes no long offers, gets none of these
+        // notices.
+        if !self.takes_long_offers || !uplink.is_passed_over(turn.now, self.conn) {
+            return;
+        }
+
+        // `MAX_HOPS` marks a notice as having travelled its full way, so it is not passed on.
+        let others = self.owed.in_turn().filter(|(tag, _)| **tag != offered);
+        let cargoes = others.map(|(tag, range)| Cargo::Message(*tag, range.numbers().start));
+        let notices: Vec<Notice> =
+            cargoes.take(MAX_NOTICES).map(|cargo| Notice { cargo, hops: MAX_HOPS }).collect();
+        if !notices.is_empty() {
+            turn.send(self.conn, Ordered::Moving(notices));
+        }
+    }
+}
+
+impl Plumtree {
     /// Sends the owed messages that need no offer, over the links that have room.
     pub(crate) fn push_owed(&mut self, turn: &mut PeerTurn<'_>, uplink: &mut Uplink) {
-        for conn in self.owing.iter().copied().collect::<Vec<_>>() {
+        for conn in self.links.owing().map(|link| link.conn).collect::<Vec<_>>() {
             while uplink.can_stream(conn) && !uplink.needs_offers(turn.now, conn) {
                 let may_go_on = self.push_batch(turn, uplink, conn);
                 if !may_go_on {
                     break;
                 }
             }
-            self.end_if_paid(turn, conn);
+            if self.links.end_if_paid(conn) {
+                self.next_round(turn, conn, false);
+            }
         }
     }
 
@@ -135,8 +186,8 @@ impl Plumtree {
         // without offers too.
         let now = turn.now;
         let is_stream = uplink.is_stream(conn);
-        let next = self.links.get_mut(&conn).and_then(|link| link.owed.next_origin(now, is_stream));
-        let Some((tag, range)) = next else { return false };
+        let Some(link) = self.links.get_mut(conn) else { return false };
+        let Some((tag, range)) = link.owed.next_origin(now, is_stream) else { return false };
 
         // The batches of a stream have a fixed limit. Small messages may exceed it by the link's
         // window.
@@ -145,9 +196,8 @@ impl Plumtree {
             room = OfferRoom { bytes: STREAM_BYTES, extra_for_small: room.bytes };
         }
         // If nothing of this origin is owed any more, the next origin has its turn.
-        let Some(batch) = self.next_batch(turn, conn, tag, room) else { return true };
+        let Some(batch) = link.next_batch(turn, &self.list, tag, room) else { return true };
         let positions = offered_positions(&self.list, &tag, &batch.runs);
-        let Some(link) = self.links.get(&conn) else { return false };
 
         // Three cases need an offer. Owed messages were dropped here, which only an offer can
         // report. Or a message was sent before: the receiver may have had and dropped it, and can
@@ -158,7 +208,8 @@ impl Plumtree {
         let was_sent_before = positions.iter().any(|position| link.sent.get(*position));
         let is_small = is_batch(&batch);
         if has_gap || was_sent_before || (range.needs_offer() && is_small) {
-            self.send_offer(turn, uplink, conn, batch);
+            self.counters.announced += count_of(&batch.runs);
+            link.send_offer(turn, uplink, batch);
             return false;
         }
 
@@ -176,7 +227,7 @@ impl Plumtree {
         // further batch fits.
         let sent = self.send_messages(turn, uplink, conn, &positions, false);
         uplink.end_part(turn, &mut self.sent);
-        if let Some(link) = self.links.get_mut(&conn) {
+        if let Some(link) = self.links.get_mut(conn) {
             link.owed.skip_known(&self.list, &link.known, tag);
             link.owed.pause(&tag, now + pause);
         }
@@ -185,99 +236,16 @@ impl Plumtree {
 
     /// Makes the next offer over a link. Origins of which nothing is owed any more are skipped.
     pub(crate) fn make_offer(&mut self, turn: &mut PeerTurn<'_>, uplink: &mut Uplink, conn: Conn) {
-        while let Some(link) = self.links.get_mut(&conn)
+        while let Some(link) = self.links.get_mut(conn)
             && let Some((tag, _)) = link.owed.next_origin(turn.now, true)
         {
-            if let Some(offer) = self.next_batch(turn, conn, tag, uplink.offer_room(conn)) {
-                return self.send_offer(turn, uplink, conn, offer);
+            if let Some(offer) = link.next_batch(turn, &self.list, tag, uplink.offer_room(conn)) {
+                self.counters.announced += count_of(&offer.runs);
+                return link.send_offer(turn, uplink, offer);
             }
         }
-        self.end_if_paid(turn, conn);
-    }
-
-    /// Stops serving a link to which nothing is owed any more. A comparison that has waited for
-    /// that goes on.
-    fn end_if_paid(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        let Some(link) = self.links.get_mut(&conn) else { return };
-        if !link.owed.origins().is_empty() {
-            return;
-        }
-
-        self.owing.remove(&conn);
-        if link.owed.resumes_sync {
-            link.owed.resumes_sync = false;
+        if self.links.end_if_paid(conn) {
             self.next_round(turn, conn, false);
-        }
-    }
-
-    /// Takes the next batch of an origin's owed messages. None if nothing of it is owed any more.
-    ///
-    /// If the neighbour has subscribers that want only new messages, it is first sent the number at
-    /// which those begin.
-    fn next_batch(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        conn: Conn,
-        tag: Tag,
-        room: OfferRoom,
-    ) -> Option<Offer> {
-        let link = self.links.get_mut(&conn)?;
-        let size = link.batch_size(room);
-        let NextBatch { offer, first_new } =
-            link.owed.next_batch(&self.list, &link.known, tag, size)?;
-        if let Some(number) = first_new {
-            turn.send(conn, Ordered::FirstNew(tag, number));
-        }
-        Some(offer)
-    }
-
-    /// Notes the time from which some subscribers of a neighbour want messages.
-    pub(crate) fn set_new_since(&mut self, conn: Conn, time: Time) {
-        if let Some(link) = self.links.get_mut(&conn) {
-            link.owed.new_since = Some(time);
-        }
-    }
-
-    fn send_offer(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        uplink: &mut Uplink,
-        conn: Conn,
-        offer: Offer,
-    ) {
-        self.name_next_in_line(turn, uplink, conn, offer.tag);
-        let bytes = offer.bytes as usize;
-        uplink.begin_offer(turn, Traffic::Messages, conn, bytes, is_batch(&offer));
-        self.counters.announced += count_of(&offer.runs);
-        turn.send(conn, Signal::Offer(offer));
-    }
-
-    /// Sends a neighbour that rarely gets an offer a *notice* for the next origins whose messages
-    /// are queued behind those of the origin `offered`. A notice names one origin's next message,
-    /// and shows that it is still coming. The neighbour's ordered deliveries wait for a missing
-    /// message only for a limited time without such a sign, and the origin's turn may come later
-    /// than that.
-    fn name_next_in_line(
-        &self,
-        turn: &mut PeerTurn<'_>,
-        uplink: &Uplink,
-        conn: Conn,
-        offered: Tag,
-    ) {
-        // A neighbour of an earlier release, which takes no long offers, gets none of these
-        // notices.
-        let Some(link) = self.links.get(&conn) else { return };
-        if !link.takes_long_offers || !uplink.is_passed_over(turn.now, conn) {
-            return;
-        }
-
-        // `MAX_HOPS` marks a notice as having travelled its full way, so it is not passed on.
-        let others = link.owed.in_turn().filter(|(tag, _)| **tag != offered);
-        let cargoes = others.map(|(tag, range)| Cargo::Message(*tag, range.numbers().start));
-        let notices: Vec<Notice> =
-            cargoes.take(MAX_NOTICES).map(|cargo| Notice { cargo, hops: MAX_HOPS }).collect();
-        if !notices.is_empty() {
-            turn.send(conn, Ordered::Moving(notices));
         }
     }
 
@@ -286,7 +254,7 @@ impl Plumtree {
     /// which a comparison has found, must not add to the *backlog*, the messages that this peer has
     /// to keep even if it must refuse new ones.
     pub(super) fn owe_lacking(&mut self, now: Time, conn: Conn, positions: &[u64], debt: Debt) {
-        let Some(link) = self.links.get_mut(&conn) else { return };
+        let Some(link) = self.links.get_mut(conn) else { return };
         let kept_before = if cfg!(debug_assertions) { checksum_of_kept(link) } else { 0 };
 
         for position in positions {
@@ -294,16 +262,16 @@ impl Plumtree {
             // A message that counts as known to the other side would not be offered.
             link.known.clear(*position);
             link.owed.add(entry.origin.tag, entry.number(), *position, debt, now);
-            self.owing.insert(conn);
         }
         debug_assert!(
             debt != Debt::Repair || checksum_of_kept(link) == kept_before,
             "a repair adds to a backlog"
         );
+        self.links.begin_owing(conn);
 
         // The review of the backlogs decides which of the queued messages the list has to keep.
-        if self.owes_any() {
-            self.watch_backlogs(now);
+        if self.links.owes_any() {
+            watch_backlogs(now, &mut self.timers);
         }
     }
 
@@ -325,7 +293,7 @@ impl Plumtree {
 
         let mut wanted_positions = offered_positions(&self.list, tag, wanted);
         let declined_positions = offered_positions(&self.list, tag, declined);
-        let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
+        let Some(link) = self.links.get_mut(conn) else { return Ok(()) };
 
         // The neighbour has the declined messages, or gets them elsewhere.
         for position in declined_positions {
@@ -356,7 +324,7 @@ impl Plumtree {
 
         // The sent and declined messages leave the queue at once, so that a publisher that waits
         // for room can go on.
-        if let Some(link) = self.links.get_mut(&conn) {
+        if let Some(link) = self.links.get_mut(conn) {
             link.owed.skip_known(&self.list, &link.known, *tag);
         }
         Ok(())

@@ -24,7 +24,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use super::Counters;
@@ -32,24 +31,18 @@ use super::authenticity::{Author, UnverifiedMessages};
 use super::bursts::OpenBurst;
 use super::custody::Custody;
 use super::delivered::{Arrival, Deliveries, Undelivered};
-use super::link::{Announcement, Backpressure, Edge, Link, Shown};
-use super::list::{MessageList, share_of};
+use super::link::{Announcement, Links};
+use super::list::MessageList;
 use super::logged::Logged;
 use super::missed::MissedMessages;
 use super::missing::Missing;
-use super::origins::OriginState;
-use super::owed::{Debt, Owed};
 use super::parent_watch::{ParentWatch, WatchStep};
-use super::reconcile::Comparison;
-use super::way::{Ahead, Situation, Way};
-use crate::proto::base::address::{Addr, Incarnation};
-use crate::proto::base::bound::Bound;
+use super::way::NewMessage;
+use crate::proto::base::address::Incarnation;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::Flaw;
-use crate::proto::base::protocol_version::{Ability, ProtocolVersion};
-use crate::proto::base::runs::BitWindow;
 use crate::proto::base::signature::Signing;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::base::version_vector::VersionVector;
@@ -57,7 +50,7 @@ use crate::proto::flow::downlink::Downlink;
 use crate::proto::flow::outflow::Mode;
 use crate::proto::flow::payloads::Payloads;
 use crate::proto::flow::uplink::Uplink;
-use crate::proto::flow::{self, GOSSIP_BYTES, LARGE, MAX_DELAY, OpenPaths};
+use crate::proto::flow::{self, LARGE, OpenPaths};
 use crate::proto::machine::config::{Overlay, PeerConfig};
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, Remote};
@@ -70,16 +63,8 @@ use crate::proto::message::{Broadcast, Envelope, Gossip, Message, Tag};
 /// share one frame.
 pub(super) const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Number of announcements for one link after which all announcements are sent early.
-pub(super) const ANNOUNCE_BATCH: usize = 4_096;
-
 /// Interval at which messages that are too old are dropped.
 pub(super) const EXPIRE_INTERVAL: Duration = Duration::from_secs(30);
-
-/// Payload bytes of this peer's own messages that are still pushed over a congested link. Messages
-/// of other peers are only announced there, since the neighbour may get them elsewhere. The budget
-/// equals the queue's high-water mark, so it can at most double a slow reader's queue.
-const OWN_PUSH_BUDGET: usize = 256 << 10;
 
 /// Time for which a former parent continues to push.
 const PARENT_OVERLAP: Duration = Duration::from_secs(1);
@@ -110,6 +95,9 @@ pub(super) enum PlumtreeTimer {
     Unprovable,
 }
 
+/// The timers of all parts. They share one queue, which fixes the order in which they fire.
+pub(super) type GossipTimers = Timers<PlumtreeTimer>;
+
 /// This peer's position in the tree along which messages are pushed.
 #[derive(Debug, Default)]
 pub(super) struct TreePosition {
@@ -136,98 +124,6 @@ pub struct Flow {
     pub round_trip: Option<Duration>,
 }
 
-/// A message that this peer has just accepted or published, with the facts that decide its way over
-/// each link.
-struct NewMessage {
-    /// The link over which it has arrived. None for an own message.
-    from: Option<Conn>,
-    tag: Tag,
-    announcement: Announcement,
-    published: Time,
-    /// Length of the payload.
-    bytes: usize,
-    is_unordered: bool,
-    /// Whether it is small, and has arrived as part of a large batch.
-    is_of_batch: bool,
-}
-
-impl NewMessage {
-    /// Chooses how this message crosses one link: it is pushed now, queued for a push, offered, or
-    /// only announced. This function gathers the facts, and `Situation::way` decides.
-    ///
-    /// `is_eager` if the link is part of the tree, along which messages are pushed. The choice may
-    /// use up room that the link reserves for unordered or own messages.
-    fn choose_way(
-        &self,
-        turn: &mut PeerTurn<'_>,
-        uplink: &mut Uplink,
-        conn: Conn,
-        link: &mut Link,
-        is_eager: bool,
-        origin: Option<&OriginState>,
-    ) -> Way {
-        let is_own = self.from.is_none();
-        let is_large = self.bytes >= LARGE;
-        let mode = uplink.mode(turn.now, conn);
-
-        // `ahead` is how many earlier messages of this origin are queued (*owed*) for the link. An
-        // ordered message must not pass them. A *bulk* message is large, or has arrived in a large
-        // batch with which it travels on. It is offered, because a needless copy would cost more.
-        let ahead = self.owed_ahead(uplink, conn, link);
-        let is_bulk = is_large || self.stays_in_batch(link);
-
-        // A small unordered message may pass the link's queue, within a little room that is
-        // reserved for that.
-        let may_pass = self.is_unordered
-            && is_eager
-            && !is_large
-            && uplink.reserve_passing(conn, share_of(self.bytes));
-
-        // A neighbour of an earlier release limits each origin to a lower rate, and would refuse a
-        // push beyond it. The oldest releases also take no offers. For those, a full send queue
-        // stops the pushes too, except for a budget of own messages.
-        let takes_offers = mode != Mode::Unpaced;
-        let is_queue_full = !takes_offers && uplink.is_congested(conn);
-        let would_overrun = is_eager
-            && (link.is_too_fast(turn.now, origin, takes_offers)
-                || (is_queue_full && link.must_withhold(is_own, self.bytes)));
-
-        let way = Situation { mode, is_eager, ahead, is_bulk, may_pass, would_overrun }.way();
-        debug_assert!(
-            way != Way::Push || ahead == Ahead::Nothing || self.is_unordered,
-            "a push passes an owed message"
-        );
-
-        // A link of the tree should get a push. If it was too slow for one, that is counted for
-        // operators.
-        let is_held_up = way == Way::Announce || (way != Way::Push && mode == Mode::BackedUp);
-        if is_eager && is_held_up {
-            let limit = if is_own { Limit::Own } else { Limit::Forwarded };
-            turn.over_limit(limit, Some(link.peer));
-        }
-        way
-    }
-
-    /// How many earlier messages of the same origin a link owes. `Many` are more than one offer
-    /// holds, if they are as long as this one. That is never so for a link without long offers,
-    /// which pushes a long queue too.
-    fn owed_ahead(&self, uplink: &Uplink, conn: Conn, link: &Link) -> Ahead {
-        let count = link.owed.ahead_of(&self.tag, self.announcement.number);
-        if count == 0 {
-            return Ahead::Nothing;
-        }
-
-        let size = link.batch_size(uplink.offer_room(conn));
-        let fitting = size.count.min(size.small_bytes / (GOSSIP_BYTES + self.bytes)) as u64;
-        if link.takes_long_offers && count > fitting { Ahead::Many } else { Ahead::Few }
-    }
-
-    /// Whether this message crosses a link together with the batch in which it has arrived.
-    fn stays_in_batch(&self, link: &Link) -> bool {
-        self.is_of_batch && link.takes_long_offers
-    }
-}
-
 /// The gossip part of a peer: it brings each message to all members, at about one copy for each.
 ///
 /// Flooding would send a payload over every link. This type pushes it only over the *eager* links,
@@ -237,7 +133,7 @@ impl NewMessage {
 ///
 /// # Driving it
 ///
-/// `PeerMachine` reports each link with `link_up` and `link_down`. The part `tree` chooses the
+/// `PeerMachine` reports each link with `Links::add` and `link_down`. `peer::tree` chooses the
 /// parent, and passes it to `set_parent`, which sends `Graft` to make a link eager and `Prune` to
 /// make one lazy. The program's messages enter through `publish`, and the neighbours' through
 /// `on_gossip`, `on_have` and `on_want`. `tick` has to run at the time of `wake_at`. The
@@ -278,26 +174,16 @@ impl NewMessage {
 /// messages as missed (`missed`).
 #[derive(Debug)]
 pub struct Plumtree {
-    pub(super) author: Author,
+    pub(crate) author: Author,
     pub(super) flaw: Flaw,
-    /// Batching delay for pushes to neighbours other than the parent.
-    pub(super) gather: Duration,
-    /// Batching delay for the next announcements: `ANNOUNCE_INTERVAL` with jitter.
-    pub(super) announce_interval: Duration,
-    /// Whether every peer is linked to every other. Then each sends its own messages to all, and
-    /// none forwards.
-    pub(super) is_full_mesh: bool,
     /// Whether `ParentWatch` is enabled. Hub and full overlays aim for few messages, so they skip
     /// its pings.
     pub(super) watches_parent: bool,
-    pub(super) history: Duration,
-    pub(super) list: MessageList,
+    pub(crate) list: MessageList,
     pub(super) unverified: UnverifiedMessages,
-    pub(super) links: SortedMap<Conn, Link>,
+    pub(crate) links: Links,
     pub(super) tree: TreePosition,
     pub(super) missing: Missing,
-    /// The links to which messages are owed.
-    pub(super) owing: SortedSet<Conn>,
     /// The origins whose messages wait for their delivery.
     pub(super) undelivered: SortedMap<Tag, Undelivered>,
     /// The value of `undelivered` when the history was last trimmed.
@@ -318,7 +204,7 @@ pub struct Plumtree {
     pub(crate) logs_origins: bool,
     /// The payloads of the present turn.
     pub(crate) sent: Payloads,
-    pub(super) timers: Timers<PlumtreeTimer>,
+    pub(super) timers: GossipTimers,
     pub(super) counters: Counters,
 }
 
@@ -327,17 +213,12 @@ impl Plumtree {
         Self {
             author: Author::new(config),
             flaw: config.flaw(),
-            gather: config.broadcast.gather,
-            announce_interval: ANNOUNCE_INTERVAL,
-            is_full_mesh: config.topology.overlay == Overlay::Full,
             watches_parent: config.topology.overlay == Overlay::ScaleFree,
-            history: config.history,
             list: MessageList::default(),
             unverified: UnverifiedMessages::default(),
-            links: SortedMap::new(),
+            links: Links::new(config),
             tree: TreePosition::default(),
             missing: Missing::default(),
-            owing: SortedSet::new(),
             undelivered: SortedMap::new(),
             undelivered_at_trim: SortedMap::new(),
             stall_limit: Duration::MAX,
@@ -378,13 +259,6 @@ impl Plumtree {
         self.author.is_needed = is_needed;
     }
 
-    /// Sets whether a neighbour checks the messages that it forwards.
-    pub(crate) fn set_checked(&mut self, conn: Conn, is_checked: bool) {
-        if let Some(link) = self.links.get_mut(&conn) {
-            link.is_checked = is_checked;
-        }
-    }
-
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
@@ -416,7 +290,7 @@ impl Plumtree {
 
     /// Gossip status of a link. None if there is no such link.
     pub fn flow(&self, conn: Conn) -> Option<Flow> {
-        let link = self.links.get(&conn)?;
+        let link = self.links.get(conn)?;
         Some(Flow {
             since: link.since,
             pushes: link.edge.eager,
@@ -431,64 +305,9 @@ impl Plumtree {
         self.timers.next().into_iter().chain(self.burst.due()).min()
     }
 
-    /// Adds a new link to a neighbour, with its protocol version. It starts *eager*: both sides
-    /// push each message over it until the other one asks them to stop. So a small or new network
-    /// floods.
-    ///
-    /// `version` is None for a *guest*: a link that is open for one comparison of lists only.
-    /// Its `edge` starts eager too, but nothing is pushed over it: `choose_links` skips guests.
-    pub(crate) fn link_up(
-        &mut self,
-        now: Time,
-        conn: Conn,
-        peer: Addr,
-        version: Option<ProtocolVersion>,
-    ) {
-        let has = |ability| version.is_some_and(|version| version.has(ability));
-
-        // The bitmaps of the link are indexed by log position, and begin at the oldest held
-        // message.
-        let start = self.list.first_position();
-        self.links.insert(
-            conn,
-            Link {
-                peer,
-                sent: BitWindow::starting(start),
-                known: BitWindow::starting(start),
-                declined: BitWindow::starting(start),
-                since: now,
-                guest: version.is_none(),
-                history: self.history,
-                comparison: Comparison::default(),
-                edge: Edge { eager: true, wants_push: true, grafted_until: None },
-                gathered: Vec::new(),
-                announce: Vec::new(),
-                backpressure: Backpressure {
-                    own_push_budget: 0,
-                    withheld: BitWindow::starting(start),
-                    synced_before: start,
-                },
-                owed: Owed::new(&self.list),
-                awaited: SortedMap::new(),
-                forged: 0,
-                unprovable: 0,
-                // A release that can report whether it checks signatures is assumed to check until
-                // it reports otherwise. An unsigned message from it then counts as forged.
-                is_checked: has(Ability::ReportsNeeds),
-                takes_long_offers: has(Ability::TakesLongOffers),
-                slow_since: None,
-                takes_bursts: has(Ability::TakesBursts),
-                received_burst: None,
-                sent_burst: None,
-                shown: Shown::default(),
-            },
-        );
-    }
-
     pub(crate) fn link_down(&mut self, conn: Conn) {
-        self.links.remove(&conn);
+        self.links.remove(conn);
         self.missing.link_down(conn);
-        self.owing.remove(&conn);
         self.timers.cancel(&PlumtreeTimer::Confirm(conn));
         self.timers.cancel(&PlumtreeTimer::Compare(conn));
         if self.tree.parent == Some(conn) {
@@ -511,7 +330,7 @@ impl Plumtree {
             // overlap covers messages that the new parent forwarded before the graft arrived.
             if parent.is_some()
                 && let Some(former) = self.tree.parent
-                && let Some(link) = self.links.get_mut(&former)
+                && let Some(link) = self.links.get_mut(former)
             {
                 link.edge.grafted_until =
                     link.edge.grafted_until.max(Some(turn.now + PARENT_OVERLAP));
@@ -519,14 +338,14 @@ impl Plumtree {
 
             // A neighbour that pushes in place of the former parent is no longer needed, so its
             // time ends with the overlap too.
-            for edge in self.links.values_mut().map(|link| &mut link.edge) {
+            for edge in self.links.iter_mut().map(|link| &mut link.edge) {
                 edge.grafted_until = edge.grafted_until.min(Some(turn.now + PARENT_OVERLAP));
             }
             self.tree.watch = ParentWatch::default();
 
             // This peer and its neighbours do not know what each has missed since the former parent
             // fell silent. Announcements show that, so the queued ones leave at once.
-            self.announce_now(turn.now);
+            self.links.announce_now(turn.now, &mut self.timers);
         }
 
         debug_assert!(parent.is_none() || !root, "the root has a parent");
@@ -545,10 +364,11 @@ impl Plumtree {
         let is_orphan = self.tree.parent.is_none() && !self.tree.is_root;
         // A *guest* is linked for one comparison of lists only. It is no neighbour, and never
         // pushes.
-        for (conn, link) in self.links.iter_mut().filter(|(_, link)| !link.guest) {
+        for link in self.links.iter_mut().filter(|link| !link.guest) {
             link.edge.grafted_until = link.edge.grafted_until.filter(|until| *until > turn.now);
-            let wants_push =
-                is_orphan || self.tree.parent == Some(*conn) || link.edge.grafted_until.is_some();
+            let wants_push = is_orphan
+                || self.tree.parent == Some(link.conn)
+                || link.edge.grafted_until.is_some();
             if wants_push == link.edge.wants_push {
                 continue;
             }
@@ -556,15 +376,15 @@ impl Plumtree {
             link.edge.wants_push = wants_push;
             if wants_push {
                 self.counters.grafts += 1;
-                turn.send(*conn, Broadcast::Graft);
+                turn.send(link.conn, Broadcast::Graft);
             } else {
                 self.counters.prunes += 1;
-                turn.send(*conn, Broadcast::Prune);
+                turn.send(link.conn, Broadcast::Prune);
             }
         }
 
         // This runs again when the first temporary graft ends.
-        let grafted = self.links.values().filter_map(|link| link.edge.grafted_until);
+        let grafted = self.links.iter().filter_map(|link| link.edge.grafted_until);
         if let Some(until) = grafted.min() {
             self.timers.set(PlumtreeTimer::EndGraft, until);
         }
@@ -582,57 +402,31 @@ impl Plumtree {
         conn: Conn,
         eager: bool,
     ) {
-        if let Some(link) = self.links.get_mut(&conn) {
+        if let Some(link) = self.links.get_mut(conn) {
             link.edge.eager = eager;
             if eager {
                 // A graft suggests that the other side has lost its parent and missed messages.
                 // Send the queued announcements now.
-                self.announce_now(turn.now);
+                self.links.announce_now(turn.now, &mut self.timers);
             }
             self.update_streams(turn, flow);
-        }
-    }
-
-    /// Makes pending announcements due immediately.
-    fn announce_now(&mut self, now: Time) {
-        if self.links.values().any(|link| !link.announce.is_empty()) {
-            self.timers.set(PlumtreeTimer::Announce, now);
-        }
-    }
-
-    /// Sets the round trip that the status of a link shows.
-    pub(crate) fn show_round_trip(&mut self, conn: Conn, round_trip: Option<Duration>) {
-        if let Some(link) = self.links.get_mut(&conn) {
-            link.shown.round_trip = round_trip;
-        }
-    }
-
-    /// Records that the queue of a link has filled up or emptied.
-    pub(crate) fn set_congested(&mut self, uplink: &mut Uplink, conn: Conn, congested: bool) {
-        if let Some(link) = self.links.get_mut(&conn) {
-            uplink.set_congested(conn, congested);
-            link.shown.is_congested = congested;
-            link.backpressure.own_push_budget = OWN_PUSH_BUDGET;
         }
     }
 
     /// The links over which messages are pushed, and all links. Connections opened only for
     /// anti-entropy are left out.
     pub(crate) fn paths(&self, now: Time, uplink: &Uplink) -> OpenPaths {
-        let links = self.links.iter().filter(|(_, link)| !link.guest);
-        let eager =
-            links.clone().filter(|(conn, link)| self.takes_pushes(now, uplink, **conn, link));
+        let eager = self.links.neighbours().filter(|link| {
+            let is_of_tree = link.edge.eager || self.tree.parent == Some(link.conn);
+            let has_room =
+                !uplink.is_congested(link.conn) && uplink.mode(now, link.conn) != Mode::BackedUp;
+            is_of_tree && has_room
+        });
         OpenPaths {
-            eager: eager.map(|(conn, _)| *conn).collect(),
-            all: links.map(|(conn, _)| *conn).collect(),
+            eager: eager.map(|link| link.conn).collect(),
+            all: self.links.neighbours().map(|link| link.conn).collect(),
             lagging: Vec::new(),
         }
-    }
-
-    /// Whether a link is part of the tree, and has room for a push.
-    fn takes_pushes(&self, now: Time, uplink: &Uplink, conn: Conn, link: &Link) -> bool {
-        let is_of_tree = link.edge.eager || self.tree.parent == Some(conn);
-        is_of_tree && !uplink.is_congested(conn) && uplink.mode(now, conn) != Mode::BackedUp
     }
 
     /// Reports own messages that the list has dropped before a slow neighbour could request them.
@@ -642,7 +436,7 @@ impl Plumtree {
             && self.list.entry(position).is_none()
         {
             self.author.positions.pop_front();
-            if let Some(link) = self.links.values().find(|link| link.has_not_fetched(position)) {
+            if let Some(link) = self.links.iter().find(|link| link.has_not_fetched(position)) {
                 turn.over_limit(Limit::Unfetched, Some(link.peer));
             }
         }
@@ -650,7 +444,7 @@ impl Plumtree {
 
     /// Whether messages wait to be pushed.
     pub fn is_gathering(&self) -> bool {
-        self.links.values().any(|link| !link.gathered.is_empty())
+        self.links.iter().any(|link| !link.gathered.is_empty())
     }
 
     /// Queues a message for its delivery, after the list has accepted it at this log position.
@@ -711,6 +505,7 @@ impl Plumtree {
         let source = from.and_then(|conn| flow.downlink.link(conn));
         let message = NewMessage {
             from,
+            origin: entry.map(|entry| entry.origin),
             tag,
             announcement: Announcement { origin, number: gossip.number, position },
             published: entry.map_or(turn.now, |entry| entry.published_by_age()),
@@ -719,7 +514,13 @@ impl Plumtree {
                 .is_some_and(|entry| entry.origin.unordered.contains(&gossip.number)),
             is_of_batch: bytes < LARGE && source.is_some_and(|link| link.is_bulk(&tag)),
         };
-        let push = self.choose_links(turn, &mut flow.uplink, &message);
+        let push = self.links.choose_links(
+            turn,
+            &mut flow.uplink,
+            &mut self.timers,
+            self.tree.parent,
+            &message,
+        );
 
         // Only tests turn this deliberate bug on, to show that their checks find a second copy.
         if self.flaw == Flaw::ForwardTwice {
@@ -786,7 +587,7 @@ impl Plumtree {
         let mut is_signed = None;
         conns.retain(|conn| {
             if let Some(burst) = burst
-                && let Some(link) = self.links.get_mut(conn)
+                && let Some(link) = self.links.get_mut(*conn)
                 && link.takes_bursts
             {
                 // The receiver remembers the last burst of a link, so it is not sent again for each
@@ -809,98 +610,16 @@ impl Plumtree {
         });
     }
 
-    /// Returns the links over which the caller has to push a new message at once. For each other
-    /// link that needs the message, queues one of these:
-    ///
-    /// - A push for when the link has room (`Way::Queue`).
-    /// - An offer, after which the neighbour may request the payload.
-    /// - An announcement, after which it requests the payload only if no push brings it.
-    /// - A push that waits for the next batch (`gathered`).
-    fn choose_links(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        uplink: &mut Uplink,
-        message: &NewMessage,
-    ) -> Vec<Conn> {
-        // In a full mesh the origin reaches all others itself.
-        if self.is_full_mesh && message.from.is_some() {
-            return Vec::new();
-        }
-
-        let now = turn.now;
-        let Announcement { origin, number, position } = message.announcement;
-        let origin = self.list.origin(origin);
-        let link_count = self.links.len();
-        let mut push = Vec::new();
-        let mut is_announced = false;
-        for (conn, link) in &mut self.links {
-            // A guest link serves only a comparison. A link's *history* is the greatest age of
-            // messages that both peers keep. A message that was older when the link came up is not
-            // sent.
-            let has_message = Some(*conn) == message.from || link.known.get(position);
-            if has_message || link.guest || link.is_before_history(message.published) {
-                continue;
-            }
-
-            let is_parent = self.tree.parent == Some(*conn);
-            let is_eager = link.edge.eager || is_parent;
-            match message.choose_way(turn, uplink, *conn, link, is_eager, origin) {
-                way @ (Way::Queue | Way::Offer) => {
-                    let debt = if way == Way::Queue { Debt::Push } else { Debt::Offer };
-                    // The message waits in the link's queue. If it has arrived in a batch, it waits
-                    // a moment longer, so that the rest of that batch joins the same offer.
-                    let not_before =
-                        if message.stays_in_batch(link) { now + MAX_DELAY } else { now };
-                    link.owed.add(message.tag, number, position, debt, not_before);
-                    self.owing.insert(*conn);
-                }
-                Way::Announce => {
-                    // A link of the tree gets an announcement only if its neighbour takes no
-                    // offers, and is congested or would refuse the rate. The bit records that the
-                    // neighbour may still lack the message.
-                    if is_eager {
-                        link.backpressure.withheld.set(position);
-                    }
-                    link.announce.push(message.announcement);
-                    is_announced = true;
-                    if Bound::Announced.is_reached(link.announce.len(), ANNOUNCE_BATCH) {
-                        self.timers.set(PlumtreeTimer::Announce, now);
-                    }
-                }
-                // The settings may ask for pushes in batches, except towards the parent.
-                Way::Push if !self.gather.is_zero() && !is_parent => {
-                    link.gathered.push(position);
-                    self.timers.set_if_unset(PlumtreeTimer::Push, now + self.gather);
-                }
-                Way::Push => {
-                    link.mark_sent(position);
-                    // Allocate only when needed: most peers are leaves and push to no link.
-                    push.reserve_exact(link_count - push.len());
-                    push.push(*conn);
-                }
-            }
-        }
-
-        // The list has to keep the queued messages, which the review of the backlogs arranges.
-        if self.owes_any() {
-            self.watch_backlogs(now);
-        }
-        if is_announced {
-            self.timers.set_if_unset(PlumtreeTimer::Announce, now + self.announce_interval);
-        }
-        push
-    }
-
     /// Pushes the messages that have waited for a batch.
     fn push_gathered(&mut self, turn: &mut PeerTurn<'_>) {
         let gathered =
-            self.links.iter_mut().map(|(conn, link)| (*conn, std::mem::take(&mut link.gathered)));
+            self.links.iter_mut().map(|link| (link.conn, std::mem::take(&mut link.gathered)));
         for (conn, positions) in gathered.collect::<Vec<_>>() {
             for position in positions {
                 // Skip messages that were dropped meanwhile, and those that the other side has
                 // received by now.
                 let Some(entry) = self.list.entry(position) else { continue };
-                let Some(link) = self.links.get_mut(&conn) else { continue };
+                let Some(link) = self.links.get_mut(conn) else { continue };
                 if link.known.get(position) {
                     continue;
                 }
@@ -954,19 +673,7 @@ impl Plumtree {
         self.drop_unverified(turn);
         self.report_unfetched(turn);
 
-        // The bitmaps of the links need no bits before the oldest held message. `declined` is
-        // cleared entirely: a neighbour may have declined a message that it expected from elsewhere
-        // and never got, so it may be offered again.
-        let first = self.list.first_position();
-        for link in self.links.values_mut() {
-            link.sent.forget_before(first);
-            link.known.forget_before(first);
-            link.declined = BitWindow::starting(first);
-            link.backpressure.withheld.forget_before(first);
-            link.owed.forget_before(first);
-            link.comparison.forget_before(first);
-        }
-
+        self.links.forget_before(self.list.first_position());
         self.missed.forget_old(turn.now, &self.list);
         self.timers.set(PlumtreeTimer::Expire, turn.now + EXPIRE_INTERVAL);
     }
@@ -990,10 +697,7 @@ impl Plumtree {
         while let Some((_, timer)) = self.timers.due(turn.now) {
             match timer {
                 PlumtreeTimer::Announce => {
-                    self.send_announcements(turn);
-                    // Add jitter. Neighbours that announce simultaneously send each other the same
-                    // announcements. If one goes first, the other can skip those messages.
-                    self.announce_interval = ANNOUNCE_INTERVAL.mul_f64(rng.random_range(0.5..1.5));
+                    self.links.send_announcements(turn, &self.list, &mut self.counters, rng)
                 }
                 PlumtreeTimer::Request(tag) => missing.push(tag),
                 PlumtreeTimer::Backlogs => self.review_backlogs(turn.now, flow),

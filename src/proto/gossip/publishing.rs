@@ -37,10 +37,7 @@ impl Plumtree {
         // earlier releases then.
         let own = self.list.origin_of(&self.author.tag());
         own.is_some_and(|own| own.is_at_earlier_rate(now))
-            && self
-                .links
-                .iter()
-                .any(|(conn, link)| !link.guest && !link.takes_bursts && !uplink.has(*conn))
+            && self.links.neighbours().any(|link| !link.takes_bursts && !uplink.has(link.conn))
     }
 
     /// Publishes a message of this peer: adds it to the list, queues it for its delivery here, and

@@ -15,7 +15,7 @@ use crate::proto::flow::{Flow, LARGE};
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, Remote};
-use crate::proto::message::burst::{Burst, MAX_BURST, stamp};
+use crate::proto::message::burst::{Burst, stamp};
 use crate::proto::message::id::message_id;
 use crate::proto::message::{Breach, Gossip};
 
@@ -51,18 +51,6 @@ pub(super) fn count_refused(turn: &mut PeerTurn<'_>, refusal: Rejection, origin:
 }
 
 impl Plumtree {
-    /// Notes the burst of the messages that follow over a link. It is checked with the first new
-    /// one.
-    pub(crate) fn on_burst(&mut self, conn: Conn, burst: Arc<Burst>) -> Result<(), Breach> {
-        if burst.stamps.len() > MAX_BURST {
-            return Err(Breach);
-        }
-        if let Some(link) = self.links.get_mut(&conn) {
-            link.received_burst = Some(burst);
-        }
-        Ok(())
-    }
-
     /// Handles a message that arrived over a link. `past` has the writes that its delivery waits
     /// for, and is None if it is unordered.
     ///
@@ -79,7 +67,7 @@ impl Plumtree {
         past: Option<VersionVector>,
         members: &impl KnownMembers,
     ) -> Result<(), Breach> {
-        let Some(link) = self.links.get(&conn) else { return Ok(()) };
+        let Some(link) = self.links.get(conn) else { return Ok(()) };
         let from = Remote { conn, addr: link.peer };
 
         let is_large = gossip.payload.len() >= LARGE;
@@ -120,7 +108,7 @@ impl Plumtree {
 
         // The sender has the message, so it is never sent back.
         if let Offer::New(position) | Offer::Known(position) = offer
-            && let Some(link) = self.links.get_mut(&from.conn)
+            && let Some(link) = self.links.get_mut(from.conn)
         {
             link.known.set(position);
         }
@@ -149,7 +137,7 @@ impl Plumtree {
         gossip: &Gossip,
         members: &impl KnownMembers,
     ) -> Verdict {
-        let link = self.links.get(&conn);
+        let link = self.links.get(conn);
         let is_member = |peer: &Addr, incarnation| members.is_member(peer, incarnation);
         let mut proof = Proof::Nothing;
 
@@ -215,7 +203,7 @@ impl Plumtree {
     ) -> Result<(), Breach> {
         // A neighbour that checks no signatures may pass on an unsigned message in good faith. That
         // is no forgery.
-        let sender_checks = self.links.get(&conn).is_some_and(|link| link.is_checked);
+        let sender_checks = self.links.get(conn).is_some_and(|link| link.is_checked);
         let is_unsigned =
             refusal == Rejection::Forged && gossip.signature.is_none() && !sender_checks;
         let is_forged = refusal == Rejection::Forged && !is_unsigned;
@@ -247,7 +235,7 @@ impl Plumtree {
         // An honest neighbour checks what it forwards, so many forged messages close its link. A
         // few are tolerated: after an address has changed its owner, one end of the link may not
         // have the new identity yet.
-        if is_forged && let Some(link) = self.links.get_mut(&conn) {
+        if is_forged && let Some(link) = self.links.get_mut(conn) {
             link.forged += 1;
             if link.forged > MAX_FORGED {
                 return Err(Breach);
@@ -269,7 +257,7 @@ impl Plumtree {
 
         // Checks that fail like this cost processor time. These counts limit their rate.
         self.unverified.charge_refusal(now);
-        if let Some(link) = self.links.get_mut(&conn) {
+        if let Some(link) = self.links.get_mut(conn) {
             link.unprovable += 1;
         }
 

@@ -24,7 +24,7 @@ use super::delivered::Undelivered;
 use super::link::Link;
 use super::list::{MAX_BYTES, MAX_BYTES_OF_PEER, MAX_MESSAGES_OF_PEER, cost_of, share_of};
 use super::owed::OwedRange;
-use super::plumtree::{ANNOUNCE_INTERVAL, Plumtree, PlumtreeTimer};
+use super::plumtree::{ANNOUNCE_INTERVAL, GossipTimers, Plumtree, PlumtreeTimer};
 use super::{MAX_PAYLOAD, MAX_STALL};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
@@ -44,14 +44,9 @@ impl Plumtree {
     /// their senders are slowed.
     pub(crate) fn set_undelivered(&mut self, now: Time, undelivered: SortedMap<Tag, Undelivered>) {
         if !undelivered.is_empty() {
-            self.watch_backlogs(now);
+            watch_backlogs(now, &mut self.timers);
         }
         self.undelivered = undelivered;
-    }
-
-    /// Makes sure that `review_backlogs` runs soon.
-    pub(super) fn watch_backlogs(&mut self, now: Time) {
-        self.timers.set_if_unset(PlumtreeTimer::Backlogs, now + ANNOUNCE_INTERVAL);
     }
 
     /// Decides which neighbours are left behind, and passes to the list which messages are still
@@ -59,26 +54,19 @@ impl Plumtree {
     pub(super) fn review_backlogs(&mut self, now: Time, flow: &Flow) {
         let pace = flow.pace(now);
         self.stall_limit = MAX_STALL + pace.duration_of(MAX_BYTES_OF_PEER / 2);
-        for (conn, link) in &mut self.links {
-            if self.owing.contains(conn) && pace.is_slow(*conn) {
-                link.slow_since.get_or_insert(now);
-            } else {
-                link.slow_since = None;
-            }
-        }
+        self.links.mark_slow(now, |conn| pace.is_slow(conn));
 
         let waiting = self.undelivered.iter().map(|(tag, waiting)| (*tag, waiting.first));
         let needed = lowest_of(self.kept(now, None).chain(waiting));
         let spares_any = self.list.set_needed(now, needed);
-        if spares_any || !self.owing.is_empty() {
-            self.watch_backlogs(now);
+        if spares_any || self.links.owes_any() {
+            watch_backlogs(now, &mut self.timers);
         }
     }
 
     /// The links with owed messages for which this peer waits.
-    fn awaited_links(&self, now: Time) -> impl Iterator<Item = (Conn, &Link)> {
-        let links = self.owing.iter().filter_map(|conn| Some((*conn, self.links.get(conn)?)));
-        links.filter(move |(_, link)| !link.is_left_behind(now))
+    fn awaited_links(&self, now: Time) -> impl Iterator<Item = &Link> {
+        self.links.owing().filter(move |link| !link.is_left_behind(now))
     }
 
     /// The number from which messages are kept for a neighbour, unless that has stalled.
@@ -90,8 +78,8 @@ impl Plumtree {
 
     /// Each origin with the number from which it is kept, once for each link but `except`.
     fn kept(&self, now: Time, except: Option<Conn>) -> impl Iterator<Item = (Tag, u64)> {
-        let links = self.awaited_links(now).filter(move |(conn, _)| Some(*conn) != except);
-        let ranges = links.flat_map(|(_, link)| link.owed.origins());
+        let links = self.awaited_links(now).filter(move |link| Some(link.conn) != except);
+        let ranges = links.flat_map(|link| link.owed.origins());
         ranges.filter_map(move |(tag, range)| Some((*tag, self.kept_from(now, range)?)))
     }
 
@@ -104,7 +92,7 @@ impl Plumtree {
     /// Bytes that the backlog of one origin may have. Origins that are behind at the same time
     /// share half of the list.
     fn fair_share(&self, now: Time) -> usize {
-        let owed = self.awaited_links(now).map(|(_, link)| link.owed.origins().len());
+        let owed = self.awaited_links(now).map(|link| link.owed.origins().len());
         let origins_behind = owed.fold(self.undelivered.len().max(1), usize::max);
         MAX_BYTES / 2 / origins_behind
     }
@@ -122,7 +110,7 @@ impl Plumtree {
 
         let owed = self
             .awaited_links(now)
-            .filter_map(|(_, link)| self.kept_from(now, link.owed.origins().get(tag)?));
+            .filter_map(|link| self.kept_from(now, link.owed.origins().get(tag)?));
         let for_neighbours = left_of(MAX_BYTES_OF_PEER - MARGIN_BYTES, owed.min());
 
         let waiting = self.undelivered.get(tag).filter(|waiting| waiting.makes_progress);
@@ -171,8 +159,7 @@ impl Plumtree {
 
         // The message has to fit into the quota together with the own messages that are still
         // queued for a neighbour. Neighbours that are too slow to wait for do not count.
-        let mut backlogs =
-            self.awaited_links(now).filter_map(|(_, link)| link.owed.origins().get(&tag));
+        let mut backlogs = self.awaited_links(now).filter_map(|link| link.owed.origins().get(&tag));
         if !backlogs.all(|range| self.fits_behind(now, range, bytes, is_alarm)) {
             return false;
         }
@@ -215,7 +202,7 @@ impl Plumtree {
         // A neighbour can have it only if its link is older than the message, or old enough for a
         // first comparison of lists to have brought it. A guest is linked for one comparison only,
         // and is no neighbour.
-        let mut links = self.links.values().filter(|link| !link.guest);
+        let mut links = self.links.neighbours();
         if !links.any(|link| link.since <= published || now.since(link.since) > FIRST_COMPARISON) {
             return true;
         }
@@ -224,7 +211,7 @@ impl Plumtree {
         // (`owes`). The oldest releases get no such queue: if their link is congested, the message
         // is only announced, and they have yet to request it (`has_not_fetched`).
         let is_lacking =
-            self.links.values().any(|link| link.owes(position) || link.has_not_fetched(position));
+            self.links.iter().any(|link| link.owes(position) || link.has_not_fetched(position));
         if !is_lacking {
             return false;
         }
@@ -234,9 +221,8 @@ impl Plumtree {
         // only once a neighbour that is not slow has it, and can pass it on. A guest does not
         // count, because it may be gone before the message has arrived.
         let pace = flow.pace(now);
-        let mut fast =
-            self.links.iter().filter(|(conn, link)| !link.guest && !pace.is_slow(**conn));
-        !fast.any(|(_, link)| link.known.get(position))
+        let mut fast = self.links.neighbours().filter(|link| !pace.is_slow(link.conn));
+        !fast.any(|link| link.known.get(position))
     }
 }
 
@@ -247,4 +233,9 @@ pub(super) fn lowest_of(numbers: impl Iterator<Item = (Tag, u64)>) -> SortedMap<
         lowest.entry(tag).and_modify(|known| *known = number.min(*known)).or_insert(number);
     }
     lowest
+}
+
+/// Makes sure that `review_backlogs` runs soon.
+pub(super) fn watch_backlogs(now: Time, timers: &mut GossipTimers) {
+    timers.set_if_unset(PlumtreeTimer::Backlogs, now + ANNOUNCE_INTERVAL);
 }

@@ -1,6 +1,16 @@
 //! Chooses the way by which a new message crosses a link (docs/design/slow-links.md).
 
+use super::link::{Announcement, Link};
+use super::list::share_of;
+use super::origins::OriginState;
+use crate::proto::base::limits::Limit;
+use crate::proto::base::time::Time;
 use crate::proto::flow::outflow::Mode;
+use crate::proto::flow::uplink::Uplink;
+use crate::proto::flow::{GOSSIP_BYTES, LARGE};
+use crate::proto::machine::Conn;
+use crate::proto::machine::turn::PeerTurn;
+use crate::proto::message::Tag;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Way {
@@ -56,5 +66,97 @@ impl Situation {
         } else {
             Way::Queue
         }
+    }
+}
+
+/// A message that this peer has just accepted or published, with the facts that decide its way over
+/// each link.
+pub(super) struct NewMessage<'a> {
+    /// The link over which it has arrived. None for an own message.
+    pub from: Option<Conn>,
+    /// None if the list has evicted the message at once.
+    pub origin: Option<&'a OriginState>,
+    pub tag: Tag,
+    pub announcement: Announcement,
+    pub published: Time,
+    /// Length of the payload.
+    pub bytes: usize,
+    pub is_unordered: bool,
+    /// Whether it is small, and has arrived as part of a large batch.
+    pub is_of_batch: bool,
+}
+
+impl NewMessage<'_> {
+    /// Chooses how this message crosses one link: it is pushed now, queued for a push, offered, or
+    /// only announced. This function gathers the facts, and `Situation::way` decides.
+    ///
+    /// `is_eager` if the link is part of the tree, along which messages are pushed. The choice may
+    /// use up room that the link reserves for unordered or own messages.
+    pub fn choose_way(
+        &self,
+        turn: &mut PeerTurn<'_>,
+        uplink: &mut Uplink,
+        link: &mut Link,
+        is_eager: bool,
+    ) -> Way {
+        let is_own = self.from.is_none();
+        let is_large = self.bytes >= LARGE;
+        let mode = uplink.mode(turn.now, link.conn);
+
+        // `ahead` is how many earlier messages of this origin are queued (*owed*) for the link. An
+        // ordered message must not pass them. A *bulk* message is large, or has arrived in a large
+        // batch with which it travels on. It is offered, because a needless copy would cost more.
+        let ahead = self.owed_ahead(uplink, link);
+        let is_bulk = is_large || self.stays_in_batch(link);
+
+        // A small unordered message may pass the link's queue, within a little room that is
+        // reserved for that.
+        let may_pass = self.is_unordered
+            && is_eager
+            && !is_large
+            && uplink.reserve_passing(link.conn, share_of(self.bytes));
+
+        // A neighbour of an earlier release limits each origin to a lower rate, and would refuse a
+        // push beyond it. The oldest releases also take no offers. For those, a full send queue
+        // stops the pushes too, except for a budget of own messages.
+        let takes_offers = mode != Mode::Unpaced;
+        let is_queue_full = !takes_offers && uplink.is_congested(link.conn);
+        let would_overrun = is_eager
+            && (link.is_too_fast(turn.now, self.origin, takes_offers)
+                || (is_queue_full && link.must_withhold(is_own, self.bytes)));
+
+        let way = Situation { mode, is_eager, ahead, is_bulk, may_pass, would_overrun }.way();
+        debug_assert!(
+            way != Way::Push || ahead == Ahead::Nothing || self.is_unordered,
+            "a push passes an owed message"
+        );
+
+        // A link of the tree should get a push. If it was too slow for one, that is counted for
+        // operators.
+        let is_held_up = way == Way::Announce || (way != Way::Push && mode == Mode::BackedUp);
+        if is_eager && is_held_up {
+            let limit = if is_own { Limit::Own } else { Limit::Forwarded };
+            turn.over_limit(limit, Some(link.peer));
+        }
+        way
+    }
+
+    /// How many earlier messages of the same origin a link owes. `Many` are more than one offer
+    /// holds, if they are as long as this one. That is never so for a link without long offers,
+    /// which pushes a long queue too.
+    fn owed_ahead(&self, uplink: &Uplink, link: &Link) -> Ahead {
+        let count = link.owed.ahead_of(&self.tag, self.announcement.number);
+        if count == 0 {
+            return Ahead::Nothing;
+        }
+
+        let size = link.batch_size(uplink.offer_room(link.conn));
+        let fitting = size.count.min(size.small_bytes / (GOSSIP_BYTES + self.bytes)) as u64;
+        if link.takes_long_offers && count > fitting { Ahead::Many } else { Ahead::Few }
+    }
+
+    /// Whether this message crosses a link together with the batch in which it has arrived.
+    pub fn stays_in_batch(&self, link: &Link) -> bool {
+        self.is_of_batch && link.takes_long_offers
     }
 }

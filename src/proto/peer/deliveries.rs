@@ -160,7 +160,7 @@ impl PeerMachine {
                 // The age counts from when the request was sent. The ping before it shows how long
                 // it has waited in queues.
                 let sent = self.cx.now().saturating_sub(self.pings.last_delay(conn));
-                self.gossip.set_new_since(conn, sent.saturating_sub(age));
+                self.gossip.links.set_new_since(conn, sent.saturating_sub(age));
             }
 
             // A slow transfer nearby is still moving. Deliveries that need its data go on waiting.

@@ -40,7 +40,7 @@ impl PeerMachine {
     /// accepts, or only *announced*, so that it can request them.
     #[cfg_attr(not(feature = "http"), allow(dead_code))]
     pub(crate) fn backlog_of(&self, now: Time, peer: &Addr, conn: Conn) -> Backlog {
-        let owed = self.gossip.backlog_of(&self.flow.uplink, conn);
+        let owed = self.gossip.links.backlog_of(&self.gossip.list, &self.flow.uplink, conn);
         let store = self.replica.store();
         let writes = match self.copies.at(peer) {
             Some(theirs) => store.count_unseen(store.context(), theirs, |_| true),
@@ -173,7 +173,7 @@ impl PeerMachine {
         let least = estimate.least()?;
 
         self.flow.set_round_trip(link.conn, estimate);
-        self.gossip.show_round_trip(link.conn, estimate.smoothed());
+        self.gossip.links.show_round_trip(link.conn, estimate.smoothed());
         self.tree.set_round_trip(cx, link, least);
         cx.limits.set_round_trip(cx.now(), link.addr, least);
         self.overlay.set_round_trip(cx, link.addr, estimate);
@@ -298,7 +298,8 @@ impl PeerMachine {
         // A new replica that knows no rates yet would fetch a whole snapshot from a slow member.
         let is_avoided =
             self.cx.is_starting && self.cx.is_slow(&peer) && !self.flow.sources.knows_rate(conn);
-        let patience = self.gossip.patience(&self.flow, conn).or(is_avoided.then_some(PATIENCE));
+        let patience =
+            self.gossip.links.patience(&self.flow, conn).or(is_avoided.then_some(PATIENCE));
         self.flow.sources.offer_arrived(conn, patience, self.flow.uplink.round_trips(conn));
     }
 
@@ -321,7 +322,7 @@ impl PeerMachine {
 
         // Small messages come by the thousand. So offering them to neighbours is left to a turn of
         // its own, for which the timer is set to now.
-        if was_small_message && self.gossip.owes_any() {
+        if was_small_message && self.gossip.links.owes_any() {
             return self.next_offer.set_earlier(self.cx.now());
         }
 
@@ -351,7 +352,8 @@ impl PeerMachine {
         // The others are first *offered*, and sent if the neighbour accepts. The uplink chooses the
         // link for each offer, and alternates between messages and writes.
         loop {
-            let owing = gossip.owing_links(&flow.uplink).chain(replica.owing_links());
+            let owing =
+                gossip.links.candidates(&gossip.list, &flow.uplink).chain(replica.owing_links());
             match flow.next_offer(turn.now, owing) {
                 NextOffer::Now { lane: Traffic::Messages, conn, .. } => {
                     gossip.make_offer(turn, &mut flow.uplink, conn)

@@ -61,7 +61,7 @@ impl PeerMachine {
                 self.calls.relieved(&mut self.cx, conn)
             }
             Input::Congested { conn } => {
-                self.gossip.set_congested(&mut self.flow.uplink, conn, true)
+                self.gossip.links.set_congested(&mut self.flow.uplink, conn, true)
             }
             Input::Relieved { conn } => self.link_relieved(conn),
 
@@ -88,7 +88,7 @@ impl PeerMachine {
     /// Resumes gossip and the store on a connection that was congested, and compares to repair what
     /// was left out meanwhile.
     fn link_relieved(&mut self, conn: Conn) {
-        self.gossip.set_congested(&mut self.flow.uplink, conn, false);
+        self.gossip.links.set_congested(&mut self.flow.uplink, conn, false);
 
         // Only a link without offers has left messages out meanwhile.
         if !self.flow.uplink.has(conn) {
@@ -652,7 +652,7 @@ impl PeerMachine {
             // Gossip and tags.
             Base(Message::Broadcast(message)) => return self.broadcast_received(link, message),
             Envelope::Flow(signal) => return self.signal_received(link, signal),
-            Envelope::Burst(burst) => return self.gossip.on_burst(conn, burst),
+            Envelope::Burst(burst) => return self.gossip.links.on_burst(conn, burst),
             Base(Message::AntiEntropy(message)) => return self.sync_received(conn, message),
             Base(Message::Tags(message)) => {
                 let paths = self.gossip.paths(cx.now(), &self.flow.uplink);
@@ -675,7 +675,7 @@ impl PeerMachine {
             // Members. A *need* is what one member requires of all others, such as signed messages.
             Envelope::Needs(members) => {
                 self.needs.received(cx, link, members)?;
-                self.gossip.set_checked(conn, self.needs.checks_signatures(link));
+                self.gossip.links.set_checked(conn, self.needs.checks_signatures(link));
                 self.meet_needs();
             }
             Envelope::Slow(report) => {

@@ -194,9 +194,10 @@ impl Lag {
         let slowness = if cx.is_starting {
             Slowness::default()
         } else {
+            let unsent = gossip.links.unsent_for(now, &gossip.list, &gossip.author.tag());
             Slowness {
                 lag: zero_below(writes.missing_relayed.max(self.message_age), LATE),
-                unsent: zero_below(writes.unsent.max(gossip.unsent_for(now)), LATE),
+                unsent: zero_below(writes.unsent.max(unsent), LATE),
                 sync: zero_below(sync_time, SLOW_SYNC),
             }
         };
@@ -204,7 +205,8 @@ impl Lag {
         // The samples go on only while data is outstanding, or while this peer is slow or has still
         // to report that it no longer is.
         self.next_sample.cancel();
-        let is_waiting = !self.missing.is_empty() || !self.unsent.is_empty() || gossip.owes_any();
+        let is_waiting =
+            !self.missing.is_empty() || !self.unsent.is_empty() || gossip.links.owes_any();
         let is_or_was_slow = slowness.is_slow() || self.reported.is_some();
         if is_waiting || is_or_was_slow || self.behind >= SAMPLE_INTERVAL {
             self.watch(now);

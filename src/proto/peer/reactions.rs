@@ -219,7 +219,7 @@ impl PeerMachine {
             // A delivery waits for data that does not arrive, so the neighbours are asked for it.
             PeerEvent::DeliveryStalled => _ = self.start_sync_round(),
             PeerEvent::GapStalled { tag, numbers } => {
-                self.gossip.request_gap(&mut self.cx.turn(), &self.flow.uplink, tag, numbers)
+                self.gossip.request_gap(&mut self.cx.turn(), tag, numbers)
             }
         }
     }
@@ -244,13 +244,13 @@ impl PeerMachine {
         let cx = &mut self.cx;
         let version = cx.connections.version(conn);
         self.flow.link_up(conn, version.has(Ability::TakesOffers));
-        self.gossip.link_up(cx.now(), conn, peer, Some(version));
+        self.gossip.links.add(cx.now(), &self.gossip.list, conn, peer, Some(version));
         cx.turn().send(conn, Signal::Hello);
         if version.has(Ability::ReportsState) {
             self.replica.report_progress_to(&mut cx.turn(), conn);
         }
-        self.gossip.send_history(&mut cx.turn(), conn);
-        self.gossip.send_evicted(&mut cx.turn(), conn);
+        self.gossip.links.send_history(&mut cx.turn(), conn);
+        self.gossip.links.send_evicted(&mut cx.turn(), &self.gossip.list, conn);
 
         // The neighbour may be a better parent. The ping measures the round trip for that choice.
         self.tree.choose_parent(cx, &mut self.gossip, &mut self.flow);

@@ -121,7 +121,8 @@ impl SyncRounds {
     /// hub and full overlays back off to save messages.
     fn is_idle(&self, cx: &Context, detector: &FailureDetector, gossip: &Plumtree) -> bool {
         let is_same = self.messages_seen == gossip.list().next_position();
-        let is_answered = cx.neighbours.values().all(|link| !gossip.is_sync_pending(link.conn));
+        let is_answered =
+            cx.neighbours.values().all(|link| !gossip.links.is_sync_pending(link.conn));
         is_same && is_answered && !cx.is_scale_free() && !detector.has_suspects()
     }
 
@@ -172,8 +173,8 @@ impl SyncRounds {
         let since = cx.now();
         cx.connections.insert_short(since, conn, Session::Sync { peer, since, opened_here });
         flow.link_up(conn, false);
-        gossip.link_up(cx.now(), conn, peer, None);
-        gossip.send_history(&mut cx.turn(), conn);
+        gossip.links.add(cx.now(), &gossip.list, conn, peer, None);
+        gossip.links.send_history(&mut cx.turn(), conn);
     }
 
     /// Closes the connections that this peer opened for the last round.

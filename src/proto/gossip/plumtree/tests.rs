@@ -5,11 +5,15 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use super::*;
-use crate::proto::base::protocol_version::{VERSION_10, VERSION_15, VERSION_16};
+use crate::proto::base::address::Addr;
+use crate::proto::base::protocol_version::{
+    Ability, ProtocolVersion, VERSION_10, VERSION_15, VERSION_16,
+};
 use crate::proto::base::runs::count_of;
 use crate::proto::flow::LARGE;
 use crate::proto::gossip::MAX_AGE;
 use crate::proto::gossip::delivered::Undelivered;
+use crate::proto::gossip::link::OWN_PUSH_BUDGET;
 use crate::proto::gossip::list::MAX_MESSAGES_OF_PEER;
 use crate::proto::machine::delivery::Audience;
 use crate::proto::machine::event::Event;
@@ -46,7 +50,7 @@ impl TestPeer {
         let mut peer = Self::started(Plumtree::new(&config));
         peer.link_up(SLOW, addr(1), Some(VERSION_10));
         peer.link_up(FAST, addr(3), Some(VERSION_10));
-        peer.plumtree.set_congested(&mut peer.flow.uplink, SLOW, true);
+        peer.plumtree.links.set_congested(&mut peer.flow.uplink, SLOW, true);
         peer
     }
 
@@ -57,7 +61,7 @@ impl TestPeer {
 
     fn link_up(&mut self, conn: Conn, peer: Addr, version: Option<ProtocolVersion>) {
         self.flow.link_up(conn, version.is_some_and(|version| version.has(Ability::TakesOffers)));
-        self.plumtree.link_up(START, conn, peer, version);
+        self.plumtree.links.add(START, &self.plumtree.list, conn, peer, version);
     }
 
     fn link_down(&mut self, conn: Conn) {
@@ -182,7 +186,7 @@ fn a_publisher_reports_messages_evicted_before_a_slow_neighbour_had_them() {
         }
         stage.pass(ANNOUNCE_INTERVAL * 2);
         if fetched > 0 {
-            stage.plumtree.set_congested(&mut stage.flow.uplink, SLOW, false);
+            stage.plumtree.links.set_congested(&mut stage.flow.uplink, SLOW, false);
             let tag = crate::proto::message::id::tag(&addr(0), START.millis());
             while stage.pushed(SLOW) < fetched {
                 let want = [(tag, vec![(1, 10)])];
@@ -269,7 +273,7 @@ fn a_guest_gets_no_small_ordered_message_ahead_of_a_large_one_of_its_publisher()
     stage.hear(1, 10);
     stage.act(|plumtree, turn, flow| plumtree.publish(turn, flow, "alarm".into(), None)).unwrap();
     stage.link_up(GUEST, addr(5), None);
-    let comparison = &mut stage.plumtree.links.get_mut(&GUEST).unwrap().comparison;
+    let comparison = &mut stage.plumtree.links.get_mut(GUEST).unwrap().comparison;
     let round = comparison.ask(START, first);
     let question = comparison.take_answered(round).unwrap();
     let all: Vec<u64> = (first..first + 5).collect();
@@ -285,7 +289,7 @@ fn a_comparison_repairs_a_peer_of_an_earlier_release_once_a_flood_has_ended() {
     stage.link_down(SLOW);
     for (conn, version) in [(new, VERSION_16), (earlier, VERSION_15)] {
         stage.link_up(conn, addr(conn as u16), Some(version));
-        stage.plumtree.links.get_mut(&conn).unwrap().edge.eager = false;
+        stage.plumtree.links.get_mut(conn).unwrap().edge.eager = false;
     }
     for number in 1..=3_000 {
         stage.pass(Duration::from_millis(2));
@@ -295,7 +299,7 @@ fn a_comparison_repairs_a_peer_of_an_earlier_release_once_a_flood_has_ended() {
     assert!(first > 0, "the flood has replaced its first messages");
     let mut repairs = |conn, after| {
         let now = stage.now + Duration::from_secs(after);
-        let comparison = &mut stage.plumtree.links.get_mut(&conn).unwrap().comparison;
+        let comparison = &mut stage.plumtree.links.get_mut(conn).unwrap().comparison;
         let round = comparison.ask(now, first);
         let question = comparison.take_answered(round).unwrap();
         stage.plumtree.sendable(now, &stage.flow.uplink, conn, vec![first], &question, None)
@@ -317,8 +321,8 @@ fn usually_only_one_of_two_neighbours_announces_a_shared_message() {
             let mut flow = flow::Flow::default();
             flow.link_up(1, false);
             flow.link_up(3, false);
-            plumtree.link_up(start, 1, addr(9), Some(VERSION_10));
-            plumtree.link_up(start, 3, addr(1 - number), Some(VERSION_10));
+            plumtree.links.add(start, &plumtree.list, 1, addr(9), Some(VERSION_10));
+            plumtree.links.add(start, &plumtree.list, 3, addr(1 - number), Some(VERSION_10));
             plumtree.set_eager(
                 &mut PeerTurn { now: start, ahead: 0, effects: &mut Vec::new() },
                 &mut flow,

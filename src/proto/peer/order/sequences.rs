@@ -94,7 +94,7 @@ impl Sequences {
 
         // A neighbour that keeps messages for longer may have earlier ones than the sender, so it
         // is asked first. The sender is the fallback.
-        if let Some(conn) = gossip.link_with_longer_history(from)
+        if let Some(conn) = gossip.links.with_longer_history(from)
             && self.ask(cx, tag, conn)
         {
             self.origins.entry(tag).and_modify(|sequence| sequence.unasked_sender = Some(from));

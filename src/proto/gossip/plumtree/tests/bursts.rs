@@ -65,7 +65,9 @@ fn peer(number: u8, links: &[Conn]) -> (TestPeer, Arc<Counting>) {
     for conn in links {
         peer.link_up(*conn, addr(*conn as u16), Some(VERSION_10));
     }
-    peer.plumtree.links.entry(NEW).and_modify(|link| link.takes_bursts = true);
+    if let Some(link) = peer.plumtree.links.get_mut(NEW) {
+        link.takes_bursts = true;
+    }
     (peer, signer)
 }
 
@@ -86,7 +88,7 @@ fn relay(links: &[Conn], frames: Vec<Envelope>) -> (TestPeer, usize) {
     let (mut relay, signer) = peer(2, &[links, &[SOURCE]].concat());
     for frame in frames {
         let heard = relay.act(|plumtree, turn, flow| match frame {
-            Envelope::Burst(burst) => plumtree.on_burst(SOURCE, burst),
+            Envelope::Burst(burst) => plumtree.links.on_burst(SOURCE, burst),
             Envelope::Base(Message::Broadcast(Broadcast::Gossip(it))) => {
                 plumtree.on_gossip(turn, flow, SOURCE, it, Some(VersionVector::new()), &Members)
             }
