@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::link::{Awaited, Links};
-use super::plumtree::Plumtree;
+use super::tree::Tree;
 use crate::proto::base::time::Time;
 use crate::proto::flow::{Flow, PATIENCE};
 use crate::proto::machine::Conn;
@@ -21,21 +21,18 @@ const PATIENCE_ROUND_TRIPS: u32 = 16;
 /// Maximum number of origins whose offers over one link are deferred at a time.
 const MAX_AWAITED: usize = 256;
 
-impl Plumtree {
+impl Links {
     /// Requests streams over the far links of the tree, and ends the others.
-    pub(super) fn update_streams(&mut self, turn: &mut PeerTurn<'_>, flow: &mut Flow) {
-        for link in self.links.iter() {
-            let is_of_tree = link.edge.eager || self.tree.parent == Some(link.conn);
-            let wants_stream = is_of_tree && flow.uplink.is_far(link.conn);
+    pub(super) fn update_streams(&self, turn: &mut PeerTurn<'_>, flow: &mut Flow, tree: &Tree) {
+        for link in self.iter() {
+            let wants_stream = tree.includes(link) && flow.uplink.is_far(link.conn);
             let has_changed = flow.downlink.set_stream(link.conn, wants_stream);
             if has_changed {
                 turn.send(link.conn, Signal::Stream(wants_stream));
             }
         }
     }
-}
 
-impl Links {
     /// How long offers over a link are deferred in favour of the tree. None if they are not.
     pub(crate) fn patience(&self, flow: &Flow, conn: Conn) -> Option<Duration> {
         if !flow.uplink.is_far(conn) {

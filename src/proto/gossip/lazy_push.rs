@@ -40,11 +40,6 @@ const MAX_ANSWER_BYTES: usize = 2 << 20;
 const MAX_SCANNED: usize = 4_096;
 /// Maximum number of message numbers that one frame may announce or request.
 const MAX_NUMBERS: u64 = 1 << 16;
-/// Time without a push after which the parent counts as silent. Requesting a missing message then
-/// also makes the announcer's link eager for a while. This is a few times `ANNOUNCE_INTERVAL`.
-const PARENT_SILENCE: Duration = Duration::from_millis(400);
-/// How long a link stays eager when it stands in for a silent parent.
-const GRAFTED_FOR: Duration = Duration::from_secs(10);
 
 impl Plumtree {
     /// Handles a neighbour's announcements of messages that it has. Those that this peer lacks are
@@ -170,27 +165,11 @@ impl Plumtree {
             }
         }
 
-        let parent = self.tree.parent.and_then(|parent| flow.downlink.link(parent));
-        let is_parent_silent =
-            parent.is_none_or(|parent| now.since(parent.last_message) > PARENT_SILENCE);
         for (conn, wanted) in wants {
             self.send_wants(turn, conn, wanted);
-
-            // One stand-in is enough. Each further one would push one more copy.
-            if is_parent_silent
-                && !self.has_stand_in(now)
-                && let Some(link) = self.links.get_mut(conn)
-            {
-                link.edge.grafted_until = Some(now + GRAFTED_FOR);
-            }
+            self.tree.choose_stand_in(now, &flow.downlink, &mut self.links, conn);
         }
         self.update_edges(turn, flow);
-    }
-
-    /// Whether some neighbour pushes in place of the parent, and has more than half of its time
-    /// left.
-    fn has_stand_in(&self, now: Time) -> bool {
-        self.links.iter().any(|link| link.edge.grafted_until > Some(now + GRAFTED_FOR / 2))
     }
 
     /// Chooses the missing messages of an origin that are requested now, and the link for each.

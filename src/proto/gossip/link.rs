@@ -13,6 +13,7 @@ use super::owed::{BatchSize, Debt, MAX_OFFERED, MAX_OFFERED_EARLIER, Owed};
 use super::plumtree::{ANNOUNCE_INTERVAL, GossipTimers, PlumtreeTimer};
 use super::reconcile::Comparison;
 use super::room::watch_backlogs;
+use super::tree::Tree;
 use super::way::{NewMessage, Way};
 use super::{Counters, MAX_AGE};
 use crate::proto::base::address::Addr;
@@ -379,7 +380,7 @@ impl Links {
         turn: &mut PeerTurn<'_>,
         uplink: &mut Uplink,
         timers: &mut GossipTimers,
-        parent: Option<Conn>,
+        tree: &Tree,
         message: &NewMessage<'_>,
     ) -> Vec<Conn> {
         // In a full mesh the origin reaches all others itself.
@@ -401,8 +402,8 @@ impl Links {
                 continue;
             }
 
-            let is_parent = parent == Some(*conn);
-            let is_eager = link.edge.eager || is_parent;
+            let is_parent = tree.parent() == Some(*conn);
+            let is_eager = tree.includes(link);
             match message.choose_way(turn, uplink, link, is_eager) {
                 way @ (Way::Queue | Way::Offer) => {
                     let debt = if way == Way::Queue { Debt::Push } else { Debt::Offer };

@@ -1,7 +1,8 @@
 //! Gossip: spreads messages to all peers, and finds those that were lost on the way.
 //!
-//! - `plumtree` pushes messages along a tree. `lazy_push` announces them over all other links, and
-//!   requests those that did not arrive. `parent_watch` notices when the pushes stop.
+//! - `plumtree` pushes messages along a tree, and coordinates the other parts. `tree` has this
+//!   peer's position in it, and `parent_watch` notices when the pushes stop.
+//! - `lazy_push` announces messages over all other links, and requests those that did not arrive.
 //! - `publishing` and `receiving` are where messages enter. `link` has the `Links`, with the state
 //!   and the queues of each.
 //! - `delivering` gives messages to the program. `delivered` has those that wait for that, and the
@@ -52,6 +53,7 @@ mod publishing;
 mod receiving;
 pub mod reconcile;
 mod room;
+mod tree;
 mod way;
 
 use std::time::Duration;

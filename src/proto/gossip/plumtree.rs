@@ -36,7 +36,7 @@ use super::list::MessageList;
 use super::logged::Logged;
 use super::missed::MissedMessages;
 use super::missing::Missing;
-use super::parent_watch::{ParentWatch, WatchStep};
+use super::tree::Tree;
 use super::way::NewMessage;
 use crate::proto::base::address::Incarnation;
 use crate::proto::base::limits::Limit;
@@ -46,16 +46,15 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::base::version_vector::VersionVector;
-use crate::proto::flow::downlink::Downlink;
 use crate::proto::flow::outflow::Mode;
 use crate::proto::flow::payloads::Payloads;
 use crate::proto::flow::uplink::Uplink;
 use crate::proto::flow::{self, LARGE, OpenPaths};
-use crate::proto::machine::config::{Overlay, PeerConfig};
+use crate::proto::machine::config::PeerConfig;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::id::{message_id, tag};
-use crate::proto::message::{Broadcast, Envelope, Gossip, Message, Tag};
+use crate::proto::message::{Envelope, Gossip, Tag};
 
 /// Batching interval for announcements. A peer that misses a push waits up to this long for an
 /// announcement. But pushes are usually missed because a link was lost, and grafts repair that at
@@ -65,9 +64,6 @@ pub(super) const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Interval at which messages that are too old are dropped.
 pub(super) const EXPIRE_INTERVAL: Duration = Duration::from_secs(30);
-
-/// Time for which a former parent continues to push.
-const PARENT_OVERLAP: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PlumtreeTimer {
@@ -97,17 +93,6 @@ pub(super) enum PlumtreeTimer {
 
 /// The timers of all parts. They share one queue, which fixes the order in which they fire.
 pub(super) type GossipTimers = Timers<PlumtreeTimer>;
-
-/// This peer's position in the tree along which messages are pushed.
-#[derive(Debug, Default)]
-pub(super) struct TreePosition {
-    /// The link towards the root.
-    pub parent: Option<Conn>,
-    pub is_root: bool,
-    pub watch: ParentWatch,
-    /// The link to a stalled parent, until `take_hanging_parent` collects it.
-    pub hanging: Option<Conn>,
-}
 
 /// Gossip status of one link, for operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,8 +146,8 @@ pub struct Flow {
 /// Now suppose that B hangs. D gets only C's announcement. It waits three round trips, since the
 /// push may still be on its way, and then requests the message from C. If B has pushed nothing for
 /// a while, D also makes the link to C eager for some time, so that the next messages arrive
-/// without that delay. `take_hanging_parent` reports a parent that does not answer pings either,
-/// and D then chooses another.
+/// without that delay. `tick` reports a parent that does not answer pings either, and D then
+/// chooses another.
 ///
 /// # When pushing is not enough
 ///
@@ -176,13 +161,10 @@ pub struct Flow {
 pub struct Plumtree {
     pub(crate) author: Author,
     pub(super) flaw: Flaw,
-    /// Whether `ParentWatch` is enabled. Hub and full overlays aim for few messages, so they skip
-    /// its pings.
-    pub(super) watches_parent: bool,
     pub(crate) list: MessageList,
     pub(super) unverified: UnverifiedMessages,
     pub(crate) links: Links,
-    pub(super) tree: TreePosition,
+    pub(super) tree: Tree,
     pub(super) missing: Missing,
     /// The origins whose messages wait for their delivery.
     pub(super) undelivered: SortedMap<Tag, Undelivered>,
@@ -213,11 +195,10 @@ impl Plumtree {
         Self {
             author: Author::new(config),
             flaw: config.flaw(),
-            watches_parent: config.topology.overlay == Overlay::ScaleFree,
             list: MessageList::default(),
             unverified: UnverifiedMessages::default(),
             links: Links::new(config),
-            tree: TreePosition::default(),
+            tree: Tree::new(config),
             missing: Missing::default(),
             undelivered: SortedMap::new(),
             undelivered_at_trim: SortedMap::new(),
@@ -294,7 +275,7 @@ impl Plumtree {
         Some(Flow {
             since: link.since,
             pushes: link.edge.eager,
-            parent: self.tree.parent == Some(conn),
+            parent: self.tree.parent() == Some(conn),
             congested: link.shown.is_congested,
             round_trip: link.shown.round_trip,
         })
@@ -310,9 +291,7 @@ impl Plumtree {
         self.missing.link_down(conn);
         self.timers.cancel(&PlumtreeTimer::Confirm(conn));
         self.timers.cancel(&PlumtreeTimer::Compare(conn));
-        if self.tree.parent == Some(conn) {
-            self.tree.parent = None;
-        }
+        self.tree.link_down(conn);
     }
 
     /// Sets the link to the parent in the tree along which messages are pushed, if there is one.
@@ -325,72 +304,22 @@ impl Plumtree {
         parent: Option<Conn>,
         root: bool,
     ) {
-        if parent != self.tree.parent {
-            // The former parent continues to push until the new one has received the graft. The
-            // overlap covers messages that the new parent forwarded before the graft arrived.
-            if parent.is_some()
-                && let Some(former) = self.tree.parent
-                && let Some(link) = self.links.get_mut(former)
-            {
-                link.edge.grafted_until =
-                    link.edge.grafted_until.max(Some(turn.now + PARENT_OVERLAP));
-            }
-
-            // A neighbour that pushes in place of the former parent is no longer needed, so its
-            // time ends with the overlap too.
-            for edge in self.links.iter_mut().map(|link| &mut link.edge) {
-                edge.grafted_until = edge.grafted_until.min(Some(turn.now + PARENT_OVERLAP));
-            }
-            self.tree.watch = ParentWatch::default();
-
-            // This peer and its neighbours do not know what each has missed since the former parent
-            // fell silent. Announcements show that, so the queued ones leave at once.
+        // This peer and its neighbours do not know what each has missed since the former parent
+        // fell silent. Announcements show that, so the queued ones leave at once.
+        if parent != self.tree.parent() {
             self.links.announce_now(turn.now, &mut self.timers);
         }
 
-        debug_assert!(parent.is_none() || !root, "the root has a parent");
-        self.tree.parent = parent;
-        self.tree.is_root = root;
+        self.tree.set_parent(turn.now, &mut self.links, parent, root);
         self.update_edges(turn, flow);
     }
 
-    /// Requests pushes over the links that should carry them (`Graft`), and ends them over all
-    /// others (`Prune`). Only changes are sent.
-    ///
-    /// This peer wants pushes from its parent. Until `grafted_until` it also wants them from a
-    /// former parent, or from a neighbour that stands in for a silent one. If it has no parent and
-    /// is not the root, it wants them from all neighbours.
+    /// Requests pushes and streams over the links that should carry them, and ends the others.
     pub(super) fn update_edges(&mut self, turn: &mut PeerTurn<'_>, flow: &mut flow::Flow) {
-        let is_orphan = self.tree.parent.is_none() && !self.tree.is_root;
-        // A *guest* is linked for one comparison of lists only. It is no neighbour, and never
-        // pushes.
-        for link in self.links.iter_mut().filter(|link| !link.guest) {
-            link.edge.grafted_until = link.edge.grafted_until.filter(|until| *until > turn.now);
-            let wants_push = is_orphan
-                || self.tree.parent == Some(link.conn)
-                || link.edge.grafted_until.is_some();
-            if wants_push == link.edge.wants_push {
-                continue;
-            }
-
-            link.edge.wants_push = wants_push;
-            if wants_push {
-                self.counters.grafts += 1;
-                turn.send(link.conn, Broadcast::Graft);
-            } else {
-                self.counters.prunes += 1;
-                turn.send(link.conn, Broadcast::Prune);
-            }
-        }
-
-        // This runs again when the first temporary graft ends.
-        let grafted = self.links.iter().filter_map(|link| link.edge.grafted_until);
-        if let Some(until) = grafted.min() {
-            self.timers.set(PlumtreeTimer::EndGraft, until);
-        }
+        self.tree.update_edges(turn, &mut self.links, &mut self.timers, &mut self.counters);
 
         // Links of the tree that lead to another region carry large payloads without offers.
-        self.update_streams(turn, flow);
+        self.links.update_streams(turn, flow, &self.tree);
     }
 
     /// Records whether messages are pushed over a link (`eager`) or only announced, as the other
@@ -409,7 +338,7 @@ impl Plumtree {
                 // Send the queued announcements now.
                 self.links.announce_now(turn.now, &mut self.timers);
             }
-            self.update_streams(turn, flow);
+            self.links.update_streams(turn, flow, &self.tree);
         }
     }
 
@@ -417,10 +346,9 @@ impl Plumtree {
     /// anti-entropy are left out.
     pub(crate) fn paths(&self, now: Time, uplink: &Uplink) -> OpenPaths {
         let eager = self.links.neighbours().filter(|link| {
-            let is_of_tree = link.edge.eager || self.tree.parent == Some(link.conn);
             let has_room =
                 !uplink.is_congested(link.conn) && uplink.mode(now, link.conn) != Mode::BackedUp;
-            is_of_tree && has_room
+            self.tree.includes(link) && has_room
         });
         OpenPaths {
             eager: eager.map(|link| link.conn).collect(),
@@ -514,13 +442,8 @@ impl Plumtree {
                 .is_some_and(|entry| entry.origin.unordered.contains(&gossip.number)),
             is_of_batch: bytes < LARGE && source.is_some_and(|link| link.is_bulk(&tag)),
         };
-        let push = self.links.choose_links(
-            turn,
-            &mut flow.uplink,
-            &mut self.timers,
-            self.tree.parent,
-            &message,
-        );
+        let push =
+            self.links.choose_links(turn, &mut flow.uplink, &mut self.timers, &self.tree, &message);
 
         // Only tests turn this deliberate bug on, to show that their checks find a second copy.
         if self.flaw == Flaw::ForwardTwice {
@@ -630,38 +553,6 @@ impl Plumtree {
         }
     }
 
-    /// Checks whether the parent in the tree still pushes messages, and pings it if it does not. A
-    /// parent that does not answer either *hangs*: `take_hanging_parent` reports it, so that this
-    /// peer chooses another one. A parent that answers is only idle. In both cases the checks end.
-    fn watch_parent(&mut self, turn: &mut PeerTurn<'_>, downlink: &Downlink) {
-        let Some(conn) = self.tree.parent else { return };
-        let Some(link) = downlink.link(conn) else { return };
-        let round_trip = link.round_trip.unwrap_or_default();
-
-        // The answer to the ping may wait behind a large message. So a parent whose payloads are
-        // arriving counts as having answered.
-        let answered = if link.is_receiving(turn.now) { turn.now } else { link.answered };
-
-        let next = match self.tree.watch.check(turn.now, answered, round_trip) {
-            WatchStep::Wait(next) => next,
-            WatchStep::Ping(next) => {
-                turn.send(conn, Message::Ping(turn.wall().micros()));
-                next
-            }
-            WatchStep::Rest => return,
-            WatchStep::ParentHangs => {
-                self.tree.hanging = Some(conn);
-                return;
-            }
-        };
-        self.timers.set(PlumtreeTimer::WatchParent, next);
-    }
-
-    /// Takes the link to a stalled parent, so that the caller can choose a new parent.
-    pub(crate) fn take_hanging_parent(&mut self) -> Option<Conn> {
-        self.tree.hanging.take()
-    }
-
     /// Drops all that is too old: messages, the IDs that comparisons keep of refused ones
     /// (*placeholders*), and what the links remember about them. It runs every `EXPIRE_INTERVAL`.
     fn expire(&mut self, turn: &mut PeerTurn<'_>, flow: &flow::Flow) {
@@ -685,15 +576,17 @@ impl Plumtree {
         }
     }
 
-    /// Runs all timers that are due.
+    /// Runs all timers that are due. Returns the link to a parent that hangs, so that the caller
+    /// can choose another.
     pub(crate) fn tick(
         &mut self,
         turn: &mut PeerTurn<'_>,
         flow: &mut flow::Flow,
         rng: &mut SmallRng,
-    ) {
+    ) -> Option<Conn> {
         // The origins with missing messages are collected, so that their requests can share frames.
         let mut missing = Vec::new();
+        let mut hanging = None;
         while let Some((_, timer)) = self.timers.due(turn.now) {
             match timer {
                 PlumtreeTimer::Announce => {
@@ -706,7 +599,9 @@ impl Plumtree {
                 PlumtreeTimer::Expire => self.expire(turn, flow),
                 PlumtreeTimer::Confirm(conn) => self.confirm_sync(turn, &flow.uplink, conn),
                 PlumtreeTimer::Compare(conn) => self.begin_sync(turn, conn, false),
-                PlumtreeTimer::WatchParent => self.watch_parent(turn, &flow.downlink),
+                PlumtreeTimer::WatchParent => {
+                    hanging = self.tree.watch_parent(turn, &flow.downlink, &mut self.timers)
+                }
                 PlumtreeTimer::Missed(tag) => self.report_missed(turn, flow, tag),
                 PlumtreeTimer::Unprovable => self.missed.report_unprovable(turn),
             }
@@ -715,6 +610,7 @@ impl Plumtree {
         if !missing.is_empty() {
             self.request_missing(turn, flow, missing);
         }
+        hanging
     }
 }
 

@@ -72,12 +72,8 @@ impl Plumtree {
 
         let is_large = gossip.payload.len() >= LARGE;
         flow.downlink.message_arrived(turn.now, conn, is_large);
-
-        // While small messages come often from the parent in the tree, a short silence shows that
-        // it hangs. The timer checks for that.
-        let is_watched = self.watches_parent && !is_large && self.tree.parent == Some(conn);
-        if is_watched && let Some(at) = self.tree.watch.pushed(turn.now) {
-            self.timers.set(PlumtreeTimer::WatchParent, at);
+        if !is_large {
+            self.tree.small_message_arrived(turn.now, &mut self.timers, conn);
         }
 
         if self.author.is_origin_of(&gossip) {

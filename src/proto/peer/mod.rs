@@ -864,8 +864,8 @@ impl PeerMachine {
     /// Ends a turn for the parts whose work any input may have made due: gossip and the store.
     fn tick(&mut self) {
         let (mut turn, rng) = self.cx.turn_with_rng();
-        self.gossip.tick(&mut turn, &mut self.flow, rng);
-        if let Some(conn) = self.gossip.take_hanging_parent() {
+        let hanging_parent = self.gossip.tick(&mut turn, &mut self.flow, rng);
+        if let Some(conn) = hanging_parent {
             self.overlay.mark_hanging(&mut self.cx, conn);
         }
 

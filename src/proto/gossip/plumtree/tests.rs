@@ -21,7 +21,7 @@ use crate::proto::machine::interface::Effect;
 use crate::proto::machine::network::Network;
 use crate::proto::message::order::{Cargo, MAX_NOTICES, Ordered};
 use crate::proto::message::signal::{Answer, Offer, Signal};
-use crate::proto::message::{AntiEntropy, Envelope, Gossip, Message, Runs};
+use crate::proto::message::{AntiEntropy, Broadcast, Envelope, Gossip, Message, Runs};
 
 mod bursts;
 
