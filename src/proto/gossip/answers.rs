@@ -103,7 +103,7 @@ impl Plumtree {
         // Short offers would carry less over a long link than pushes, so the lag would never end.
         let lags =
             downlink.is_lagging && self.links.get(conn).is_some_and(|link| link.takes_long_offers);
-        let is_backlogged = lags || self.is_backlogged(now, conn);
+        let is_backlogged = lags || self.room(now).is_backlogged(conn);
         Intake { rate: downlink.rate().unwrap_or(0), is_backlogged }
     }
 
@@ -177,7 +177,7 @@ impl Plumtree {
         debug_assert!(
             count == 0
                 || first_needed
-                    .is_some_and(|first| (count - 1) * cost < self.room_for(now, tag, first)),
+                    .is_some_and(|first| (count - 1) * cost < self.room(now).room_for(tag, first)),
             "a peer requests more messages than it has room for"
         );
         if count > 0 {
@@ -265,7 +265,7 @@ impl Plumtree {
         let mut wanted = Runs::new();
         let mut count = 0;
         for (first, many) in needed {
-            let room = self.room_for(now, tag, *first).saturating_sub(reserved);
+            let room = self.room(now).room_for(tag, *first).saturating_sub(reserved);
             let most = within_rate.min(room.div_ceil(cost.max(least_cost)) as u64);
             let fitting = most.saturating_sub(count).min(*many);
             if fitting > 0 {

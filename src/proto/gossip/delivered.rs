@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::list::{HeldMessage, MessageList};
+use super::room::lowest_of;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
@@ -67,6 +68,10 @@ pub struct Deliveries {
     messages: VecDeque<DeliveredMessage>,
     /// The audience of each delivery that is not for all subscribers, by its number.
     audiences: SortedMap<u64, Audience>,
+    /// The origins whose messages wait for their delivery.
+    pub(super) undelivered: SortedMap<Tag, Undelivered>,
+    /// The value of `undelivered` when the history was last trimmed.
+    undelivered_at_trim: SortedMap<Tag, Undelivered>,
 }
 
 impl Deliveries {
@@ -116,5 +121,13 @@ impl Deliveries {
             self.audiences.insert(self.numbers().end, audience);
         }
         self.messages.push_back(DeliveredMessage { position, mark });
+    }
+
+    /// Each origin with the lowest number that waits for its delivery, or did so at the last call.
+    /// Subscribers read delivered messages from the list, and may not have read the latest ones.
+    pub(super) fn take_unread(&mut self) -> SortedMap<Tag, u64> {
+        let then = std::mem::replace(&mut self.undelivered_at_trim, self.undelivered.clone());
+        let waiting = then.iter().chain(&self.undelivered);
+        lowest_of(waiting.map(|(tag, waiting)| (*tag, waiting.first)))
     }
 }

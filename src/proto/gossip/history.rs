@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use super::MAX_AGE;
 use super::custody::Evidence;
-use super::delivered::Undelivered;
 use super::link::Links;
 use super::list::{HeldMessage, MessageList};
 use super::missed::MAX_UNKNOWN_ORIGINS;
@@ -77,17 +76,14 @@ impl Plumtree {
             return;
         }
 
-        // Subscribers read delivered messages from the list, and may not have read the latest ones.
-        // So the messages that were undelivered at the last call stay this time too.
-        let undelivered_then =
-            std::mem::replace(&mut self.undelivered_at_trim, self.undelivered.clone());
+        let unread = self.deliveries.take_unread();
         let neighbours: Vec<Evidence> =
             self.links.iter().filter_map(|link| self.evidence(flow, link.conn)).collect();
 
         let before = turn.now.saturating_sub(self.links.history + KEPT_LONGER);
         let old = self.list.iter().take_while(|(_, message)| message.received() < before);
         let unneeded = old.filter(|(position, message)| {
-            !self.is_still_needed(*position, message, &neighbours, &undelivered_then)
+            !self.is_still_needed(*position, message, &neighbours, &unread)
         });
         for position in unneeded.map(|(position, _)| position).collect::<Vec<_>>() {
             self.list.evict_at(position);
@@ -95,15 +91,14 @@ impl Plumtree {
     }
 
     /// Whether a message has to stay although it is older than the time for which this peer keeps
-    /// messages. `neighbours` shows what the present neighbours hold. `undelivered_then` has the
-    /// messages that waited for their delivery at the last trim: subscribers may still be reading
-    /// those.
+    /// messages. `neighbours` shows what the present neighbours hold. `unread` has each origin's
+    /// lowest number that subscribers may still have to read.
     fn is_still_needed(
         &self,
         position: u64,
         message: &HeldMessage<'_>,
         neighbours: &[Evidence],
-        undelivered_then: &SortedMap<Tag, Undelivered>,
+        unread: &SortedMap<Tag, u64>,
     ) -> bool {
         // An own message stays until a present or former neighbour is known to have it. Otherwise
         // this peer could neither pass it on when it stops, nor warn of its loss.
@@ -116,9 +111,7 @@ impl Plumtree {
         }
 
         // Any message stays while a subscriber or a neighbour waits for it.
-        let mut waiting =
-            [undelivered_then.get(&tag), self.undelivered.get(&tag)].into_iter().flatten();
-        waiting.any(|waiting| message.number() >= waiting.first)
+        unread.get(&tag).is_some_and(|first| message.number() >= *first)
             || self.links.iter().any(|link| link.owes(position))
     }
 

@@ -188,7 +188,7 @@ impl Plumtree {
         // is nothing to request. Nor is anything requested while there is no room for it, because
         // too many of the origin's messages wait here to be passed on or delivered.
         let lowest = self.lowest_expected(now, flow, &tag);
-        if lowest.is_none_or(|first| self.room_for(now, &tag, first) == 0) {
+        if lowest.is_none_or(|first| self.room(now).room_for(&tag, first) == 0) {
             return Vec::new();
         }
 

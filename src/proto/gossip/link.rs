@@ -7,15 +7,15 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
-use super::list::MessageList;
+use super::list::{MAX_BYTES_OF_PEER, MessageList};
 use super::origins::OriginState;
-use super::owed::{BatchSize, Debt, MAX_OFFERED, MAX_OFFERED_EARLIER, Owed};
+use super::owed::{BatchSize, Debt, MAX_OFFERED, MAX_OFFERED_EARLIER, Owed, OwedRange};
 use super::plumtree::{ANNOUNCE_INTERVAL, GossipTimers, PlumtreeTimer};
 use super::reconcile::Comparison;
 use super::room::watch_backlogs;
 use super::tree::Tree;
 use super::way::{NewMessage, Way};
-use super::{Counters, MAX_AGE};
+use super::{Counters, MAX_AGE, MAX_STALL};
 use crate::proto::base::address::Addr;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::protocol_version::{Ability, ProtocolVersion};
@@ -23,7 +23,7 @@ use crate::proto::base::runs::{BitWindow, gather};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::flow::uplink::{OfferRoom, Uplink};
-use crate::proto::flow::{MAX_DELAY, SILENCE, WINDOW};
+use crate::proto::flow::{Flow, MAX_DELAY, SILENCE, WINDOW};
 use crate::proto::machine::Conn;
 use crate::proto::machine::config::{Overlay, PeerConfig};
 use crate::proto::machine::turn::PeerTurn;
@@ -118,7 +118,7 @@ pub(super) struct Awaited {
 impl Link {
     /// Whether this peer drops messages that the other side still needs, instead of waiting for it.
     /// A healthy neighbour may seem slow for a moment.
-    pub fn is_left_behind(&self, now: Time) -> bool {
+    fn is_left_behind(&self, now: Time) -> bool {
         self.slow_since.is_some_and(|since| now.since(since) >= SILENCE)
     }
 
@@ -214,6 +214,8 @@ pub(crate) struct Links {
     is_full_mesh: bool,
     /// The links to which messages are owed.
     owing: SortedSet<Conn>,
+    /// Time for which this peer waits for a neighbour that defers every offer.
+    stall_limit: Duration,
     /// This peer's own history, with which each link begins.
     pub(super) history: Duration,
 }
@@ -226,6 +228,7 @@ impl Links {
             announce_interval: ANNOUNCE_INTERVAL,
             is_full_mesh: config.topology.overlay == Overlay::Full,
             owing: SortedSet::new(),
+            stall_limit: Duration::MAX,
             history: config.history,
         }
     }
@@ -528,13 +531,27 @@ impl Links {
     }
 
     /// Records which of the neighbours that are owed messages are much slower than the others.
-    pub(super) fn mark_slow(&mut self, now: Time, is_slow: impl Fn(Conn) -> bool) {
+    pub(super) fn review_pace(&mut self, now: Time, flow: &Flow) {
+        let pace = flow.pace(now);
+        self.stall_limit = MAX_STALL + pace.duration_of(MAX_BYTES_OF_PEER / 2);
         for (conn, link) in &mut self.by_conn {
-            if self.owing.contains(conn) && is_slow(*conn) {
+            if self.owing.contains(conn) && pace.is_slow(*conn) {
                 link.slow_since.get_or_insert(now);
             } else {
                 link.slow_since = None;
             }
         }
+    }
+
+    /// The links with owed messages for which this peer waits.
+    pub(super) fn awaited(&self, now: Time) -> impl Iterator<Item = &Link> {
+        self.owing().filter(move |link| !link.is_left_behind(now))
+    }
+
+    /// The number from which messages are kept for a neighbour, unless that has stalled.
+    pub(super) fn kept_from(&self, now: Time, range: &OwedRange) -> Option<u64> {
+        let has_stalled =
+            range.deferred.is_some_and(|deferred| now.since(deferred.since) > self.stall_limit);
+        if has_stalled { None } else { range.kept_from }
     }
 }

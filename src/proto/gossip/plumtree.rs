@@ -30,7 +30,7 @@ use super::Counters;
 use super::authenticity::{Author, UnverifiedMessages};
 use super::bursts::OpenBurst;
 use super::custody::Custody;
-use super::delivered::{Arrival, Deliveries, Undelivered};
+use super::delivered::{Arrival, Deliveries};
 use super::link::{Announcement, Links};
 use super::list::MessageList;
 use super::logged::Logged;
@@ -42,7 +42,6 @@ use crate::proto::base::address::Incarnation;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::Flaw;
 use crate::proto::base::signature::Signing;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::base::version_vector::VersionVector;
@@ -166,12 +165,6 @@ pub struct Plumtree {
     pub(crate) links: Links,
     pub(super) tree: Tree,
     pub(super) missing: Missing,
-    /// The origins whose messages wait for their delivery.
-    pub(super) undelivered: SortedMap<Tag, Undelivered>,
-    /// The value of `undelivered` when the history was last trimmed.
-    pub(super) undelivered_at_trim: SortedMap<Tag, Undelivered>,
-    /// Time for which this peer waits for a neighbour that defers every offer.
-    pub(super) stall_limit: Duration,
     /// The time until which the last comparisons have used up their share of the processor.
     pub(super) compared_until: Time,
     pub(super) missed: MissedMessages,
@@ -200,9 +193,6 @@ impl Plumtree {
             links: Links::new(config),
             tree: Tree::new(config),
             missing: Missing::default(),
-            undelivered: SortedMap::new(),
-            undelivered_at_trim: SortedMap::new(),
-            stall_limit: Duration::MAX,
             compared_until: Time::default(),
             missed: MissedMessages::default(),
             custody: Custody::default(),

@@ -20,12 +20,14 @@
 
 use std::time::Duration;
 
+use super::MAX_PAYLOAD;
 use super::delivered::Undelivered;
-use super::link::Link;
-use super::list::{MAX_BYTES, MAX_BYTES_OF_PEER, MAX_MESSAGES_OF_PEER, cost_of, share_of};
+use super::link::{Link, Links};
+use super::list::{
+    MAX_BYTES, MAX_BYTES_OF_PEER, MAX_MESSAGES_OF_PEER, MessageList, cost_of, share_of,
+};
 use super::owed::OwedRange;
 use super::plumtree::{ANNOUNCE_INTERVAL, GossipTimers, Plumtree, PlumtreeTimer};
-use super::{MAX_PAYLOAD, MAX_STALL};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::flow::{Flow, LARGE};
@@ -39,48 +41,57 @@ const MARGIN_BYTES: usize = 5 * MAX_PAYLOAD;
 /// lacks.
 pub(super) const FIRST_COMPARISON: Duration = Duration::from_secs(2);
 
+/// The backlogs of this peer at one time, from which its room follows.
+pub(crate) struct Room<'a> {
+    now: Time,
+    /// This peer as an origin.
+    own: Tag,
+    list: &'a MessageList,
+    links: &'a Links,
+    undelivered: &'a SortedMap<Tag, Undelivered>,
+}
+
 impl Plumtree {
+    pub(crate) fn room(&self, now: Time) -> Room<'_> {
+        let Self { author, list, links, deliveries, .. } = self;
+        Room { now, own: author.tag(), list, links, undelivered: &deliveries.undelivered }
+    }
+
     /// Sets the origins whose messages wait for their delivery. The list keeps those messages, and
     /// their senders are slowed.
     pub(crate) fn set_undelivered(&mut self, now: Time, undelivered: SortedMap<Tag, Undelivered>) {
         if !undelivered.is_empty() {
             watch_backlogs(now, &mut self.timers);
         }
-        self.undelivered = undelivered;
+        self.deliveries.undelivered = undelivered;
     }
 
     /// Decides which neighbours are left behind, and passes to the list which messages are still
     /// needed. It runs regularly while there is a backlog.
     pub(super) fn review_backlogs(&mut self, now: Time, flow: &Flow) {
-        let pace = flow.pace(now);
-        self.stall_limit = MAX_STALL + pace.duration_of(MAX_BYTES_OF_PEER / 2);
-        self.links.mark_slow(now, |conn| pace.is_slow(conn));
+        self.links.review_pace(now, flow);
 
-        let waiting = self.undelivered.iter().map(|(tag, waiting)| (*tag, waiting.first));
-        let needed = lowest_of(self.kept(now, None).chain(waiting));
+        let room = self.room(now);
+        let waiting = room.undelivered.iter().map(|(tag, waiting)| (*tag, waiting.first));
+        let needed = lowest_of(room.kept(None).chain(waiting));
         let spares_any = self.list.set_needed(now, needed);
         if spares_any || self.links.owes_any() {
             watch_backlogs(now, &mut self.timers);
         }
     }
+}
 
-    /// The links with owed messages for which this peer waits.
-    fn awaited_links(&self, now: Time) -> impl Iterator<Item = &Link> {
-        self.links.owing().filter(move |link| !link.is_left_behind(now))
-    }
-
-    /// The number from which messages are kept for a neighbour, unless that has stalled.
-    fn kept_from(&self, now: Time, range: &OwedRange) -> Option<u64> {
-        let has_stalled =
-            range.deferred.is_some_and(|deferred| now.since(deferred.since) > self.stall_limit);
-        if has_stalled { None } else { range.kept_from }
-    }
-
+impl Room<'_> {
     /// Each origin with the number from which it is kept, once for each link but `except`.
-    fn kept(&self, now: Time, except: Option<Conn>) -> impl Iterator<Item = (Tag, u64)> {
-        let links = self.awaited_links(now).filter(move |link| Some(link.conn) != except);
+    fn kept(&self, except: Option<Conn>) -> impl Iterator<Item = (Tag, u64)> {
+        let links = self.links.awaited(self.now).filter(move |link| Some(link.conn) != except);
         let ranges = links.flat_map(|link| link.owed.origins());
-        ranges.filter_map(move |(tag, range)| Some((*tag, self.kept_from(now, range)?)))
+        ranges.filter_map(move |(tag, range)| Some((*tag, self.links.kept_from(self.now, range)?)))
+    }
+
+    /// The owed messages of an origin, once for each link for which this peer waits.
+    fn owed_of(&self, tag: &Tag) -> impl Iterator<Item = &OwedRange> {
+        self.links.awaited(self.now).filter_map(|link| link.owed.origins().get(tag))
     }
 
     /// Each origin whose waiting messages make progress, with the lowest number that waits.
@@ -91,8 +102,8 @@ impl Plumtree {
 
     /// Bytes that the backlog of one origin may have. Origins that are behind at the same time
     /// share half of the list.
-    fn fair_share(&self, now: Time) -> usize {
-        let owed = self.awaited_links(now).map(|link| link.owed.origins().len());
+    fn fair_share(&self) -> usize {
+        let owed = self.links.awaited(self.now).map(|link| link.owed.origins().len());
         let origins_behind = owed.fold(self.undelivered.len().max(1), usize::max);
         MAX_BYTES / 2 / origins_behind
     }
@@ -101,16 +112,14 @@ impl Plumtree {
     ///
     /// The origin has two backlogs here: the messages that are owed to neighbours, and those that
     /// wait for their delivery. Each has a limit, and the result is the lesser of what they leave.
-    pub(super) fn room_for(&self, now: Time, tag: &Tag, number: u64) -> usize {
-        let fair_share = self.fair_share(now);
+    pub(super) fn room_for(&self, tag: &Tag, number: u64) -> usize {
+        let fair_share = self.fair_share();
         let left_of = |limit: usize, first: Option<u64>| {
             let backlog = self.list.share_between(tag, first.unwrap_or(number).min(number)..number);
             limit.min(fair_share).saturating_sub(backlog)
         };
 
-        let owed = self
-            .awaited_links(now)
-            .filter_map(|link| self.kept_from(now, link.owed.origins().get(tag)?));
+        let owed = self.owed_of(tag).filter_map(|range| self.links.kept_from(self.now, range));
         let for_neighbours = left_of(MAX_BYTES_OF_PEER - MARGIN_BYTES, owed.min());
 
         let waiting = self.undelivered.get(tag).filter(|waiting| waiting.makes_progress);
@@ -122,9 +131,9 @@ impl Plumtree {
     /// Whether this peer has to choose the messages that it takes over a link. Its own messages do
     /// not count, and nor do those that it owes to the same neighbour, because that neighbour's
     /// pushes add to neither.
-    pub(super) fn is_backlogged(&self, now: Time, conn: Conn) -> bool {
-        let mut backlogs = lowest_of(self.kept(now, Some(conn)).chain(self.awaited_deliveries()));
-        backlogs.remove(&self.author.tag());
+    pub(super) fn is_backlogged(&self, conn: Conn) -> bool {
+        let mut backlogs = lowest_of(self.kept(Some(conn)).chain(self.awaited_deliveries()));
+        backlogs.remove(&self.own);
         let shares =
             backlogs.iter().map(|(tag, first)| self.list.share_between(tag, *first..u64::MAX));
         shares.sum::<usize>() > MAX_BYTES_OF_PEER / 4
@@ -134,7 +143,6 @@ impl Plumtree {
     /// the publisher is `Busy`. `is_alone` if there is no other member.
     pub(crate) fn can_keep(
         &self,
-        now: Time,
         flow: &Flow,
         bytes: usize,
         is_ordered: bool,
@@ -149,33 +157,27 @@ impl Plumtree {
         // again. A slow link takes long to free it. A small, unordered message (an *alarm*) should
         // not wait for that, and may use the margin. Their count is limited, so that together they
         // are no longer than one payload of the greatest length.
-        let tag = self.author.tag();
-        let is_alarm = !is_ordered
-            && bytes < LARGE
-            && self
-                .list
-                .origin_of(&tag)
-                .is_some_and(|own| own.unordered.len() < MAX_PAYLOAD / LARGE);
+        let own = self.list.origin_of(&self.own);
+        let may_use_margin = own.is_some_and(|own| own.unordered.len() < MAX_PAYLOAD / LARGE);
+        let is_alarm = !is_ordered && bytes < LARGE && may_use_margin;
 
         // The message has to fit into the quota together with the own messages that are still
         // queued for a neighbour. Neighbours that are too slow to wait for do not count.
-        let mut backlogs = self.awaited_links(now).filter_map(|link| link.owed.origins().get(&tag));
-        if !backlogs.all(|range| self.fits_behind(now, range, bytes, is_alarm)) {
+        if !self.owed_of(&self.own).all(|range| self.fits_behind(range, bytes, is_alarm)) {
             return false;
         }
 
         // The list must not make room for it by dropping an own message that no other member may
         // have.
-        let mut dropped = self.list.dropped_for(&tag, cost_of(bytes));
-        !dropped.any(|position| !is_alone && self.may_be_only_copy(now, flow, position))
+        let mut dropped = self.list.dropped_for(&self.own, cost_of(bytes));
+        !dropped.any(|position| !is_alone && self.may_be_only_copy(flow, position))
     }
 
     /// Whether a new own payload of this length fits into this peer's quota, together with the own
     /// messages that one link owes in `range`.
-    fn fits_behind(&self, now: Time, range: &OwedRange, bytes: usize, is_alarm: bool) -> bool {
-        let Some(first) = self.kept_from(now, range) else { return true };
-        let tag = self.author.tag();
-        let held = self.list.held_between(&tag, first..u64::MAX);
+    fn fits_behind(&self, range: &OwedRange, bytes: usize, is_alarm: bool) -> bool {
+        let Some(first) = self.links.kept_from(self.now, range) else { return true };
+        let held = self.list.held_between(&self.own, first..u64::MAX);
 
         // Messages that have left the range may still be on their way, so a margin of them is kept
         // too. The margin of the count grows with the transfer, so that a burst of small messages
@@ -189,21 +191,21 @@ impl Plumtree {
             return false;
         }
 
-        is_alarm || self.list.share_between(&tag, first..u64::MAX) <= self.fair_share(now)
+        is_alarm || self.list.share_between(&self.own, first..u64::MAX) <= self.fair_share()
     }
 
     /// Whether dropping the own message at this log position might lose it, because no neighbour
     /// that could pass it on is known to have it.
-    fn may_be_only_copy(&self, now: Time, flow: &Flow, position: u64) -> bool {
-        let Some(published) = self.list.entry(position).map(|entry| entry.received()) else {
-            return false;
-        };
+    fn may_be_only_copy(&self, flow: &Flow, position: u64) -> bool {
+        let Some(entry) = self.list.entry(position) else { return false };
 
         // A neighbour can have it only if its link is older than the message, or old enough for a
         // first comparison of lists to have brought it. A guest is linked for one comparison only,
         // and is no neighbour.
-        let mut links = self.links.neighbours();
-        if !links.any(|link| link.since <= published || now.since(link.since) > FIRST_COMPARISON) {
+        let may_have_it = |link: &Link| {
+            link.since <= entry.received() || self.now.since(link.since) > FIRST_COMPARISON
+        };
+        if !self.links.neighbours().any(may_have_it) {
             return true;
         }
 
@@ -220,7 +222,7 @@ impl Plumtree {
         // own uplink is slow, they only seem so, and the message would reach nobody. So it is safe
         // only once a neighbour that is not slow has it, and can pass it on. A guest does not
         // count, because it may be gone before the message has arrived.
-        let pace = flow.pace(now);
+        let pace = flow.pace(self.now);
         let mut fast = self.links.neighbours().filter(|link| !pace.is_slow(link.conn));
         !fast.any(|link| link.known.get(position))
     }

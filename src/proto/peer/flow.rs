@@ -83,7 +83,7 @@ impl PeerMachine {
 
     /// Whether an own payload of this length could be kept until it is passed on.
     pub(super) fn can_keep(&self, now: Time, bytes: usize, is_ordered: bool) -> bool {
-        self.gossip.can_keep(now, &self.flow, bytes, is_ordered, self.is_only_member())
+        self.gossip.room(now).can_keep(&self.flow, bytes, is_ordered, self.is_only_member())
     }
 
     /// Whether no other member could want this peer's messages.
