@@ -155,7 +155,7 @@ impl Plumtree {
         let is_own = *tag == self.author.tag();
         let lacking =
             if is_own { Runs::new() } else { self.list.seen(tag).lacking(runs).collect() };
-        let needed = without(&lacking, &self.under_way(now, flow, tag, Some(conn)));
+        let needed = without(&lacking, &self.missing.under_way(now, flow, tag, Some(conn)));
         let first_needed = needed.first().map(|(first, _)| *first);
 
         // If this peer lacks messages that the neighbour has dropped, they are reported as missed
@@ -217,31 +217,6 @@ impl Plumtree {
             return Runs::new();
         }
         self.fetchable(now, flow, &tag, needed, cost)
-    }
-
-    /// The numbers of an origin that are on their way, over any link but `except`. The runs ascend,
-    /// and may overlap.
-    pub(super) fn under_way(
-        &self,
-        now: Time,
-        flow: &Flow,
-        tag: &Tag,
-        except: Option<Conn>,
-    ) -> Runs {
-        // A request after an announcement counts only while its answer seems to arrive.
-        let requested = self.missing.requested(tag).filter(|(conn, _)| {
-            flow.downlink.link(*conn).is_some_and(|link| link.is_answering(now))
-        });
-        let fetched = flow.fetches_of(now, tag).map(|(conn, fetch)| (conn, &fetch.runs));
-
-        let mut runs: Runs = fetched
-            .chain(requested)
-            .filter(|(conn, _)| Some(*conn) != except)
-            .flat_map(|(_, runs)| runs)
-            .copied()
-            .collect();
-        runs.sort_unstable();
-        runs
     }
 
     /// The lowest of the `needed` messages that this peer can request now. They have to fit the

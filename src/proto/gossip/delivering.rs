@@ -5,13 +5,10 @@
 
 use super::delivered::{Arrival, Deliveries};
 use super::plumtree::Plumtree;
-use crate::proto::base::time::Time;
-use crate::proto::flow::Flow;
 use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::delivery::{Audience, Delivered, Delivery, Incomplete};
 use crate::proto::machine::event::Event;
 use crate::proto::machine::turn::PeerTurn;
-use crate::proto::message::Tag;
 
 impl Plumtree {
     /// The order in which the messages were delivered.
@@ -56,23 +53,5 @@ impl Plumtree {
 
         let message = Delivery { id, gossip, from };
         turn.reply(ToHost::Delivered(Delivered { message, at: turn.now, mark, audience }));
-    }
-
-    /// Whether a neighbour has a missing message for this peer, and transfers are moving.
-    pub(crate) fn is_coming(&self, now: Time, flow: &Flow, tag: Tag, number: u64) -> bool {
-        if !flow.downlink.is_receiving(now) {
-            return false;
-        }
-        if self.list.origin_of(&tag).is_some_and(|origin| origin.is_offered(now, number)) {
-            return true;
-        }
-
-        let under_way = self.under_way(now, flow, &tag, None);
-        under_way.iter().any(|(first, many)| (*first..first + many).contains(&number))
-    }
-
-    /// Whether a neighbour has dropped a missing message, and no other one is sending it.
-    pub(crate) fn is_gone(&self, now: Time, flow: &Flow, tag: Tag, number: u64) -> bool {
-        number < self.missed.dropped_below(&tag) && !self.is_coming(now, flow, tag, number)
     }
 }

@@ -134,15 +134,6 @@ impl Plumtree {
         }
     }
 
-    /// The lowest missing number of an origin that is announced or on its way.
-    pub(super) fn lowest_expected(&self, now: Time, flow: &Flow, tag: &Tag) -> Option<u64> {
-        let under_way = self.under_way(now, flow, tag, None);
-        let seen = self.list.seen(tag);
-        let runs = self.missing.named(tag).flatten().chain(&under_way);
-        let first_gaps = runs.filter_map(|(first, many)| seen.gaps(*first, *many).next());
-        first_gaps.map(|(first, _)| first).min()
-    }
-
     /// Requests the announced messages of these origins that have not arrived in time. If the
     /// parent in the tree is silent, one announcer is also asked to push in its place for a while.
     pub(super) fn request_missing(
@@ -158,6 +149,7 @@ impl Plumtree {
         let mut wants: SortedMap<Conn, Vec<(Tag, Runs)>> = SortedMap::new();
         for tag in tags {
             for (conn, runs) in self.take_due_requests(now, flow, tag, delay) {
+                self.counters.wants += count_of(&runs);
                 wants.entry(conn).or_default().push((tag, runs));
             }
             if let Some(at) = self.missing.next_check(now, &tag) {
@@ -166,7 +158,7 @@ impl Plumtree {
         }
 
         for (conn, wanted) in wants {
-            self.send_wants(turn, conn, wanted);
+            send_wants(turn, conn, wanted);
             self.tree.choose_stand_in(now, &flow.downlink, &mut self.links, conn);
         }
         self.update_edges(turn, flow);
@@ -187,7 +179,7 @@ impl Plumtree {
         // `lowest` is the first missing message that is announced or on its way. Without one there
         // is nothing to request. Nor is anything requested while there is no room for it, because
         // too many of the origin's messages wait here to be passed on or delivered.
-        let lowest = self.lowest_expected(now, flow, &tag);
+        let lowest = self.missing.lowest_expected(now, flow, &tag, self.list.seen(&tag));
         if lowest.is_none_or(|first| self.room(now).room_for(&tag, first) == 0) {
             return Vec::new();
         }
@@ -198,35 +190,8 @@ impl Plumtree {
             let round_trip = flow.downlink.link(conn).and_then(|link| link.round_trip);
             round_trip.unwrap_or_default().as_millis() / MAX_DELAY.as_millis()
         };
-        let under_way = self.under_way(now, flow, &tag, None);
+        let under_way = self.missing.under_way(now, flow, &tag, None);
         self.missing.take_requests(now, tag, under_way, delay, slowness)
-    }
-
-    /// Sends requests for messages over a link. The receiver looks up only `MAX_SCANNED` messages
-    /// for each frame, so longer requests are split.
-    fn send_wants(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, wanted: Vec<(Tag, Runs)>) {
-        let mut frame = Vec::new();
-        let mut count = 0;
-        for (tag, mut runs) in wanted {
-            self.counters.wants += count_of(&runs);
-            while !runs.is_empty() {
-                // Move as many of the lowest numbers into the frame as fit.
-                let room = Bound::Requested.of(MAX_SCANNED) - count;
-                let part = lowest(&runs, room as u64);
-                runs = without(&runs, &part);
-                count += count_of(&part) as usize;
-                frame.push((tag, part));
-
-                if Bound::Requested.is_reached(count, MAX_SCANNED) {
-                    turn.send(conn, Broadcast::Want(std::mem::take(&mut frame)));
-                    count = 0;
-                }
-            }
-        }
-
-        if !frame.is_empty() {
-            turn.send(conn, Broadcast::Want(frame));
-        }
     }
 
     /// Handles a neighbour's request for messages. Those that this peer holds are sent at once, or
@@ -349,6 +314,24 @@ impl Plumtree {
         }
         sent
     }
+
+    /// Whether a neighbour has a missing message for this peer, and transfers are moving.
+    pub(crate) fn is_coming(&self, now: Time, flow: &Flow, tag: Tag, number: u64) -> bool {
+        if !flow.downlink.is_receiving(now) {
+            return false;
+        }
+        if self.list.origin_of(&tag).is_some_and(|origin| origin.is_offered(now, number)) {
+            return true;
+        }
+
+        let under_way = self.missing.under_way(now, flow, &tag, None);
+        under_way.iter().any(|(first, many)| (*first..first + many).contains(&number))
+    }
+
+    /// Whether a neighbour has dropped a missing message, and no other one is sending it.
+    pub(crate) fn is_gone(&self, now: Time, flow: &Flow, tag: Tag, number: u64) -> bool {
+        number < self.missed.dropped_below(&tag) && !self.is_coming(now, flow, tag, number)
+    }
 }
 
 /// Whether an announcement or a request has valid runs, and names at most `MAX_NUMBERS` messages.
@@ -381,4 +364,30 @@ fn graft_delay<'a>(flow: &Flow, links: impl Iterator<Item = &'a Link>) -> Durati
     let slowest = slowest.min(flow.downlink.healthy_round_trip(distance));
     let delay = slowest.saturating_mul(GRAFT_ROUND_TRIPS);
     delay.clamp(MIN_GRAFT_DELAY, MAX_GRAFT_DELAY)
+}
+
+/// Sends requests for messages over a link. The receiver looks up only `MAX_SCANNED` messages
+/// for each frame, so longer requests are split.
+fn send_wants(turn: &mut PeerTurn<'_>, conn: Conn, wanted: Vec<(Tag, Runs)>) {
+    let mut frame = Vec::new();
+    let mut count = 0;
+    for (tag, mut runs) in wanted {
+        while !runs.is_empty() {
+            // Move as many of the lowest numbers into the frame as fit.
+            let room = Bound::Requested.of(MAX_SCANNED) - count;
+            let part = lowest(&runs, room as u64);
+            runs = without(&runs, &part);
+            count += count_of(&part) as usize;
+            frame.push((tag, part));
+
+            if Bound::Requested.is_reached(count, MAX_SCANNED) {
+                turn.send(conn, Broadcast::Want(std::mem::take(&mut frame)));
+                count = 0;
+            }
+        }
+    }
+
+    if !frame.is_empty() {
+        turn.send(conn, Broadcast::Want(frame));
+    }
 }

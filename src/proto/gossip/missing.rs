@@ -9,6 +9,7 @@ use std::time::Duration;
 use crate::proto::base::runs::{RunSet, without};
 use crate::proto::base::sorted::{SortedMap, sort_by_key};
 use crate::proto::base::time::Time;
+use crate::proto::flow::Flow;
 use crate::proto::machine::Conn;
 use crate::proto::message::{Runs, Tag};
 
@@ -92,7 +93,7 @@ impl Missing {
     }
 
     /// The open requests for the messages of an origin.
-    pub fn requested(&self, tag: &Tag) -> impl Iterator<Item = (Conn, &Runs)> {
+    fn requested(&self, tag: &Tag) -> impl Iterator<Item = (Conn, &Runs)> {
         self.sources(tag)
             .filter(|source| source.is_requested)
             .map(|source| (source.conn, &source.runs))
@@ -227,6 +228,33 @@ impl Missing {
         if gaps.sources.is_empty() {
             self.origins.remove(&tag);
         }
+    }
+
+    /// The lowest missing number of an origin that is announced or on its way.
+    pub fn lowest_expected(&self, now: Time, flow: &Flow, tag: &Tag, seen: &RunSet) -> Option<u64> {
+        let under_way = self.under_way(now, flow, tag, None);
+        let runs = self.named(tag).flatten().chain(&under_way);
+        let first_gaps = runs.filter_map(|(first, many)| seen.gaps(*first, *many).next());
+        first_gaps.map(|(first, _)| first).min()
+    }
+
+    /// The numbers of an origin that are on their way, over any link but `except`. The runs ascend,
+    /// and may overlap.
+    pub fn under_way(&self, now: Time, flow: &Flow, tag: &Tag, except: Option<Conn>) -> Runs {
+        // A request after an announcement counts only while its answer seems to arrive.
+        let requested = self.requested(tag).filter(|(conn, _)| {
+            flow.downlink.link(*conn).is_some_and(|link| link.is_answering(now))
+        });
+        let fetched = flow.fetches_of(now, tag).map(|(conn, fetch)| (conn, &fetch.runs));
+
+        let mut runs: Runs = fetched
+            .chain(requested)
+            .filter(|(conn, _)| Some(*conn) != except)
+            .flat_map(|(_, runs)| runs)
+            .copied()
+            .collect();
+        runs.sort_unstable();
+        runs
     }
 }
 

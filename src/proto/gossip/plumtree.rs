@@ -560,7 +560,7 @@ impl Plumtree {
     }
 
     fn report_missed(&mut self, turn: &mut PeerTurn<'_>, flow: &flow::Flow, tag: Tag) {
-        let requested = self.lowest_expected(turn.now, flow, &tag);
+        let requested = self.missing.lowest_expected(turn.now, flow, &tag, self.list.seen(&tag));
         if let Some(again) = self.missed.report(turn, &self.list, tag, requested) {
             self.timers.set(PlumtreeTimer::Missed(tag), again);
         }
