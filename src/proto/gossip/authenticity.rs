@@ -15,16 +15,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::list::{MAX_COMPARED_AGE, MAX_MESSAGES, MAX_MESSAGES_OF_PEER, Rejection};
+use super::link::Links;
+use super::list::{MAX_COMPARED_AGE, MAX_MESSAGES, MAX_MESSAGES_OF_PEER, MessageList, Rejection};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::identity::Identity;
+use crate::proto::base::limits::Limit;
 use crate::proto::base::signature::Signing;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::Remote;
 use crate::proto::machine::config::PeerConfig;
 use crate::proto::machine::network::Network;
+use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::burst::{self, Burst, Stamp};
 use crate::proto::message::id::{MessageId, message_id, statement, tag};
 use crate::proto::message::{Gossip, Tag};
@@ -77,7 +80,7 @@ pub(crate) struct Author {
     tag: Tag,
     last_number: u64,
     /// Positions of this peer's own messages in the message log, oldest first.
-    pub positions: VecDeque<u64>,
+    positions: VecDeque<u64>,
     network: Network,
     /// Whether the settings ask for signatures.
     signed: bool,
@@ -245,6 +248,24 @@ impl Author {
             Err(Rejection::Former)
         } else {
             Err(Rejection::Forged)
+        }
+    }
+
+    /// Reports own messages that the list has dropped before a slow neighbour could request them.
+    /// That neighbour may have no other source for them.
+    pub(super) fn report_unfetched(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        list: &MessageList,
+        links: &Links,
+    ) {
+        while let Some(position) = self.positions.front().copied()
+            && list.entry(position).is_none()
+        {
+            self.positions.pop_front();
+            if let Some(link) = links.iter().find(|link| link.has_not_fetched(position)) {
+                turn.over_limit(Limit::Unfetched, Some(link.peer));
+            }
         }
     }
 }

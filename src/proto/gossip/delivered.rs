@@ -1,18 +1,25 @@
 //! The messages that wait for their delivery, and the order of the deliveries for the clients that
 //! read the list.
+//!
+//! The peer decides when a message is delivered (`peer::order`). Gossip only reports its arrival,
+//! and forwards it at once.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
 use super::list::{HeldMessage, MessageList};
+use super::logged::Logged;
 use super::room::lowest_of;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::Remote;
-use crate::proto::machine::delivery::{Audience, Incomplete};
-use crate::proto::message::id::MessageId;
+use crate::proto::machine::commands::ToHost;
+use crate::proto::machine::delivery::{Audience, Delivered, Delivery, Incomplete};
+use crate::proto::machine::event::Event;
+use crate::proto::machine::turn::PeerTurn;
+use crate::proto::message::id::{MessageId, message_id, tag};
 use crate::proto::message::{Gossip, Tag};
 
 /// A new message that is not delivered yet.
@@ -60,7 +67,8 @@ struct DeliveredMessage {
     mark: Option<Incomplete>,
 }
 
-/// The deliveries of the messages that the list still holds. They are numbered from 0.
+/// The messages that are to be delivered, and the deliveries of those that the list still holds.
+/// The deliveries are numbered from 0.
 #[derive(Debug, Default)]
 pub struct Deliveries {
     /// The number of the first delivery in `messages`.
@@ -72,6 +80,12 @@ pub struct Deliveries {
     pub(super) undelivered: SortedMap<Tag, Undelivered>,
     /// The value of `undelivered` when the history was last trimmed.
     undelivered_at_trim: SortedMap<Tag, Undelivered>,
+    /// The new messages that the part `order` has not taken yet.
+    arrivals: VecDeque<Arrival>,
+    pub(crate) logged: Logged,
+    /// Whether the log line of a received message names its origin, for which the released event
+    /// has no field.
+    pub(crate) logs_origins: bool,
 }
 
 impl Deliveries {
@@ -102,32 +116,105 @@ impl Deliveries {
         numbers.filter_map(|number| self.get(list, number))
     }
 
-    /// Records the delivery of the message at a position in the list, under the next number.
-    pub(super) fn add(
-        &mut self,
-        list: &MessageList,
-        position: u64,
-        mark: Option<Incomplete>,
-        audience: Audience,
-    ) {
-        // The oldest deliveries are forgotten once the list has dropped their messages.
-        while self.messages.front().is_some_and(|oldest| list.entry(oldest.position).is_none()) {
-            self.messages.pop_front();
-            self.audiences.remove(&self.first);
-            self.first += 1;
-        }
-
-        if audience != Audience::All {
-            self.audiences.insert(self.numbers().end, audience);
-        }
-        self.messages.push_back(DeliveredMessage { position, mark });
-    }
-
     /// Each origin with the lowest number that waits for its delivery, or did so at the last call.
     /// Subscribers read delivered messages from the list, and may not have read the latest ones.
     pub(super) fn take_unread(&mut self) -> SortedMap<Tag, u64> {
         let then = std::mem::replace(&mut self.undelivered_at_trim, self.undelivered.clone());
         let waiting = then.iter().chain(&self.undelivered);
         lowest_of(waiting.map(|(tag, waiting)| (*tag, waiting.first)))
+    }
+
+    /// Queues a message for its delivery, after the list has accepted it at this log position.
+    /// `from` is None for an own message. `past` has the writes that its delivery waits for, and is
+    /// None if it is unordered.
+    pub(super) fn arrived(
+        &mut self,
+        now: Time,
+        list: &mut MessageList,
+        from: Option<Remote>,
+        gossip: &Gossip,
+        past: Option<VersionVector>,
+        position: u64,
+    ) {
+        list.add_past(position, past.as_ref());
+
+        // The list has the ID and the tag, unless it has evicted the message at once.
+        let entry = list.entry(position);
+        let id = entry.map_or_else(|| message_id(gossip), |entry| *entry.id);
+        let tag = entry.map_or_else(|| tag(&gossip.origin, gossip.life), |entry| entry.origin.tag);
+        let was_logged = entry.is_some_and(|entry| self.logged.has(&entry));
+
+        let gossip = gossip.clone();
+        self.arrivals.push_back(Arrival {
+            id,
+            tag,
+            gossip,
+            past,
+            from,
+            position,
+            at: now,
+            was_logged,
+        });
+    }
+
+    /// The next message that has arrived.
+    pub(crate) fn next_arrival(&mut self) -> Option<Arrival> {
+        self.arrivals.pop_front()
+    }
+
+    /// The writes that the delivery of the message at a log position waits for. None if it is
+    /// unordered.
+    pub(super) fn past_of(&self, list: &MessageList, position: u64) -> Option<VersionVector> {
+        if let Some(entry) = list.entry(position) {
+            return entry.origin.past_of(entry.number());
+        }
+
+        // A full list may have evicted the message on its arrival. Its past is then only in the
+        // queue for deliveries, which it has just entered.
+        let arrival = self.arrivals.back().filter(|arrival| arrival.position == position);
+        arrival.map_or(Some(VersionVector::new()), |arrival| arrival.past.clone())
+    }
+
+    /// Logs a message that no longer waits for earlier messages or writes, and gives it to the
+    /// program. `mark` is set if some of those may be missing, and `audience` names the subscribers
+    /// that get it.
+    pub(crate) fn deliver(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        list: &MessageList,
+        arrival: Arrival,
+        mark: Option<Incomplete>,
+        audience: Audience,
+    ) {
+        let Arrival { id, mut gossip, from, position, at, was_logged, .. } = arrival;
+
+        // The age includes the time for which the message has waited for its delivery.
+        let waited = u64::try_from(turn.now.since(at).as_millis()).unwrap_or(u64::MAX);
+        gossip.age = gossip.age.saturating_add(waited);
+
+        // Subscribers that read from the list need the order of the deliveries. The oldest are
+        // forgotten once the list has dropped their messages.
+        while self.messages.front().is_some_and(|oldest| list.entry(oldest.position).is_none()) {
+            self.messages.pop_front();
+            self.audiences.remove(&self.first);
+            self.first += 1;
+        }
+        if audience != Audience::All {
+            self.audiences.insert(self.numbers().end, audience);
+        }
+        self.messages.push_back(DeliveredMessage { position, mark });
+
+        // A message without a sender is this peer's own. One that this peer has logged before a
+        // restart is not logged again.
+        let from = from.map(|from| from.addr);
+        match from {
+            Some(_) if was_logged => {}
+            Some(from) if self.logs_origins => turn.log(Event::received_from(&gossip, from)),
+            Some(from) => turn.log(Event::GossipReceived { message: gossip.payload.clone(), from }),
+            None => turn.log(Event::GossipSent { message: gossip.payload.clone() }),
+        }
+
+        let message = Delivery { id, gossip, from };
+        turn.reply(ToHost::Delivered(Delivered { message, at: turn.now, mark, audience }));
     }
 }

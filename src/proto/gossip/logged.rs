@@ -32,7 +32,7 @@ impl LoggedRun {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Logged {
+pub(crate) struct Logged {
     /// The end of each run of numbers, by origin and first number. None for a peer that has no such
     /// file.
     runs: Option<SortedMap<(Tag, u64), u64>>,

@@ -5,8 +5,8 @@
 //! - `lazy_push` announces messages over all other links, and requests those that did not arrive.
 //! - `publishing` and `receiving` are where messages enter. `link` has the `Links`, with the state
 //!   and the queues of each.
-//! - `delivering` gives messages to the program. `delivered` has those that wait for that, and the
-//!   order of the deliveries.
+//! - `delivered` gives messages to the program, and has those that wait for that, and the order of
+//!   the deliveries.
 //! - `way` chooses how a message crosses a link. `owed` is the queue of those that cannot be pushed
 //!   at once. `offers` sends from the queue when `flow` finds room on the uplink
 //!   (docs/design/slow-links.md).
@@ -33,7 +33,6 @@ mod crossing;
 mod custody;
 #[doc(hidden)]
 pub mod delivered;
-mod delivering;
 pub(crate) mod hand_over;
 pub(crate) mod history;
 pub mod index;

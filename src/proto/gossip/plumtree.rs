@@ -20,7 +20,6 @@
 //! A message crosses a link at most once in each direction, and is delivered to the application
 //! once.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,10 +29,9 @@ use super::Counters;
 use super::authenticity::{Author, UnverifiedMessages};
 use super::bursts::OpenBurst;
 use super::custody::Custody;
-use super::delivered::{Arrival, Deliveries};
+use super::delivered::Deliveries;
 use super::link::{Announcement, Links};
 use super::list::MessageList;
-use super::logged::Logged;
 use super::missed::MissedMessages;
 use super::missing::Missing;
 use super::tree::Tree;
@@ -44,15 +42,13 @@ use crate::proto::base::planted::Flaw;
 use crate::proto::base::signature::Signing;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
-use crate::proto::base::version_vector::VersionVector;
 use crate::proto::flow::outflow::Mode;
 use crate::proto::flow::payloads::Payloads;
 use crate::proto::flow::uplink::Uplink;
 use crate::proto::flow::{self, LARGE, OpenPaths};
+use crate::proto::machine::Conn;
 use crate::proto::machine::config::PeerConfig;
 use crate::proto::machine::turn::PeerTurn;
-use crate::proto::machine::{Conn, Remote};
-use crate::proto::message::id::{message_id, tag};
 use crate::proto::message::{Envelope, Gossip, Tag};
 
 /// Batching interval for announcements. A peer that misses a push waits up to this long for an
@@ -124,8 +120,8 @@ pub struct Flow {
 /// measurements of the links belong to `proto::flow`, which each method that needs them gets as an
 /// argument.
 ///
-/// A new message is forwarded without waiting for its delivery. It is also queued in `arrivals`,
-/// from where the part `order` gives it to the program once the publisher's earlier messages and
+/// A new message is forwarded without waiting for its delivery. It is also queued in `deliveries`,
+/// from where `peer::order` gives it to the program once the publisher's earlier messages and
 /// writes are here.
 ///
 /// # Example
@@ -169,14 +165,8 @@ pub struct Plumtree {
     pub(super) compared_until: Time,
     pub(super) missed: MissedMessages,
     pub(super) custody: Custody,
-    /// The new messages that the part `order` has not taken yet.
-    pub(super) arrivals: VecDeque<Arrival>,
-    pub(super) deliveries: Deliveries,
+    pub(crate) deliveries: Deliveries,
     pub(super) burst: OpenBurst,
-    logged: Logged,
-    /// Whether the log line of a received message names its origin, for which the released event
-    /// has no field.
-    pub(crate) logs_origins: bool,
     /// The payloads of the present turn.
     pub(crate) sent: Payloads,
     pub(super) timers: GossipTimers,
@@ -196,11 +186,8 @@ impl Plumtree {
             compared_until: Time::default(),
             missed: MissedMessages::default(),
             custody: Custody::default(),
-            arrivals: VecDeque::new(),
             deliveries: Deliveries::default(),
             burst: OpenBurst::default(),
-            logged: Logged::default(),
-            logs_origins: false,
             sent: Payloads::default(),
             timers: Timers::default(),
             counters: Counters::default(),
@@ -211,7 +198,7 @@ impl Plumtree {
     pub fn start(&mut self, now: Time, incarnation: Incarnation) {
         self.author.start_incarnation(incarnation);
         self.missed.expect_since(now, Duration::ZERO);
-        self.logged.started = now;
+        self.deliveries.logged.started = now;
         self.timers.set(PlumtreeTimer::Expire, now + EXPIRE_INTERVAL);
     }
 
@@ -243,16 +230,13 @@ impl Plumtree {
     /// Counts as missed also what was published since an earlier run of this peer `ended`.
     pub(crate) fn expect_since(&mut self, now: Time, ended: Duration) {
         self.missed.expect_since(now, ended);
-        self.logged.set_end(now, ended);
+        self.deliveries.logged.set_end(now, ended);
     }
 
-    /// Reads which messages an earlier run has logged, from the result of its `logged_text`.
-    pub(crate) fn read_logged(&mut self, text: &str) {
-        self.logged.read(text);
-    }
-
-    pub(crate) fn logged_text(&self, now: Time) -> String {
-        self.logged.to_text(now, &self.list)
+    /// The order in which the messages were delivered.
+    #[doc(hidden)]
+    pub fn deliveries(&self) -> &Deliveries {
+        &self.deliveries
     }
 
     pub fn list(&self) -> &MessageList {
@@ -347,58 +331,15 @@ impl Plumtree {
         }
     }
 
-    /// Reports own messages that the list has dropped before a slow neighbour could request them.
-    /// That neighbour may have no other source for them.
-    pub(super) fn report_unfetched(&mut self, turn: &mut PeerTurn<'_>) {
-        while let Some(position) = self.author.positions.front().copied()
-            && self.list.entry(position).is_none()
-        {
-            self.author.positions.pop_front();
-            if let Some(link) = self.links.iter().find(|link| link.has_not_fetched(position)) {
-                turn.over_limit(Limit::Unfetched, Some(link.peer));
-            }
-        }
-    }
-
     /// Whether messages wait to be pushed.
     pub fn is_gathering(&self) -> bool {
         self.links.iter().any(|link| !link.gathered.is_empty())
     }
 
-    /// Queues a message for its delivery, after the list has accepted it at this log position.
-    /// `from` is None for an own message. `past` has the writes that its delivery waits for, and is
-    /// None if it is unordered.
-    pub(super) fn arrived(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        from: Option<Remote>,
-        gossip: &Gossip,
-        past: Option<VersionVector>,
-        position: u64,
-    ) {
-        self.list.add_past(position, past.as_ref());
-
-        // The list has the ID and the tag, unless it has evicted the message at once.
-        let entry = self.list.entry(position);
-        let id = entry.map_or_else(|| message_id(gossip), |entry| *entry.id);
-        let tag = entry.map_or_else(|| tag(&gossip.origin, gossip.life), |entry| entry.origin.tag);
-        let was_logged = entry.is_some_and(|entry| self.logged.has(&entry));
-
-        // The list may have dropped other messages to make room for this one.
+    /// Reports the messages that the list has dropped to make room for a new one.
+    pub(super) fn report_dropped(&mut self, turn: &mut PeerTurn<'_>) {
         turn.over_limit_times(Limit::Messages, None, self.list.take_dropped());
-        self.report_unfetched(turn);
-
-        let gossip = gossip.clone();
-        self.arrivals.push_back(Arrival {
-            id,
-            tag,
-            gossip,
-            past,
-            from,
-            position,
-            at: turn.now,
-            was_logged,
-        });
+        self.author.report_unfetched(turn, &self.list, &self.links);
     }
 
     /// Passes a new message on to the neighbours. It has arrived over the link `from`, or is this
@@ -457,15 +398,7 @@ impl Plumtree {
         }
 
         self.counters.payloads_sent += conns.len() as u64;
-        let past = match self.list.entry(position) {
-            Some(entry) => entry.origin.past_of(gossip.number),
-            // A full list may have evicted the message on its arrival. Its past is then only in
-            // the queue for deliveries, which it has just entered.
-            None => match self.arrivals.back() {
-                Some(arrival) if arrival.position == position => arrival.past.clone(),
-                _ => Some(VersionVector::new()),
-            },
-        };
+        let past = self.deliveries.past_of(&self.list, position);
         self.sent.send_gossip(turn, conns, gossip, past);
     }
 
@@ -552,7 +485,7 @@ impl Plumtree {
             self.list.remove_placeholder(&id);
         }
         self.drop_unverified(turn);
-        self.report_unfetched(turn);
+        self.author.report_unfetched(turn, &self.list, &self.links);
 
         self.links.forget_before(self.list.first_position());
         self.missed.forget_old(turn.now, &self.list);

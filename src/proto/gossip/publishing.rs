@@ -75,7 +75,8 @@ impl Plumtree {
 
         self.author.record_published(position);
         self.custody.add_own(position);
-        self.arrived(turn, None, &gossip, past, position);
+        self.deliveries.arrived(turn.now, &mut self.list, None, &gossip, past, position);
+        self.report_dropped(turn);
         self.send_own(turn, flow, position, gossip);
         Ok(id)
     }

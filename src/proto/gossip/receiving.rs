@@ -113,7 +113,15 @@ impl Plumtree {
             Offer::New(position) => {
                 self.counters.received += 1;
                 self.record_proof(turn.now, &gossip, position, proof);
-                self.arrived(turn, Some(from), &gossip, past, position);
+                self.deliveries.arrived(
+                    turn.now,
+                    &mut self.list,
+                    Some(from),
+                    &gossip,
+                    past,
+                    position,
+                );
+                self.report_dropped(turn);
                 self.pass_on(turn, flow, Some(from.conn), gossip, position);
             }
             Offer::Known(_) => self.counters.duplicates += 1,

@@ -57,7 +57,9 @@ impl PeerMachine {
             let cx = &mut self.cx;
             match due {
                 Due::Message { arrival, incomplete, audience } => {
-                    self.gossip.deliver(&mut cx.turn(), arrival, incomplete, audience)
+                    let list = &self.gossip.list;
+                    let deliveries = &mut self.gossip.deliveries;
+                    deliveries.deliver(&mut cx.turn(), list, arrival, incomplete, audience)
                 }
                 Due::Call { call, is_incomplete } => self.calls.deliver(cx, call, is_incomplete),
                 Due::Tags(tagged) => self.tags.show(tagged),
@@ -68,7 +70,7 @@ impl PeerMachine {
 
     /// Passes the messages that have arrived to the order.
     pub(super) fn order_arrivals(&mut self) {
-        while let Some(arrival) = self.gossip.next_arrival() {
+        while let Some(arrival) = self.gossip.deliveries.next_arrival() {
             self.lag.message_arrived(&self.cx, arrival.gossip.origin, arrival.published());
             self.with_order(|order, cx, from| order.add_message(cx, from, arrival));
         }

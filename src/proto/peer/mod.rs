@@ -574,7 +574,7 @@ enum Part {
 impl PeerMachine {
     /// Lets `gossip received` name the origin too, as in the programs.
     pub(crate) fn logging_origins(mut self, is_wanted: bool) -> Self {
-        self.gossip.logs_origins = is_wanted;
+        self.gossip.deliveries.logs_origins = is_wanted;
         self
     }
 
@@ -582,14 +582,14 @@ impl PeerMachine {
     #[cfg_attr(not(feature = "durable"), allow(dead_code))]
     pub(crate) fn with_logged(mut self, text: Option<&str>) -> Self {
         if let Some(text) = text {
-            self.gossip.read_logged(text);
+            self.gossip.deliveries.logged.read(text);
         }
         self
     }
 
     #[cfg_attr(not(feature = "durable"), allow(dead_code))]
     pub(crate) fn logged_text(&self) -> String {
-        self.gossip.logged_text(self.cx.now())
+        self.gossip.deliveries.logged.to_text(self.cx.now(), &self.gossip.list)
     }
 }
 

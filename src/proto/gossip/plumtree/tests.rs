@@ -10,6 +10,7 @@ use crate::proto::base::protocol_version::{
     Ability, ProtocolVersion, VERSION_10, VERSION_15, VERSION_16,
 };
 use crate::proto::base::runs::count_of;
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::flow::LARGE;
 use crate::proto::gossip::MAX_AGE;
 use crate::proto::gossip::delivered::Undelivered;
@@ -19,6 +20,7 @@ use crate::proto::machine::delivery::Audience;
 use crate::proto::machine::event::Event;
 use crate::proto::machine::interface::Effect;
 use crate::proto::machine::network::Network;
+use crate::proto::message::id::tag;
 use crate::proto::message::order::{Cargo, MAX_NOTICES, Ordered};
 use crate::proto::message::signal::{Answer, Offer, Signal};
 use crate::proto::message::{AntiEntropy, Broadcast, Envelope, Gossip, Message, Runs};
@@ -75,8 +77,14 @@ impl TestPeer {
     ) -> T {
         let turn = &mut PeerTurn { now: self.now, ahead: 0, effects: &mut self.said };
         let result = act(&mut self.plumtree, turn, &mut self.flow);
-        while let Some(arrival) = self.plumtree.next_arrival() {
-            self.plumtree.deliver(turn, arrival, None, Audience::All);
+        while let Some(arrival) = self.plumtree.deliveries.next_arrival() {
+            self.plumtree.deliveries.deliver(
+                turn,
+                &self.plumtree.list,
+                arrival,
+                None,
+                Audience::All,
+            );
         }
         result
     }

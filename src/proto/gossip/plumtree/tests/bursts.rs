@@ -9,6 +9,7 @@ use crate::proto::base::signature::toy::Toy;
 use crate::proto::base::signature::{Signature, Signer, Statement};
 use crate::proto::gossip::authenticity::KnownMembers;
 use crate::proto::message::burst::{Stamp, stamp};
+use crate::proto::message::id::message_id;
 
 /// A link to a peer of this release, and one to a peer of 0.1.1.
 const NEW: Conn = 5;
