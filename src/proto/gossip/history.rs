@@ -78,7 +78,7 @@ impl Plumtree {
 
         let unread = self.deliveries.take_unread();
         let neighbours: Vec<Evidence> =
-            self.links.iter().filter_map(|link| self.evidence(flow, link.conn)).collect();
+            self.links.iter().filter_map(|link| self.links.evidence(flow, link.conn)).collect();
 
         let before = turn.now.saturating_sub(self.links.history + KEPT_LONGER);
         let old = self.list.iter().take_while(|(_, message)| message.received() < before);
@@ -103,7 +103,7 @@ impl Plumtree {
         // An own message stays until a present or former neighbour is known to have it. Otherwise
         // this peer could neither pass it on when it stops, nor warn of its loss.
         let tag = message.origin.tag;
-        let mut holders = neighbours.iter().chain(&self.custody.former);
+        let mut holders = self.custody.holders(neighbours);
         if tag == self.author.tag()
             && !holders.any(|holder| holder.shows(position, message.received()))
         {

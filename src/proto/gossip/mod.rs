@@ -30,7 +30,7 @@ pub(crate) mod anti_entropy;
 pub(crate) mod authenticity;
 mod bursts;
 mod crossing;
-mod custody;
+pub(crate) mod custody;
 #[doc(hidden)]
 pub mod delivered;
 pub(crate) mod hand_over;

@@ -164,7 +164,7 @@ pub struct Plumtree {
     /// The time until which the last comparisons have used up their share of the processor.
     pub(super) compared_until: Time,
     pub(super) missed: MissedMessages,
-    pub(super) custody: Custody,
+    pub(crate) custody: Custody,
     pub(crate) deliveries: Deliveries,
     pub(super) burst: OpenBurst,
     /// The payloads of the present turn.

@@ -242,7 +242,7 @@ impl PeerMachine {
     /// Stops relying on a member that stops or no longer runs.
     pub(super) fn member_ends(&mut self, peer: Addr) {
         self.copies.forget(&peer);
-        self.gossip.forget_holder(&peer);
+        self.gossip.custody.forget_holder(&peer);
         if let Some(hand_over) = &mut self.hand_over {
             hand_over.member_stops(peer);
         }

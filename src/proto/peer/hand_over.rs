@@ -21,7 +21,7 @@ use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::flow::Flow;
-use crate::proto::gossip::hand_over::{AskedMessages, OpenMessages};
+use crate::proto::gossip::custody::{AskedMessages, OpenMessages};
 use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::kv::store::StoreState;
 use crate::proto::machine::commands::LeaveReport;
@@ -120,7 +120,7 @@ impl HandOver {
         posted: u64,
         knows_members: bool,
     ) -> Self {
-        gossip.begin_hand_over(cx.now());
+        gossip.custody.begin_hand_over(cx.now(), &gossip.list);
 
         let mut next_step = Alarm::default();
         next_step.set(cx.now());
@@ -214,7 +214,8 @@ impl HandOver {
     /// The writes and messages that no member which stays has confirmed.
     fn remaining(&self, own: &Holdings<'_>) -> LeaveReport {
         let writes = own.store.count_unseen(&self.writes, &self.passed_writes, |_| true);
-        LeaveReport { writes, messages: own.gossip.count_open() + self.posted }
+        let open = own.gossip.custody.open(&own.gossip.list).count() as u64;
+        LeaveReport { writes, messages: open + self.posted }
     }
 
     /// Whether another member may run and stay.
@@ -249,7 +250,8 @@ impl HandOver {
             return;
         }
 
-        let OpenMessages { asked, numbers: messages } = own.gossip.open_messages();
+        let OpenMessages { asked, numbers: messages } =
+            own.gossip.custody.open_messages(&own.gossip.list);
         let question = match unanswered {
             // A repeated question keeps its number, because the answer to the first one may be on
             // its way.
@@ -372,7 +374,9 @@ impl HandOver {
         // Otherwise this peer goes by what it knows of the other replicas and of its neighbours.
         let mut elsewhere = own.copies.anywhere();
         let messages = if may_one_stay {
-            own.gossip.count_only_here(own.flow, &staying)
+            let present =
+                staying.iter().filter_map(|conn| own.gossip.links.evidence(own.flow, *conn));
+            own.gossip.custody.count_only_here(&own.gossip.list, &present.collect::<Vec<_>>())
         } else {
             // The whole network stops. No member is left that could miss a message. If stores are
             // kept on disks, the writes at replicas that have stopped are safe too.

@@ -149,7 +149,7 @@ impl PeerMachine {
                 self.overlay.mark_reachable(&member.peer);
                 // The member may have restarted, so gossip no longer relies on it to hold the
                 // messages that it had as a neighbour.
-                self.gossip.forget_holder(&member.peer);
+                self.gossip.custody.forget_holder(&member.peer);
                 self.detector.member_renewed(cx, member);
             }
             PeerEvent::MemberGone { peer, record, seed } => self.member_gone(peer, &record, seed),
@@ -310,7 +310,7 @@ impl PeerMachine {
     fn forget_link(&mut self, Remote { conn, addr: peer }: Remote) {
         // A neighbour that stays keeps its messages, which counts if this peer stops later.
         if !self.states.is_stopping(conn) {
-            self.gossip.remember_holder(&self.flow, conn);
+            self.gossip.custody.remember_holder(self.gossip.links.evidence(&self.flow, conn));
         }
 
         self.states.link_down(conn);
@@ -432,7 +432,7 @@ impl PeerMachine {
         self.tags.member_gone(cx, &peer);
         self.overlay.member_gone(cx, peer, record);
         self.copies.forget(&peer);
-        self.gossip.forget_holder(&peer);
+        self.gossip.custody.forget_holder(&peer);
     }
 
     /// Handles the removal of a record that the seeds lack, and whose member does not run.
