@@ -27,7 +27,6 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
-use super::MAX_AGE;
 use super::authenticity::MAX_PLACEHOLDERS;
 use super::link::Link;
 use super::list::{HeldMessage, MAX_MESSAGES, MessageList};
@@ -35,6 +34,7 @@ use super::owed::{Debt, MAX_OFFERED_EARLIER};
 use super::plumtree::{EXPIRE_INTERVAL, Plumtree, PlumtreeTimer};
 use super::reconcile::{self, Findings, PendingQuestion};
 use super::room::lowest_of;
+use super::{MAX_AGE, SyncCounters};
 use crate::proto::base::sorted::{SortedMap, sort};
 use crate::proto::base::time::Time;
 use crate::proto::flow::LARGE;
@@ -172,7 +172,7 @@ impl Plumtree {
         if to >= link.comparison.last_digest {
             link.mark_synced(link.comparison.digested_before);
         }
-        self.log_comparison(turn, conn);
+        link.log_comparison(turn, &mut self.list, &mut self.counters.sync);
     }
 
     /// Answers the digest with which the other side begins a round of anti-entropy. If this peer
@@ -220,7 +220,7 @@ impl Plumtree {
             self.counters.sync.matched += 1;
             turn.send(conn, AntiEntropy::Matched(round));
             link.mark_synced(self.list.settled_before());
-            self.log_comparison(turn, conn);
+            link.log_comparison(turn, &mut self.list, &mut self.counters.sync);
             return Ok(());
         };
 
@@ -288,7 +288,20 @@ impl Plumtree {
         // milliseconds from which the other side wants no messages, or 0 if it has no such limit.
         let Findings { lacking, reply, cut, .. } = self.compare_step(turn.now, conn, ranges);
         let max_age = (ranges.floor > 0).then(|| Duration::from_millis(ranges.floor));
-        let lacking = self.sendable(turn.now, uplink, conn, lacking, &question, max_age);
+        let Some(link) = self.links.get(conn) else { return Ok(()) };
+        let repair = Repair {
+            now: turn.now,
+            list: &self.list,
+            link,
+            takes_offers: uplink.has(conn),
+            owes_any: self.links.owes_any(),
+        };
+        let mut lacking = repair.sendable(lacking, &question, max_age);
+        self.counters.resent +=
+            lacking.iter().filter(|position| link.sent.get(**position)).count() as u64;
+        sort(&mut lacking);
+        lacking.dedup();
+        let is_offered = repair.must_offer_lacking(&lacking, self.links.is_owing(conn));
 
         let is_over = !reply.is_question();
         if !reply.is_empty() {
@@ -300,7 +313,6 @@ impl Plumtree {
 
         // Many messages, or those that were sent before, are offered, so that the other side can
         // decline them.
-        let is_offered = self.must_offer_lacking(uplink, conn, &lacking);
         let sent = if is_offered {
             self.owe_lacking(turn.now, conn, &lacking, Debt::Repair);
             lacking.len()
@@ -308,20 +320,19 @@ impl Plumtree {
             self.send_messages(turn, uplink, conn, &lacking, true)
         };
         self.counters.sync.sent += sent as u64;
-        if let Some(link) = self.links.get_mut(conn) {
-            link.comparison.sent += sent as u64;
-            // The ranges that were left out are compared once the offers are served.
-            link.owed.resumes_sync |= is_offered && cut;
-        }
+        let Some(link) = self.links.get_mut(conn) else { return Ok(()) };
+        link.comparison.sent += sent as u64;
+        // The ranges that were left out are compared once the offers are served.
+        link.owed.resumes_sync |= is_offered && cut;
 
         if is_over {
-            self.log_comparison(turn, conn);
+            link.log_comparison(turn, &mut self.list, &mut self.counters.sync);
         }
 
         // If one answer could not carry everything, another round begins at once, up to a limit of
         // rounds in a row. Otherwise a later digest confirms that the messages have arrived.
         let has_more = !is_offered && sent > 0 && (cut || sent < lacking.len());
-        if has_more && self.count_consecutive_round(conn) {
+        if has_more && link.comparison.count_consecutive_round() <= MAX_CONSECUTIVE_ROUNDS {
             self.next_round(turn, conn, true);
         } else if sent > 0 {
             self.timers.set(PlumtreeTimer::Confirm(conn), turn.now + CONFIRM_AFTER);
@@ -369,56 +380,66 @@ impl Plumtree {
         }
         findings
     }
+}
 
-    /// Whether the messages that a comparison has found lacking are offered, and not sent at once.
-    /// The receiver can decline an offer: other neighbours may find the same messages missing, and
-    /// it may have dropped those that it got before.
-    fn must_offer_lacking(&self, uplink: &Uplink, conn: Conn, lacking: &[u64]) -> bool {
-        if !uplink.has(conn) {
-            return false;
-        }
+impl Link {
+    /// Logs what a comparison has cost when it is over, and resets the link's counts for the next
+    /// one.
+    fn log_comparison(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        list: &mut MessageList,
+        counters: &mut SyncCounters,
+    ) {
+        let bytes_of_all_ids = list.index().len() as u64 * ID_BYTES;
+        let comparison = &mut self.comparison;
+        let bytes = std::mem::take(&mut comparison.bytes);
+        let saved = bytes_of_all_ids.saturating_sub(bytes);
+        counters.saved += saved;
 
-        let entries = lacking.iter().filter_map(|position| self.list.entry(*position));
-        let bytes: usize = entries.map(|entry| entry.bytes()).sum();
-        let is_much = bytes >= LARGE || lacking.len() > MAX_OFFERED_EARLIER;
-        let would_pass_owed = !lacking.is_empty() && self.links.is_owing(conn);
-        let was_sent =
-            |position: &u64| self.links.get(conn).is_some_and(|link| link.sent.get(*position));
-        is_much || would_pass_owed || lacking.iter().any(was_sent)
+        let keys = vec![
+            ("with", self.peer.to_string()),
+            ("compared", std::mem::take(&mut comparison.compared).to_string()),
+            ("sent", std::mem::take(&mut comparison.sent).to_string()),
+            ("bytes", bytes.to_string()),
+            ("saved", saved.to_string()),
+            ("rounds", counters.rounds.to_string()),
+            ("matched", counters.matched.to_string()),
+        ];
+        turn.note(Severity::Debug, "anti-entropy", keys);
     }
+}
 
-    /// Counts a round that would follow the last one at once. Returns whether it may begin.
-    fn count_consecutive_round(&mut self, conn: Conn) -> bool {
-        let Some(link) = self.links.get_mut(conn) else { return false };
-        let rounds = &mut link.comparison.consecutive_rounds;
-        *rounds = rounds.saturating_add(1);
-        *rounds <= MAX_CONSECUTIVE_ROUNDS
-    }
+/// The facts that decide which of the messages that a comparison has found lacking cross its link.
+pub(super) struct Repair<'a> {
+    pub now: Time,
+    pub list: &'a MessageList,
+    pub link: &'a Link,
+    pub takes_offers: bool,
+    /// Whether messages are owed to any link.
+    pub owes_any: bool,
+}
 
+impl Repair<'_> {
     /// Chooses the messages that may be sent now, among those that a comparison has found `lacking`
-    /// at the other side. Takes and returns log positions, the result in order of arrival.
+    /// at the other side. Takes and returns log positions.
     ///
     /// `question` is this peer's request whose answer has shown the difference: the digest that
     /// begins a comparison, or a later step that narrows it down. The other side accepts only
     /// messages younger than `max_age`.
-    pub(super) fn sendable(
-        &mut self,
-        now: Time,
-        uplink: &Uplink,
-        conn: Conn,
+    pub fn sendable(
+        &self,
         mut lacking: Vec<u64>,
         question: &PendingQuestion,
         max_age: Option<Duration>,
     ) -> Vec<u64> {
-        let Some(link) = self.links.get(conn) else { return Vec::new() };
-
         // Leave out the messages that the other side would refuse for their age, or has just
         // declined. Those near the age limit of comparisons may only seem to be lacking.
         lacking.retain(|position| {
             self.list.entry(*position).is_some_and(|entry| {
-                max_age.is_none_or(|max_age| now.since(entry.published_here()) < max_age)
-                    && !MessageList::is_near_age_limit(now, &entry)
-                    && !link.declined.get(*position)
+                max_age.is_none_or(|max_age| self.now.since(entry.published_here()) < max_age)
+                    && !MessageList::is_near_age_limit(self.now, &entry)
+                    && !self.link.declined.get(*position)
             })
         });
 
@@ -426,65 +447,52 @@ impl Plumtree {
         // round. A guest (a link for one comparison) gets large messages only after the neighbours,
         // and an origin's later messages wait behind the first such one (`first_withheld`). And an
         // earlier release may need a lower rate.
-        let first_withheld = self.first_withheld(now, link, &lacking);
-        let mut resent = 0;
+        let first_withheld = self.first_withheld(&lacking);
         lacking.retain(|position| {
             let Some(entry) = self.list.entry(*position) else { return false };
-            if self.has_to_wait(now, uplink, conn, link, &entry, &first_withheld) {
+            if self.has_to_wait(&entry, &first_withheld) {
                 return false;
             }
-            if !link.sent.get(*position) {
-                return !self.is_left_to_gossip(now, uplink, conn, link, &entry);
+            if !self.link.sent.get(*position) {
+                return !self.is_left_to_gossip(&entry);
             }
 
             // The message was sent before. It is lost only if it was sent before the question, and
             // was by then old enough to have arrived. The time of the question counts, since the
             // answer may have been queued for long. A guest gets no large message twice: it may
             // have dropped the first copy, and cannot decline a second one.
-            let is_lost = is_settled(question.asked, &entry)
+            is_settled(question.asked, &entry)
                 && question.accounts_for(*position)
-                && !is_large_for_guest(link, &entry);
-            resent += u64::from(is_lost);
-            is_lost
+                && !is_large_for_guest(self.link, &entry)
         });
-        self.counters.resent += resent;
 
-        sort(&mut lacking);
-        lacking.dedup();
         lacking
     }
 
     /// Whether a large message is withheld from a guest. A guest gets it only once the neighbours
     /// that wait for offers have had the uplink, and time to pass it on.
-    fn is_withheld(&self, now: Time, link: &Link, entry: &HeldMessage<'_>) -> bool {
-        is_large_for_guest(link, entry)
-            && (self.links.owes_any() || now.since(entry.received()) <= SETTLE_TIME)
+    fn is_withheld(&self, entry: &HeldMessage<'_>) -> bool {
+        is_large_for_guest(self.link, entry)
+            && (self.owes_any || self.now.since(entry.received()) <= SETTLE_TIME)
     }
 
     /// For each origin, the lowest number among the unsent, ordered messages of `lacking` that are
     /// withheld from a guest.
-    fn first_withheld(&self, now: Time, link: &Link, lacking: &[u64]) -> SortedMap<Tag, u64> {
-        let unsent = lacking.iter().filter(|position| link.guest && !link.sent.get(**position));
+    fn first_withheld(&self, lacking: &[u64]) -> SortedMap<Tag, u64> {
+        let unsent =
+            lacking.iter().filter(|position| self.link.guest && !self.link.sent.get(**position));
         let withheld = unsent
             .filter_map(|position| self.list.entry(*position))
-            .filter(|entry| self.is_withheld(now, link, entry) && is_ordered(entry));
+            .filter(|entry| self.is_withheld(entry) && is_ordered(entry));
         lowest_of(withheld.map(|entry| (entry.origin.tag, entry.number())))
     }
 
     /// Whether a message that a comparison has found missing at the other side has to wait for a
     /// later round. `first_withheld` has each origin's lowest number among the ordered messages
     /// that are held back from this link.
-    fn has_to_wait(
-        &self,
-        now: Time,
-        uplink: &Uplink,
-        conn: Conn,
-        link: &Link,
-        entry: &HeldMessage<'_>,
-        first_withheld: &SortedMap<Tag, u64>,
-    ) -> bool {
+    fn has_to_wait(&self, entry: &HeldMessage<'_>, first_withheld: &SortedMap<Tag, u64>) -> bool {
         // A guest (a link for one comparison) gets a large message only after the neighbours.
-        if self.is_withheld(now, link, entry) {
+        if self.is_withheld(entry) {
             return true;
         }
 
@@ -498,25 +506,17 @@ impl Plumtree {
         // If it takes *offers*, which name messages so that it can request them, it sets the pace
         // itself. Otherwise the message waits while it is so recent that gossip may still deliver
         // it.
-        let takes_offers = uplink.has(conn);
-        !takes_offers
-            && link.is_too_fast(now, self.list.origin(entry.origin_index()), takes_offers)
-            && !is_settled(now, entry)
+        !self.takes_offers
+            && self.link.is_too_fast(self.now, Some(entry.origin), self.takes_offers)
+            && !is_settled(self.now, entry)
     }
 
     /// Whether a comparison does not send a message that the other side lacks, because ordinary
     /// gossip is likely to bring it. Called only for a message whose payload was never sent over
     /// this link.
-    fn is_left_to_gossip(
-        &self,
-        now: Time,
-        uplink: &Uplink,
-        conn: Conn,
-        link: &Link,
-        entry: &HeldMessage<'_>,
-    ) -> bool {
+    fn is_left_to_gossip(&self, entry: &HeldMessage<'_>) -> bool {
         // Gossip over this link covers only the messages that arrived while it was up.
-        if entry.received() <= link.since {
+        if entry.received() <= self.link.since {
             return false;
         }
 
@@ -526,48 +526,41 @@ impl Plumtree {
         // is only for a neighbour that takes *offers*: lists of messages from which it requests
         // what it lacks. Guests and the oldest releases take none.
         let origin = entry.origin_index();
-        let takes_offers = uplink.has(conn);
-        let is_flooded =
-            takes_offers && self.list.has_turned_over(origin, now.saturating_sub(EXPIRE_INTERVAL));
+        let is_flooded = self.takes_offers
+            && self.list.has_turned_over(origin, self.now.saturating_sub(EXPIRE_INTERVAL));
 
         // But an earlier release requests a gap only once, and leaves the rest to a comparison. So
         // it gets the message as soon as no new ones arrive.
-        let is_earlier_release = !link.takes_long_offers;
-        if is_flooded && (!is_earlier_release || self.is_flowing(now, origin)) {
+        let is_earlier_release = !self.link.takes_long_offers;
+        if is_flooded && (!is_earlier_release || self.is_flowing(origin)) {
             return true;
         }
 
         // Gossip is probably still delivering a recent message. But a guest is linked only for this
         // comparison, and gets no gossip from this peer.
-        !link.guest && now.since(entry.received()) <= SETTLE_TIME
+        !self.link.guest && self.now.since(entry.received()) <= SETTLE_TIME
     }
 
     /// Whether the highest held message of the origin with this index has only just arrived.
-    fn is_flowing(&self, now: Time, origin_index: usize) -> bool {
+    fn is_flowing(&self, origin_index: usize) -> bool {
         let newest = self.list.held_of(origin_index).next_back();
-        newest.is_some_and(|newest| now.since(newest.received()) <= SETTLE_TIME)
+        newest.is_some_and(|newest| self.now.since(newest.received()) <= SETTLE_TIME)
     }
 
-    /// Logs what a comparison has cost when it is over, and resets the link's counts for the next
-    /// one.
-    fn log_comparison(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        let bytes_of_all_ids = self.list.index().len() as u64 * ID_BYTES;
-        let Some(link) = self.links.get_mut(conn) else { return };
-        let comparison = &mut link.comparison;
-        let bytes = std::mem::take(&mut comparison.bytes);
-        let saved = bytes_of_all_ids.saturating_sub(bytes);
-        self.counters.sync.saved += saved;
+    /// Whether the messages that a comparison has found lacking are offered, and not sent at once.
+    /// The receiver can decline an offer: other neighbours may find the same messages missing, and
+    /// it may have dropped those that it got before. `is_owing` if messages are owed to this link.
+    fn must_offer_lacking(&self, lacking: &[u64], is_owing: bool) -> bool {
+        if !self.takes_offers {
+            return false;
+        }
 
-        let keys = vec![
-            ("with", link.peer.to_string()),
-            ("compared", std::mem::take(&mut comparison.compared).to_string()),
-            ("sent", std::mem::take(&mut comparison.sent).to_string()),
-            ("bytes", bytes.to_string()),
-            ("saved", saved.to_string()),
-            ("rounds", self.counters.sync.rounds.to_string()),
-            ("matched", self.counters.sync.matched.to_string()),
-        ];
-        turn.note(Severity::Debug, "anti-entropy", keys);
+        let entries = lacking.iter().filter_map(|position| self.list.entry(*position));
+        let bytes: usize = entries.map(|entry| entry.bytes()).sum();
+        let is_much = bytes >= LARGE || lacking.len() > MAX_OFFERED_EARLIER;
+        let would_pass_owed = !lacking.is_empty() && is_owing;
+        let was_sent = lacking.iter().any(|position| self.link.sent.get(*position));
+        is_much || would_pass_owed || was_sent
     }
 }
 

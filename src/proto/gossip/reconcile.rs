@@ -349,6 +349,12 @@ impl Comparison {
         let position = self.open.iter().position(|question| question.round == to)?;
         Some(self.open.remove(position))
     }
+
+    /// Counts a round that would follow the last one at once. Returns the number of those in a row.
+    pub fn count_consecutive_round(&mut self) -> u8 {
+        self.consecutive_rounds = self.consecutive_rounds.saturating_add(1);
+        self.consecutive_rounds
+    }
 }
 
 #[cfg(test)]

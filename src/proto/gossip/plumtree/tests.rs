@@ -13,6 +13,7 @@ use crate::proto::base::runs::count_of;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::flow::LARGE;
 use crate::proto::gossip::MAX_AGE;
+use crate::proto::gossip::anti_entropy::Repair;
 use crate::proto::gossip::delivered::Undelivered;
 use crate::proto::gossip::link::OWN_PUSH_BUDGET;
 use crate::proto::gossip::list::MAX_MESSAGES_OF_PEER;
@@ -162,6 +163,18 @@ impl TestPeer {
         });
         of.fold((0, None), |(all, _), (times, from)| (all + times, from))
     }
+
+    /// The messages that a comparison would send over a link, if it found these lacking.
+    fn sendable(&mut self, now: Time, conn: Conn, lacking: Vec<u64>) -> Vec<u64> {
+        let Plumtree { links, list, .. } = &mut self.plumtree;
+        let owes_any = links.owes_any();
+        let link = links.get_mut(conn).unwrap();
+        let round = link.comparison.ask(now, list.first_position());
+        let question = link.comparison.take_answered(round).unwrap();
+
+        let takes_offers = self.flow.uplink.has(conn);
+        Repair { now, list, link, takes_offers, owes_any }.sendable(lacking, &question, None)
+    }
 }
 
 #[test]
@@ -281,12 +294,8 @@ fn a_guest_gets_no_small_ordered_message_ahead_of_a_large_one_of_its_publisher()
     stage.hear(1, 10);
     stage.act(|plumtree, turn, flow| plumtree.publish(turn, flow, "alarm".into(), None)).unwrap();
     stage.link_up(GUEST, addr(5), None);
-    let comparison = &mut stage.plumtree.links.get_mut(GUEST).unwrap().comparison;
-    let round = comparison.ask(START, first);
-    let question = comparison.take_answered(round).unwrap();
     let all: Vec<u64> = (first..first + 5).collect();
-    let mut sent_at =
-        |now| stage.plumtree.sendable(now, &stage.flow.uplink, GUEST, all.clone(), &question, None);
+    let mut sent_at = |now| stage.sendable(now, GUEST, all.clone());
     assert_eq!(sent_at(START), [first, first + 3, first + 4]);
     assert_eq!(sent_at(START + Duration::from_secs(10)), all);
 }
@@ -307,11 +316,7 @@ fn a_comparison_repairs_a_peer_of_an_earlier_release_once_a_flood_has_ended() {
     assert!(first > 0, "the flood has replaced its first messages");
     let mut repairs = |conn, after| {
         let now = stage.now + Duration::from_secs(after);
-        let comparison = &mut stage.plumtree.links.get_mut(conn).unwrap().comparison;
-        let round = comparison.ask(now, first);
-        let question = comparison.take_answered(round).unwrap();
-        stage.plumtree.sendable(now, &stage.flow.uplink, conn, vec![first], &question, None)
-            == [first]
+        stage.sendable(now, conn, vec![first]) == [first]
     };
     assert!(!repairs(earlier, 1) && repairs(earlier, 4));
     assert!(!repairs(new, 4) && repairs(new, 40));
