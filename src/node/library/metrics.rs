@@ -106,7 +106,7 @@ fn of_peer(peer: &PeerMachine, now: Time) -> Sample {
             Counter.metric(
                 "gossip_published",
                 "Messages that this peer has published",
-                peer.rumors().published(),
+                peer.rumors().author.last_number(),
             ),
             Counter.metric("gossip_received", "Messages accepted from others", gossip.received),
             Counter.metric("gossip_duplicates", "Payloads that came again", gossip.duplicates),

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::bursts::BurstMessage;
 use super::link::Links;
 use super::list::{MAX_COMPARED_AGE, MAX_MESSAGES, MAX_MESSAGES_OF_PEER, MessageList, Rejection};
 use crate::proto::base::address::{Addr, Incarnation};
@@ -28,9 +29,9 @@ use crate::proto::machine::Remote;
 use crate::proto::machine::config::PeerConfig;
 use crate::proto::machine::network::Network;
 use crate::proto::machine::turn::PeerTurn;
-use crate::proto::message::burst::{self, Burst, Stamp};
+use crate::proto::message::burst::{self, Burst, Stamp, stamp};
 use crate::proto::message::id::{MessageId, message_id, statement, tag};
-use crate::proto::message::{Gossip, Tag};
+use crate::proto::message::{Gossip, Runs, Tag};
 
 /// The members in this peer's list, and their identities.
 pub(crate) trait KnownMembers {
@@ -132,6 +133,7 @@ impl Author {
         self.tag
     }
 
+    /// Number of the messages that this peer has published since its start.
     pub fn last_number(&self) -> u64 {
         self.last_number
     }
@@ -267,6 +269,38 @@ impl Author {
                 turn.over_limit(Limit::Unfetched, Some(link.peer));
             }
         }
+    }
+
+    /// Counts the messages in these runs that this peer published and has dropped since.
+    pub fn count_dropped(&self, list: &MessageList, runs: &Runs) -> u64 {
+        let index = list.by_tag(&self.tag);
+        let next_number = self.last_number.saturating_add(1);
+
+        let mut dropped = 0;
+        for (first, many) in runs {
+            let published = first.saturating_add(*many).min(next_number).saturating_sub(*first);
+            let held = index.map_or(0, |index| list.positions_in(index, *first, published).count());
+            dropped += published.saturating_sub(held as u64);
+        }
+        dropped
+    }
+
+    /// Makes one signature for consecutive own messages. None for a single message, which has its
+    /// own signature, and if the list has dropped one of them.
+    pub(super) fn sign_together(
+        &self,
+        list: &MessageList,
+        messages: &[BurstMessage],
+    ) -> Option<Burst> {
+        let stamps = messages.iter().map(|message| {
+            let id = list.entry(message.position)?.id;
+            Some(stamp(id, message.gossip.signature.as_deref()))
+        });
+        let stamps: Vec<_> = stamps.collect::<Option<_>>()?;
+        if stamps.len() <= 1 {
+            return None;
+        }
+        self.sign_burst(messages.first()?.gossip.number, stamps)
     }
 }
 

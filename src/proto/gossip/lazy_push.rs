@@ -214,11 +214,8 @@ impl Plumtree {
             // If this peer has dropped an own message that is requested, the neighbour may have no
             // other source for it. That is counted for operators.
             if *tag == self.author.tag() {
-                turn.over_limit_times(
-                    Limit::Gone,
-                    link.map(|link| link.peer),
-                    self.count_dropped_own(runs),
-                );
+                let dropped = self.author.count_dropped(&self.list, runs);
+                turn.over_limit_times(Limit::Gone, link.map(|link| link.peer), dropped);
             }
             let Some(index) = self.list.by_tag(tag) else { continue };
 
@@ -264,21 +261,6 @@ impl Plumtree {
             self.send_messages(turn, uplink, conn, &positions, false);
         }
         Ok(())
-    }
-
-    /// Counts the messages in these runs that this peer published and has dropped since.
-    fn count_dropped_own(&self, runs: &Runs) -> u64 {
-        let index = self.list.by_tag(&self.author.tag());
-        let next_number = self.author.last_number().saturating_add(1);
-
-        let mut dropped = 0;
-        for (first, many) in runs {
-            let published = first.saturating_add(*many).min(next_number).saturating_sub(*first);
-            let held =
-                index.map_or(0, |index| self.list.positions_in(index, *first, published).count());
-            dropped += published.saturating_sub(held as u64);
-        }
-        dropped
     }
 
     /// Sends messages that the other side lacks, within the limits of one answer. Returns the

@@ -39,7 +39,6 @@ use super::way::NewMessage;
 use crate::proto::base::address::Incarnation;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::Flaw;
-use crate::proto::base::signature::Signing;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::flow::outflow::Mode;
@@ -200,21 +199,6 @@ impl Plumtree {
         self.missed.expect_since(now, Duration::ZERO);
         self.deliveries.logged.started = now;
         self.timers.set(PlumtreeTimer::Expire, now + EXPIRE_INTERVAL);
-    }
-
-    /// Enables signatures on messages.
-    pub(crate) fn sign_with(&mut self, signing: Signing) {
-        self.author.sign_with(signing);
-    }
-
-    /// Whether this peer checks the signatures of messages.
-    pub(crate) fn checks_signatures(&self) -> bool {
-        self.author.is_checking()
-    }
-
-    /// Sets whether some member needs signed messages.
-    pub(crate) fn set_signatures_needed(&mut self, is_needed: bool) {
-        self.author.is_needed = is_needed;
     }
 
     pub fn counters(&self) -> &Counters {

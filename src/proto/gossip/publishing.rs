@@ -18,15 +18,9 @@ use crate::proto::flow::{Flow, LARGE};
 use crate::proto::machine::commands::PublishError;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::Gossip;
-use crate::proto::message::burst::{Burst, stamp};
 use crate::proto::message::id::MessageId;
 
 impl Plumtree {
-    /// Number of this peer's messages since its start.
-    pub(crate) fn published(&self) -> u64 {
-        self.author.last_number()
-    }
-
     /// Whether this peer has published as fast as other peers allow.
     pub(crate) fn is_over_rate(&self, now: Time, uplink: &Uplink) -> bool {
         if self.list.is_over_publish_rate(now, &self.author.address_and_incarnation()) {
@@ -119,7 +113,7 @@ impl Plumtree {
     fn send_burst(&mut self, turn: &mut PeerTurn<'_>, flow: &mut Flow) {
         let messages = self.burst.take();
         let Some(first) = messages.first() else { return };
-        let burst = self.sign_together(first.gossip.number, &messages);
+        let burst = self.author.sign_together(&self.list, &messages);
 
         // The receivers count this check too.
         self.list.count_check(turn.now, &first.gossip, burst.map(Arc::new));
@@ -127,19 +121,5 @@ impl Plumtree {
         for BurstMessage { position, gossip } in messages {
             self.pass_on(turn, flow, None, gossip, position);
         }
-    }
-
-    /// Makes one signature for consecutive own messages. None for a single message, which has its
-    /// own signature, and if the list has dropped one of them.
-    fn sign_together(&self, first_number: u64, messages: &[BurstMessage]) -> Option<Burst> {
-        let stamps = messages.iter().map(|message| {
-            let id = self.list.entry(message.position)?.id;
-            Some(stamp(id, message.gossip.signature.as_deref()))
-        });
-        let stamps: Vec<_> = stamps.collect::<Option<_>>()?;
-        if stamps.len() <= 1 {
-            return None;
-        }
-        self.author.sign_burst(first_number, stamps)
     }
 }

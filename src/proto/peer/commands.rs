@@ -46,7 +46,7 @@ impl PeerMachine {
             self.replica.hold_requests();
         }
 
-        self.needs.start(cx, self.gossip.checks_signatures());
+        self.needs.start(cx, self.gossip.author.is_checking());
         self.detector.mark_awake(now);
         self.silence.reset(now);
         cx.turn().log(Event::PeerListening { incarnation });

@@ -351,7 +351,7 @@ impl PeerMachine {
         if let Authority::Seeds(seeds) = &mut self.authority {
             seeds.lists.sign_with(Arc::clone(&signer));
         }
-        self.gossip.sign_with(Some(signer));
+        self.gossip.author.sign_with(Some(signer));
         self
     }
 

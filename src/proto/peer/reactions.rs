@@ -368,7 +368,7 @@ impl PeerMachine {
 
     /// Adapts gossip and the store to the needs of the members.
     pub(super) fn meet_needs(&mut self) {
-        self.gossip.set_signatures_needed(self.needs.has(Need::Signatures));
+        self.gossip.author.is_needed = self.needs.has(Need::Signatures);
 
         // Metadata gets the newest form that all members can read.
         let form = if self.needs.has(Need::PlainMetadata) {

@@ -151,7 +151,7 @@ fn spread(stage: &Stage) -> (Vec<u64>, usize) {
 fn a_message_forged_for_a_member_is_refused() {
     let mut stage = Stage::new(4, 0);
     (0..3).for_each(|number| _ = stage.link_in(VERSION_13, number));
-    stage.peer.gossip.sign_with(Some(Arc::new(Toy(5))));
+    stage.peer.gossip.author.sign_with(Some(Arc::new(Toy(5))));
     let network = stage.peer.cx.config.network.clone();
     stage.peer.cx.members.replace(addr(0), alive(0).with(|facts| facts.identity = OWNER));
     let conns: Vec<Conn> = stage.peer.cx.links();
@@ -178,7 +178,7 @@ fn a_message_forged_for_a_member_is_refused() {
 #[test]
 fn a_message_signed_with_a_previous_identity_closes_no_link() {
     let mut stage = Stage::new(4, 3);
-    stage.peer.gossip.sign_with(Some(Arc::new(Toy(5))));
+    stage.peer.gossip.author.sign_with(Some(Arc::new(Toy(5))));
     let network = stage.peer.cx.config.network.clone();
     let now = alive(0).with(|facts| (facts.incarnation, facts.identity) = (2, OWNER));
     stage.peer.cx.members.replace(addr(0), now);
@@ -197,7 +197,7 @@ fn a_message_of_an_unknown_member_waits_for_its_record() {
     for number in 1..4 {
         stage.link(number);
     }
-    stage.peer.gossip.sign_with(Some(Arc::new(Toy(5))));
+    stage.peer.gossip.author.sign_with(Some(Arc::new(Toy(5))));
     let network = stage.peer.cx.config.network.clone();
     stage.peer.cx.members.remove(&addr(0));
     let conns: Vec<Conn> = stage.peer.cx.links();
@@ -214,7 +214,7 @@ fn a_message_whose_link_has_ended_before_its_record_still_waits_for_earlier_ones
     let mut stage = Stage::with(4, |config| config);
     let seed = stage.dialled(seed_addr()).expect("it is connected to its seed");
     let [lost, other] = [1, 2].map(|number| stage.link_in(VERSION_13, number));
-    stage.peer.gossip.sign_with(Some(Arc::new(Toy(5))));
+    stage.peer.gossip.author.sign_with(Some(Arc::new(Toy(5))));
     let network = stage.peer.cx.config.network.clone();
     stage.peer.cx.members.remove(&addr(0));
     stage.hear(lost, Broadcast::Gossip(said(&network, 6, 1)));

@@ -61,7 +61,7 @@ fn peer(number: u8, links: &[Conn]) -> (TestPeer, Arc<Counting>) {
     let config = PeerConfig::new(addr(number.into()), Network::new("test", [addr(100)]));
     let signer = Arc::new(Counting(Toy(number), 0.into()));
     let mut plumtree = Plumtree::new(&config);
-    plumtree.sign_with(Some(signer.clone()));
+    plumtree.author.sign_with(Some(signer.clone()));
     let mut peer = TestPeer::started(plumtree);
     for conn in links {
         peer.link_up(*conn, addr(*conn as u16), Some(VERSION_10));
