@@ -136,7 +136,7 @@ impl Plumtree {
         // Bring the index up to date. It also has the IDs of refused messages, which must not raise
         // its count above what the other side accepts.
         self.list.settle(turn.now, all);
-        self.forget_surplus_refused();
+        self.unverified.forget_surplus_refused(&mut self.list);
 
         // The digest is an open question until its answer names `round`. A match will show that the
         // other side has the messages before `digested_before`.

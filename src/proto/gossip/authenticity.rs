@@ -368,10 +368,6 @@ pub(super) struct UnverifiedMessages {
 }
 
 impl UnverifiedMessages {
-    pub fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
-    }
-
     /// Stores a message, unless the same one already waits. A copy with another signature counts as
     /// another message, because this peer cannot check yet which of them is genuine.
     pub fn push(
@@ -394,7 +390,7 @@ impl UnverifiedMessages {
 
     /// Drops the oldest messages until the rest are within the limits. Returns the IDs of the
     /// dropped ones.
-    pub fn drop_surplus(&mut self, now: Time) -> Vec<MessageId> {
+    fn drop_surplus(&mut self, now: Time) -> Vec<MessageId> {
         let mut dropped = Vec::new();
         while self.has_surplus(now)
             && let Some(oldest) = self.waiting.pop_front()
@@ -431,7 +427,7 @@ impl UnverifiedMessages {
 
     /// Forgets and returns the oldest refused message, if they are too many beside the `held`
     /// messages of the list.
-    pub fn pop_surplus_refused(&mut self, held: usize) -> Option<MessageId> {
+    fn pop_surplus_refused(&mut self, held: usize) -> Option<MessageId> {
         let is_full = held + self.refused.len() > MAX_MESSAGES + MAX_REFUSED;
         if is_full { self.refused.pop_front().map(|oldest| oldest.id) } else { None }
     }
@@ -452,6 +448,21 @@ impl UnverifiedMessages {
             message.gossip.age = message.gossip.age.saturating_add(waited);
             message
         })
+    }
+
+    /// Keeps the index within the count that a neighbour accepts in a digest.
+    pub fn forget_surplus_refused(&mut self, list: &mut MessageList) {
+        while let Some(forgotten) = self.pop_surplus_refused(list.len()) {
+            list.remove_placeholder(&forgotten);
+        }
+    }
+
+    /// Drops waiting messages that are too old or too many, with their placeholders.
+    pub fn trim(&mut self, turn: &mut PeerTurn<'_>, list: &mut MessageList) {
+        for id in self.drop_surplus(turn.now) {
+            list.remove_placeholder(&id);
+            turn.over_limit(Limit::Early, None);
+        }
     }
 }
 
@@ -584,7 +595,7 @@ mod tests {
         assert_eq!(push(start + ORIGIN_TIMEOUT * 2, 1, 1), 4, "they have waited too long");
         let left: Vec<u64> =
             early.take_waiting(Time::default()).map(|waiting| waiting.gossip.number).collect();
-        assert_eq!((left, early.is_empty(), early.bytes), (vec![1], true, 0));
+        assert_eq!((left, early.waiting.is_empty(), early.bytes), (vec![1], true, 0));
     }
 
     #[test]

@@ -468,7 +468,7 @@ impl Plumtree {
         for id in self.unverified.expire_refused(turn.now) {
             self.list.remove_placeholder(&id);
         }
-        self.drop_unverified(turn);
+        self.unverified.trim(turn, &mut self.list);
         self.author.report_unfetched(turn, &self.list, &self.links);
 
         self.links.forget_before(self.list.first_position());

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::authenticity::{KnownMembers, UnverifiedMessage};
-use super::list::{Offer, Rejection};
+use super::list::{MessageList, Offer, Rejection};
 use super::missed::Unprovable;
 use super::plumtree::{ANNOUNCE_INTERVAL, Plumtree, PlumtreeTimer};
 use crate::proto::base::address::Addr;
@@ -35,10 +35,21 @@ enum Proof {
     KnownBurst,
 }
 
-/// The result of offering an arriving message to the list.
-struct Verdict {
-    offer: Offer,
-    proof: Proof,
+impl Proof {
+    /// Records how a new message was checked. The check of a signature counts against its origin's
+    /// rate. If only a burst was checked, the message's own signature has to be checked before it
+    /// is sent without that burst.
+    fn record(self, now: Time, list: &mut MessageList, gossip: &Gossip, position: u64) {
+        match self {
+            Self::Nothing => {}
+            Self::OwnSignature => list.count_check(now, gossip, None),
+            Self::NewBurst(burst) => {
+                list.mark_checked_only_by_burst(position);
+                list.count_check(now, gossip, Some(burst));
+            }
+            Self::KnownBurst => list.mark_checked_only_by_burst(position),
+        }
+    }
 }
 
 /// Counts a message that is refused because of a limit.
@@ -100,7 +111,7 @@ impl Plumtree {
         members: &impl KnownMembers,
     ) -> Result<(), Breach> {
         self.list.add_delay(turn.now, &mut gossip);
-        let Verdict { offer, proof } = self.check_and_hold(turn.now, from.conn, &gossip, members);
+        let offer = self.check_and_hold(turn.now, from.conn, &gossip, members);
 
         // The sender has the message, so it is never sent back.
         if let Offer::New(position) | Offer::Known(position) = offer
@@ -112,7 +123,7 @@ impl Plumtree {
         match offer {
             Offer::New(position) => {
                 self.counters.received += 1;
-                self.record_proof(turn.now, &gossip, position, proof);
+
                 self.deliveries.arrived(
                     turn.now,
                     &mut self.list,
@@ -125,7 +136,14 @@ impl Plumtree {
                 self.pass_on(turn, flow, Some(from.conn), gossip, position);
             }
             Offer::Known(_) => self.counters.duplicates += 1,
-            Offer::Refused(Rejection::Unknown) => self.hold_unverified(turn, from, gossip, past),
+            Offer::Refused(Rejection::Unknown) => {
+                // The message waits until its origin is known. Comparisons count it as held, so that
+                // no neighbour sends it again.
+                let id = message_id(&gossip);
+                self.list.add_placeholder(id);
+                self.unverified.push(turn.now, id, from, gossip, past);
+                self.unverified.trim(turn, &mut self.list);
+            }
             Offer::Refused(refusal) => return self.on_refused(turn, from.conn, &gossip, refusal),
         }
         Ok(())
@@ -133,14 +151,14 @@ impl Plumtree {
 
     /// Passes a message from a link to the message list, which stores it if it is new and genuine.
     /// The list runs its cheap checks first, and only then the closure that checks a signature.
-    /// Returns the list's decision, and which signature has vouched for the message.
+    /// Records which signature has vouched for a new message, and returns the list's decision.
     fn check_and_hold(
         &mut self,
         now: Time,
         conn: Conn,
         gossip: &Gossip,
         members: &impl KnownMembers,
-    ) -> Verdict {
+    ) -> Offer {
         let link = self.links.get(conn);
         let is_member = |peer: &Addr, incarnation| members.is_member(peer, incarnation);
         let mut proof = Proof::Nothing;
@@ -178,22 +196,10 @@ impl Plumtree {
             self.author.check(gossip, burst.map(Arc::as_ref), id, identity, members)
         });
 
-        Verdict { offer, proof }
-    }
-
-    /// Records how a new message was checked. The check of a signature counts against its origin's
-    /// rate. If only a burst was checked, the message's own signature has to be checked before it
-    /// is sent without that burst.
-    fn record_proof(&mut self, now: Time, gossip: &Gossip, position: u64, proof: Proof) {
-        match proof {
-            Proof::Nothing => {}
-            Proof::OwnSignature => self.list.count_check(now, gossip, None),
-            Proof::NewBurst(burst) => {
-                self.list.mark_checked_only_by_burst(position);
-                self.list.count_check(now, gossip, Some(burst));
-            }
-            Proof::KnownBurst => self.list.mark_checked_only_by_burst(position),
+        if let Offer::New(position) = offer {
+            proof.record(now, &mut self.list, gossip, position);
         }
+        offer
     }
 
     /// Counts and logs a message from a link that the list has refused. Returns a breach if the
@@ -281,37 +287,7 @@ impl Plumtree {
 
         // The placeholder is removed when the message is too old, or when there are too many.
         self.unverified.remember_refused(published, id);
-        self.forget_surplus_refused();
-    }
-
-    /// Keeps the index within the count that a neighbour accepts in a digest.
-    pub(super) fn forget_surplus_refused(&mut self) {
-        while let Some(forgotten) = self.unverified.pop_surplus_refused(self.list.len()) {
-            self.list.remove_placeholder(&forgotten);
-        }
-    }
-
-    /// Keeps a message until its origin is known. Comparisons count it as held, so that no
-    /// neighbour sends it again.
-    fn hold_unverified(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        from: Remote,
-        gossip: Gossip,
-        past: Option<VersionVector>,
-    ) {
-        let id = message_id(&gossip);
-        self.list.add_placeholder(id);
-        self.unverified.push(turn.now, id, from, gossip, past);
-        self.drop_unverified(turn);
-    }
-
-    /// Drops waiting messages that are too old or too many.
-    pub(super) fn drop_unverified(&mut self, turn: &mut PeerTurn<'_>) {
-        for id in self.unverified.drop_surplus(turn.now) {
-            self.list.remove_placeholder(&id);
-            turn.over_limit(Limit::Early, None);
-        }
+        self.unverified.forget_surplus_refused(&mut self.list);
     }
 
     /// Checks the waiting messages again, because their origins may have become members. The others
@@ -322,9 +298,6 @@ impl Plumtree {
         flow: &mut Flow,
         members: &impl KnownMembers,
     ) {
-        if self.unverified.is_empty() {
-            return;
-        }
         for UnverifiedMessage { id, from, gossip, past, .. } in
             self.unverified.take_waiting(turn.now)
         {
