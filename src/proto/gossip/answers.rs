@@ -208,7 +208,8 @@ impl Plumtree {
         // An offer from another region is put off for a limited time, because the broadcast tree
         // may bring its messages anyway. `leaves_to_tree` starts and ends that wait. It is called
         // even if nothing is needed: the wait is then over, and has to be cleared.
-        let is_left_to_tree = self.links.leaves_to_tree(now, flow, conn, tag, needed);
+        let link = self.links.get_mut(conn);
+        let is_left_to_tree = link.is_some_and(|link| link.leaves_to_tree(now, flow, tag, needed));
 
         let Some((first, _)) = needed.first() else { return Runs::new() };
         self.list.note_offered(now, &tag, *first);

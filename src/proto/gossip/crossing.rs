@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::link::{Awaited, Links};
+use super::link::{Awaited, Link, Links};
 use super::tree::Tree;
 use crate::proto::base::time::Time;
 use crate::proto::flow::{Flow, PATIENCE};
@@ -35,11 +35,14 @@ impl Links {
 
     /// How long offers over a link are deferred in favour of the tree. None if they are not.
     pub(crate) fn patience(&self, flow: &Flow, conn: Conn) -> Option<Duration> {
-        if !flow.uplink.is_far(conn) {
-            return None;
-        }
-        let is_of_tree = flow.downlink.link(conn)?.is_stream || self.get(conn)?.edge.wants_push;
-        if is_of_tree {
+        self.get(conn)?.patience(flow)
+    }
+}
+
+impl Link {
+    fn patience(&self, flow: &Flow) -> Option<Duration> {
+        let is_of_tree = flow.downlink.link(self.conn)?.is_stream || self.edge.wants_push;
+        if is_of_tree || !flow.uplink.is_far(self.conn) {
             return None;
         }
         Some(PATIENCE + flow.uplink.longest_round_trip() * PATIENCE_ROUND_TRIPS)
@@ -49,17 +52,9 @@ impl Links {
     /// tree, because the tree may still bring the `wanted` messages. That saves a second copy
     /// between two regions. The offer is accepted if the tree makes no progress for the time of
     /// `patience`.
-    pub(super) fn leaves_to_tree(
-        &mut self,
-        now: Time,
-        flow: &Flow,
-        conn: Conn,
-        tag: Tag,
-        wanted: &Runs,
-    ) -> bool {
-        let patience = self.patience(flow, conn);
-        let Some(link) = self.get_mut(conn) else { return false };
-        let awaited = &mut link.awaited;
+    pub fn leaves_to_tree(&mut self, now: Time, flow: &Flow, tag: Tag, wanted: &Runs) -> bool {
+        let patience = self.patience(flow);
+        let awaited = &mut self.awaited;
 
         // `patience` is None for a near link or a link of the tree, whose offers are not deferred.
         // An earlier wait ends then, and also if nothing is wanted.

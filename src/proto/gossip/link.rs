@@ -9,7 +9,7 @@ use rand::rngs::SmallRng;
 
 use super::list::{MAX_BYTES_OF_PEER, MessageList};
 use super::origins::OriginState;
-use super::owed::{BatchSize, Debt, MAX_OFFERED, MAX_OFFERED_EARLIER, Owed, OwedRange};
+use super::owed::{Debt, Owed, OwedRange};
 use super::plumtree::{ANNOUNCE_INTERVAL, GossipTimers, PlumtreeTimer};
 use super::reconcile::Comparison;
 use super::room::watch_backlogs;
@@ -22,8 +22,8 @@ use crate::proto::base::protocol_version::{Ability, ProtocolVersion};
 use crate::proto::base::runs::{BitWindow, gather};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
-use crate::proto::flow::uplink::{OfferRoom, Uplink};
-use crate::proto::flow::{Flow, MAX_DELAY, SILENCE, WINDOW};
+use crate::proto::flow::uplink::Uplink;
+use crate::proto::flow::{Flow, MAX_DELAY, SILENCE};
 use crate::proto::machine::Conn;
 use crate::proto::machine::config::{Overlay, PeerConfig};
 use crate::proto::machine::turn::PeerTurn;
@@ -122,13 +122,6 @@ impl Link {
         self.slow_since.is_some_and(|since| now.since(since) >= SILENCE)
     }
 
-    /// The limits of a batch over this link, which may exceed the usual window by `room`.
-    pub fn batch_size(&self, room: OfferRoom) -> BatchSize {
-        let count = if self.takes_long_offers { MAX_OFFERED } else { MAX_OFFERED_EARLIER };
-        let large_bytes = WINDOW + room.bytes;
-        BatchSize { count, large_bytes, small_bytes: large_bytes + room.extra_for_small }
-    }
-
     /// Whether the other side is of an earlier release, and might refuse the messages of an origin
     /// because of their rate. It takes offers at its own pace.
     pub fn is_too_fast(&self, now: Time, origin: Option<&OriginState>, takes_offers: bool) -> bool {
@@ -161,16 +154,6 @@ impl Link {
     /// Whether a message was beyond a short history already when the link came up.
     pub fn is_before_history(&self, published: Time) -> bool {
         self.history < MAX_AGE && published + self.history < self.since
-    }
-
-    /// Whether the other side lacks an owed message.
-    pub fn owes(&self, position: u64) -> bool {
-        self.owed.contains(position) && !self.known.get(position)
-    }
-
-    /// Whether the other side lacks an owed message that arrived while the link was up.
-    pub fn is_due(&self, position: u64) -> bool {
-        self.owed.is_due(position) && !self.known.get(position)
     }
 
     /// Whether a message was not pushed, and the other side may still lack it.

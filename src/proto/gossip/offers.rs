@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::link::{Link, Links};
 use super::list::MessageList;
 use super::origins::{Amount, rate_cost};
-use super::owed::{Debt, MAX_OFFERED, NextBatch, fits_offer, is_batch};
+use super::owed::{Debt, MAX_OFFERED, fits_offer, is_batch};
 use super::plumtree::Plumtree;
 use super::room::watch_backlogs;
 use crate::proto::base::runs::count_of;
@@ -112,25 +112,6 @@ impl Links {
 }
 
 impl Link {
-    /// Takes the next batch of an origin's owed messages. None if nothing of it is owed any more.
-    ///
-    /// If the neighbour has subscribers that want only new messages, it is first sent the number at
-    /// which those begin.
-    fn next_batch(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        list: &MessageList,
-        tag: Tag,
-        room: OfferRoom,
-    ) -> Option<Offer> {
-        let size = self.batch_size(room);
-        let NextBatch { offer, first_new } = self.owed.next_batch(list, &self.known, tag, size)?;
-        if let Some(number) = first_new {
-            turn.send(self.conn, Ordered::FirstNew(tag, number));
-        }
-        Some(offer)
-    }
-
     fn send_offer(&self, turn: &mut PeerTurn<'_>, uplink: &mut Uplink, offer: Offer) {
         self.name_next_in_line(turn, uplink, offer.tag);
         let bytes = offer.bytes as usize;
@@ -228,7 +209,7 @@ impl Plumtree {
         let sent = self.send_messages(turn, uplink, conn, &positions, false);
         uplink.end_part(turn, &mut self.sent);
         if let Some(link) = self.links.get_mut(conn) {
-            link.owed.skip_known(&self.list, &link.known, tag);
+            link.skip_known(&self.list, tag);
             link.owed.pause(&tag, now + pause);
         }
         sent > 0
@@ -325,7 +306,7 @@ impl Plumtree {
         // The sent and declined messages leave the queue at once, so that a publisher that waits
         // for room can go on.
         if let Some(link) = self.links.get_mut(conn) {
-            link.owed.skip_known(&self.list, &link.known, *tag);
+            link.skip_known(&self.list, *tag);
         }
         Ok(())
     }

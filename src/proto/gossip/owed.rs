@@ -9,12 +9,16 @@
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::time::Duration;
 
+use super::link::Link;
 use super::list::MessageList;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::runs::{BitWindow, count_of, gather, is_sane};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Backoff, Time};
-use crate::proto::flow::{GOSSIP_BYTES, LARGE};
+use crate::proto::flow::uplink::OfferRoom;
+use crate::proto::flow::{GOSSIP_BYTES, LARGE, WINDOW};
+use crate::proto::machine::turn::PeerTurn;
+use crate::proto::message::order::Ordered;
 use crate::proto::message::signal::{Answer, Offer};
 use crate::proto::message::{Runs, Tag};
 
@@ -45,14 +49,6 @@ pub(super) struct BatchSize {
     /// Bytes up to which a large message is added, and a small one.
     pub large_bytes: usize,
     pub small_bytes: usize,
-}
-
-/// The next messages of one origin that a link carries.
-pub(super) struct NextBatch {
-    pub offer: Offer,
-    /// The number at which the origin's new messages begin, if old ones are owed and the neighbour
-    /// has not been sent this number yet.
-    pub first_new: Option<u64>,
 }
 
 /// The messages that fit into a batch.
@@ -160,15 +156,6 @@ impl Owed {
         self.positions.set(position);
     }
 
-    pub fn contains(&self, position: u64) -> bool {
-        self.positions.get(position)
-    }
-
-    /// Whether a message is owed, and arrived while the link was up.
-    pub fn is_due(&self, position: u64) -> bool {
-        position >= self.first_due && self.positions.get(position)
-    }
-
     pub fn origins(&self) -> &SortedMap<Tag, OwedRange> {
         &self.origins
     }
@@ -216,98 +203,6 @@ impl Owed {
         Some((tag, range))
     }
 
-    /// Chooses the next batch of an origin's messages that are queued (*owed*) for the neighbour.
-    /// `known` has the log positions of those that it has already. None if nothing of the origin is
-    /// owed any more.
-    ///
-    /// The messages stay owed until they are sent or declined. A batch may be empty if it reports
-    /// dropped messages.
-    pub fn next_batch(
-        &mut self,
-        list: &MessageList,
-        known: &BitWindow,
-        tag: Tag,
-        size: BatchSize,
-    ) -> Option<NextBatch> {
-        let before = *self.origins.get(&tag)?;
-        let index = list.by_tag(&tag).unwrap_or(usize::MAX);
-        let select_from =
-            |first| select(list, self.owed_in(list, known, index, first..before.end), size);
-
-        // Normally the batch has the lowest numbers.
-        let mut selection = select_from(before.next);
-        let lowest = selection.numbers.first().copied();
-
-        // Subscribers of the neighbour may want only the messages from `new_since` on, and should
-        // not wait for the older ones. So while old messages are owed, every second batch skips
-        // them, and begins at the number `first_new`.
-        let first_new = match (self.new_since, lowest) {
-            (Some(since), Some(lowest)) => list.first_new_after(index, lowest, since),
-            _ => None,
-        };
-        let mut has_skipped_old = false;
-        if !before.has_skipped_old
-            && let Some(first_new) = first_new
-        {
-            let new = select_from(first_new);
-            if !new.numbers.is_empty() {
-                selection = new;
-                has_skipped_old = true;
-            }
-        }
-
-        self.origins.insert(
-            tag,
-            OwedRange { first_new: first_new.unwrap_or(0), has_skipped_old, ..before },
-        );
-        self.advance_to(tag, lowest);
-
-        // The offer also names the owed messages that the list has dropped, so that the neighbour
-        // can report them as missed. It can have missed them only if some arrived while the link
-        // was up (`is_due`).
-        let held_from = list.lowest_held(index);
-        let dropped_from = if before.is_due { before.next.min(held_from) } else { held_from };
-        let has_dropped = dropped_from < held_from;
-        if selection.cost == 0 && !has_dropped {
-            return None;
-        }
-
-        let runs = gather(selection.numbers);
-        Some(NextBatch {
-            offer: Offer { tag, held_from, dropped_from, bytes: selection.cost as u64, runs },
-            // The neighbour is sent this number only when it changes.
-            first_new: first_new.filter(|number| *number != before.first_new),
-        })
-    }
-
-    /// Log positions of the owed messages with these numbers, of the origin with this index.
-    fn owed_in(
-        &self,
-        list: &MessageList,
-        known: &BitWindow,
-        index: usize,
-        numbers: std::ops::Range<u64>,
-    ) -> impl Iterator<Item = u64> {
-        let held =
-            list.positions_in(index, numbers.start, numbers.end.saturating_sub(numbers.start));
-        held.filter(|position| self.positions.get(*position) && !known.get(*position))
-    }
-
-    /// Moves on to the lowest number of an origin that is still owed.
-    pub fn skip_known(&mut self, list: &MessageList, known: &BitWindow, tag: Tag) {
-        let Some(index) = list.by_tag(&tag) else { return };
-        let Some(range) = self.origins.get(&tag) else { return };
-
-        // The next offer has to report the owed messages that were dropped, so those are not
-        // skipped.
-        if list.lowest_held(index) > range.next {
-            return;
-        }
-
-        let lowest = self.owed_in(list, known, index, range.numbers()).next();
-        self.advance_to(tag, lowest.and_then(|position| Some(list.entry(position)?.number())));
-    }
-
     /// Sets the lowest owed number of an origin. With None, nothing of it is owed any more.
     fn advance_to(&mut self, tag: Tag, lowest: Option<u64>) {
         let Some(next) = lowest else {
@@ -343,6 +238,117 @@ impl Owed {
 
         // New messages keep their turn, unless the neighbour needs the old ones to make room.
         range.has_skipped_old &= answer.intake.is_backlogged;
+    }
+}
+
+impl Link {
+    /// Whether the other side lacks an owed message.
+    pub fn owes(&self, position: u64) -> bool {
+        self.owed.positions.get(position) && !self.known.get(position)
+    }
+
+    /// Whether the other side lacks an owed message that arrived while the link was up.
+    pub fn is_due(&self, position: u64) -> bool {
+        position >= self.owed.first_due && self.owes(position)
+    }
+
+    /// The limits of a batch over this link, which may exceed the usual window by `room`.
+    pub fn batch_size(&self, room: OfferRoom) -> BatchSize {
+        let count = if self.takes_long_offers { MAX_OFFERED } else { MAX_OFFERED_EARLIER };
+        let large_bytes = WINDOW + room.bytes;
+        BatchSize { count, large_bytes, small_bytes: large_bytes + room.extra_for_small }
+    }
+
+    /// Chooses the next batch of an origin's messages that are queued (*owed*) for the neighbour.
+    /// None if nothing of the origin is owed any more.
+    ///
+    /// The messages stay owed until they are sent or declined. A batch may be empty if it reports
+    /// dropped messages. If the neighbour has subscribers that want only new messages, it is first
+    /// sent the number at which those begin.
+    pub fn next_batch(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        list: &MessageList,
+        tag: Tag,
+        room: OfferRoom,
+    ) -> Option<Offer> {
+        let size = self.batch_size(room);
+        let before = *self.owed.origins.get(&tag)?;
+        let index = list.by_tag(&tag).unwrap_or(usize::MAX);
+        let select_from = |first| select(list, self.owed_in(list, index, first..before.end), size);
+
+        // Normally the batch has the lowest numbers.
+        let mut selection = select_from(before.next);
+        let lowest = selection.numbers.first().copied();
+
+        // Subscribers of the neighbour may want only the messages from `new_since` on, and should
+        // not wait for the older ones. So while old messages are owed, every second batch skips
+        // them, and begins at the number `first_new`.
+        let first_new = match (self.owed.new_since, lowest) {
+            (Some(since), Some(lowest)) => list.first_new_after(index, lowest, since),
+            _ => None,
+        };
+        let mut has_skipped_old = false;
+        if !before.has_skipped_old
+            && let Some(first_new) = first_new
+        {
+            let new = select_from(first_new);
+            if !new.numbers.is_empty() {
+                selection = new;
+                has_skipped_old = true;
+            }
+        }
+
+        self.owed.origins.insert(
+            tag,
+            OwedRange { first_new: first_new.unwrap_or(0), has_skipped_old, ..before },
+        );
+        self.owed.advance_to(tag, lowest);
+
+        // The offer also names the owed messages that the list has dropped, so that the neighbour
+        // can report them as missed. It can have missed them only if some arrived while the link
+        // was up (`is_due`).
+        let held_from = list.lowest_held(index);
+        let dropped_from = if before.is_due { before.next.min(held_from) } else { held_from };
+        let has_dropped = dropped_from < held_from;
+        if selection.cost == 0 && !has_dropped {
+            return None;
+        }
+
+        // The neighbour is sent this number only when it changes.
+        if let Some(number) = first_new.filter(|number| *number != before.first_new) {
+            turn.send(self.conn, Ordered::FirstNew(tag, number));
+        }
+
+        let runs = gather(selection.numbers);
+        Some(Offer { tag, held_from, dropped_from, bytes: selection.cost as u64, runs })
+    }
+
+    /// Log positions of the owed messages with these numbers, of the origin with this index.
+    fn owed_in(
+        &self,
+        list: &MessageList,
+        index: usize,
+        numbers: std::ops::Range<u64>,
+    ) -> impl Iterator<Item = u64> {
+        let held =
+            list.positions_in(index, numbers.start, numbers.end.saturating_sub(numbers.start));
+        held.filter(|position| self.owed.positions.get(*position) && !self.known.get(*position))
+    }
+
+    /// Moves on to the lowest number of an origin that is still owed.
+    pub fn skip_known(&mut self, list: &MessageList, tag: Tag) {
+        let Some(index) = list.by_tag(&tag) else { return };
+        let Some(range) = self.owed.origins.get(&tag) else { return };
+
+        // The next offer has to report the owed messages that were dropped, so those are not
+        // skipped.
+        if list.lowest_held(index) > range.next {
+            return;
+        }
+
+        let lowest = self.owed_in(list, index, range.numbers()).next();
+        self.owed.advance_to(tag, lowest.and_then(|position| Some(list.entry(position)?.number())));
     }
 }
 
