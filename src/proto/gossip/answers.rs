@@ -50,10 +50,8 @@ impl Plumtree {
             // reports how fast this peer can take more (`intake`).
             Signal::Mark { serial, served } => {
                 self.end_fetches(turn.now, flow, conn, served);
-                turn.send(
-                    conn,
-                    Signal::Receipt(serial, self.intake(turn.now, &flow.downlink, conn)),
-                );
+                let intake = self.intake(turn.now, &flow.downlink, conn);
+                turn.send(conn, Signal::Receipt(serial, intake));
             }
             Signal::Receipt(serial, intake) => {
                 flow.uplink.confirm(turn.now, conn, serial);

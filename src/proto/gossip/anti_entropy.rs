@@ -153,10 +153,8 @@ impl Plumtree {
         let own = self.list.with_index(turn.now, link.history, |index| {
             index.digest_without(&link.comparison.unshared)
         });
-        turn.send(
-            conn,
-            AntiEntropy::Digest { round, count: own.count as u64, digest: own.hash, fresh: all },
-        );
+        let count = own.count as u64;
+        turn.send(conn, AntiEntropy::Digest { round, count, digest: own.hash, fresh: all });
         self.timers.set(PlumtreeTimer::Confirm(conn), turn.now + CONFIRM_AFTER);
     }
 

@@ -24,6 +24,8 @@ const MAX_FORMER: usize = 8;
 #[derive(Clone, Debug)]
 pub(crate) struct Evidence {
     peer: Addr,
+    /// Whether the neighbour checks signatures.
+    is_checked: bool,
     /// The messages that the neighbour has or was sent.
     known: BitWindow,
     /// The messages that it was sent.
@@ -41,6 +43,7 @@ impl Links {
         let link = self.get(conn)?;
         Some(Evidence {
             peer: link.peer,
+            is_checked: link.is_checked,
             known: link.known.clone(),
             sent: link.sent.clone(),
             arrived_before: if flow.uplink.awaits_receipt(conn) {
@@ -69,16 +72,15 @@ impl Evidence {
     }
 
     /// Whether a message has reached a neighbour that can never check it. That neighbour will never
-    /// take it, and has reported it as missed. `is_checked` if the neighbour checks signatures.
+    /// take it, and has reported it as missed.
     pub fn was_refused(
         &self,
         list: &MessageList,
-        is_checked: bool,
         position: u64,
         members: &impl KnownMembers,
     ) -> bool {
         let Some(held) = list.entry(position) else { return false };
-        let is_unsigned = is_checked && !held.is_signed();
+        let is_unsigned = self.is_checked && !held.is_signed();
         let has_lost_identity = held.origin.identity.is_some()
             && held.origin.identity != members.owner(&held.origin.addr);
 

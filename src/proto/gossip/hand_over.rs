@@ -54,23 +54,17 @@ impl Plumtree {
     ) -> Result<(), Breach> {
         check(lacking)?;
         let Some(evidence) = self.links.evidence(flow, conn) else { return Ok(()) };
-        let checks_signatures = self.links.get(conn).is_some_and(|link| link.is_checked);
 
         // The stop does not wait for messages that the neighbour will never take: `evidence` shows
         // that they have reached it, but it cannot verify their origin.
         let positions = lacking.iter().flat_map(|(tag, runs)| self.list.positions_of(tag, runs));
-        let lacking: SortedSet<u64> = positions
-            .filter(|position| {
-                !evidence.was_refused(&self.list, checks_signatures, *position, members)
-            })
-            .collect();
+        let is_wanted = |position: &u64| !evidence.was_refused(&self.list, *position, members);
+        let lacking: SortedSet<u64> = positions.filter(is_wanted).collect();
 
         // The answer shows nothing about the messages that came after the question, so those still
         // have to be passed on too.
-        let open = self
-            .custody
-            .open(&self.list)
-            .filter(|position| *position >= asked.before || lacking.contains(position));
+        let stays_open = |position: &u64| *position >= asked.before || lacking.contains(position);
+        let open = self.custody.open(&self.list).filter(stays_open);
         self.keep_open(turn, &flow.uplink, conn, open.collect());
         Ok(())
     }
@@ -96,11 +90,8 @@ impl Plumtree {
         let Some(link) = self.links.get(conn) else { return };
 
         // Messages that were sent or are owed already are on their way.
-        let due = open
-            .iter()
-            .copied()
-            .filter(|position| !link.sent.get(*position) && !link.owes(*position));
-        let due: Vec<u64> = due.collect();
+        let is_under_way = |position| link.sent.get(position) || link.owes(position);
+        let due: Vec<u64> = open.iter().copied().filter(|&due| !is_under_way(due)).collect();
         self.custody.set_open(open);
 
         // An *offer* names messages, and the neighbour requests those that it still lacks. The

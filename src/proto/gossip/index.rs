@@ -456,9 +456,7 @@ fn items_under<'a>(slab: &IdSlab, items: &'a [IdSlot], prefix: Prefix) -> &'a [I
 
 /// The first `prefix.depth()` nibbles of `id`, as a number.
 fn first_nibbles(id: &MessageId, prefix: Prefix) -> u64 {
-    let [a, b, c, d, e, f, g, h, ..] = id.0;
-    let first = u64::from_be_bytes([a, b, c, d, e, f, g, h]);
-    first.checked_shr(64 - 4 * u32::from(prefix.depth())).unwrap_or(0)
+    short_id(id).checked_shr(64 - 4 * u32::from(prefix.depth())).unwrap_or(0)
 }
 
 fn nibble(id: &MessageId, depth: u8) -> usize {

@@ -483,10 +483,8 @@ impl Links {
                 let origin = of_origin.first().and_then(|first| list.origin(first.origin));
                 let Some(origin) = origin else { continue };
                 counters.announced += of_origin.len() as u64;
-                have.push((
-                    origin.tag,
-                    gather(of_origin.iter().map(|announcement| announcement.number)),
-                ));
+                let numbers = of_origin.iter().map(|announcement| announcement.number);
+                have.push((origin.tag, gather(numbers)));
             }
 
             if !have.is_empty() {

@@ -26,7 +26,7 @@ use bytes::Bytes;
 use self::recent::RecentIndex;
 use super::index::{IdIndex, PLACEHOLDER};
 use super::message_log::{Header, LoggedMessage, MessageLog};
-use super::origins::{Amount, OfferedNumber, OriginState, OriginTable, clock_ahead};
+use super::origins::{Amount, CHECK_COST, OfferedNumber, OriginState, OriginTable, clock_ahead};
 use super::{AGE_ERROR, MAX_AGE, MAX_PAYLOAD};
 pub use crate::compat::proto::gossip_list::*;
 use crate::proto::base::address::{Addr, Incarnation};
@@ -332,7 +332,7 @@ impl MessageList {
     /// that was checked.
     pub(super) fn count_check(&mut self, now: Time, gossip: &Gossip, burst: Option<Arc<Burst>>) {
         let Some(index) = self.origins.by_name(gossip.origin, gossip.life) else { return };
-        self.origins.count_check(now, gossip, index);
+        self.origins.charge(now, gossip, index, CHECK_COST);
         if let Some(burst) = burst
             && let Some(origin) = self.origins.get_mut(index)
         {
@@ -997,8 +997,7 @@ impl MessageList {
     /// Whether other peers may have stopped comparing this message, or are about to. Such a peer
     /// would appear to lack the message even though it has it.
     pub(super) fn is_near_age_limit(now: Time, entry: &HeldMessage<'_>) -> bool {
-        let published = published(entry.origin.life, entry.arrival.header.offset);
-        published < oldest_compared(entry.origin, now + STEP_SKEW)
+        entry.published() < oldest_compared(entry.origin, now + STEP_SKEW)
     }
 
     /// Indexes `id` without storing its message, so anti-entropy does not fetch it again. Returns

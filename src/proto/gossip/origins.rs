@@ -44,7 +44,7 @@ const AGE_MARGIN: Duration = Duration::from_secs(30);
 const MESSAGE_COST: Duration = Duration::from_micros(20);
 const BYTE_COST: Duration = Duration::from_nanos(1);
 /// Leaky-bucket cost of one check of a signature, which takes 25 to 70 µs.
-const CHECK_COST: Duration = Duration::from_micros(200);
+pub(super) const CHECK_COST: Duration = Duration::from_micros(200);
 /// Leaky-bucket cost of a message at a peer of an earlier release: without a signature, and with
 /// one.
 const EARLIER_UNSIGNED_COST: Duration = Duration::from_micros(200);
@@ -701,13 +701,8 @@ impl OriginTable {
         self.charge(now, gossip, origin_index, cost);
     }
 
-    /// Counts the check of a signature that an accepted message has taken.
-    pub fn count_check(&mut self, now: Time, gossip: &Gossip, origin_index: usize) {
-        self.charge(now, gossip, origin_index, CHECK_COST);
-    }
-
     /// Adds a cost to the bucket of the publisher that this message counts against.
-    fn charge(&mut self, now: Time, gossip: &Gossip, origin_index: usize, cost: Duration) {
+    pub fn charge(&mut self, now: Time, gossip: &Gossip, origin_index: usize, cost: Duration) {
         let is_late = self.is_late(now, gossip, Some(origin_index));
         let Some(peer) = self.peers.get_mut(&gossip.origin) else { return };
         let PaidUntil { prompt, late } = peer.paid_until_mut(gossip.life);
@@ -750,12 +745,9 @@ impl OriginTable {
 
     /// Stores an origin in a free slot or at the end. Returns its index.
     fn insert(&mut self, origin: OriginState) -> usize {
-        let index = match self.free.pop() {
-            Some(index) => index,
-            None => {
-                self.slots.push(None);
-                self.slots.len() - 1
-            }
+        let Some(index) = self.free.pop() else {
+            self.slots.push(Some(origin));
+            return self.slots.len() - 1;
         };
         if let Some(slot) = self.slots.get_mut(index) {
             *slot = Some(origin);

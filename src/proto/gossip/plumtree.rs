@@ -289,15 +289,14 @@ impl Plumtree {
         conn: Conn,
         eager: bool,
     ) {
-        if let Some(link) = self.links.get_mut(conn) {
-            link.edge.eager = eager;
-            if eager {
-                // A graft suggests that the other side has lost its parent and missed messages.
-                // Send the queued announcements now.
-                self.links.announce_now(turn.now, &mut self.timers);
-            }
-            self.links.update_streams(turn, flow, &self.tree);
+        let Some(link) = self.links.get_mut(conn) else { return };
+        link.edge.eager = eager;
+        if eager {
+            // A graft suggests that the other side has lost its parent and missed messages.
+            // Send the queued announcements now.
+            self.links.announce_now(turn.now, &mut self.timers);
         }
+        self.links.update_streams(turn, flow, &self.tree);
     }
 
     /// The links over which messages are pushed, and all links. Connections opened only for
@@ -353,8 +352,6 @@ impl Plumtree {
             announcement: Announcement { origin, number: gossip.number, position },
             published: entry.map_or(turn.now, |entry| entry.published_by_age()),
             bytes,
-            is_unordered: entry
-                .is_some_and(|entry| entry.origin.unordered.contains(&gossip.number)),
             is_of_batch: bytes < LARGE && source.is_some_and(|link| link.is_bulk(&tag)),
         };
         let push =

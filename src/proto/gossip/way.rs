@@ -26,47 +26,11 @@ pub(super) enum Way {
 
 /// The earlier messages of the same publisher that a link owes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ahead {
+enum Ahead {
     Nothing,
     /// They fit into one offer.
     Few,
     Many,
-}
-
-/// The facts about a message and a link that decide its way.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Situation {
-    pub mode: Mode,
-    /// Whether the link is part of the tree.
-    pub is_eager: bool,
-    pub ahead: Ahead,
-    /// Whether the message is large, or has arrived in a large batch. A second copy would then cost
-    /// more than an offer.
-    pub is_bulk: bool,
-    /// Whether the message is unordered, and the link has room reserved for it.
-    pub may_pass: bool,
-    /// Whether a neighbour of an earlier release could not take a push now.
-    pub would_overrun: bool,
-}
-
-impl Situation {
-    pub fn way(self) -> Way {
-        let Self { mode, is_eager, ahead, is_bulk, may_pass, would_overrun } = self;
-        let takes_push = is_eager && !would_overrun;
-        if mode == Mode::Unpaced {
-            if takes_push { Way::Push } else { Way::Announce }
-        } else if takes_push && may_pass {
-            Way::Push
-        } else if is_bulk || would_overrun || ahead == Ahead::Many {
-            Way::Offer
-        } else if !is_eager {
-            Way::Announce
-        } else if mode == Mode::Open && ahead == Ahead::Nothing {
-            Way::Push
-        } else {
-            Way::Queue
-        }
-    }
 }
 
 /// A message that this peer has just accepted or published, with the facts that decide its way over
@@ -81,14 +45,13 @@ pub(super) struct NewMessage<'a> {
     pub published: Time,
     /// Length of the payload.
     pub bytes: usize,
-    pub is_unordered: bool,
     /// Whether it is small, and has arrived as part of a large batch.
     pub is_of_batch: bool,
 }
 
 impl NewMessage<'_> {
     /// Chooses how this message crosses one link: it is pushed now, queued for a push, offered, or
-    /// only announced. This function gathers the facts, and `Situation::way` decides.
+    /// only announced.
     ///
     /// `is_eager` if the link is part of the tree, along which messages are pushed. The choice may
     /// use up room that the link reserves for unordered or own messages.
@@ -101,6 +64,8 @@ impl NewMessage<'_> {
     ) -> Way {
         let is_own = self.from.is_none();
         let is_large = self.bytes >= LARGE;
+        let number = self.announcement.number;
+        let is_unordered = self.origin.is_some_and(|origin| origin.unordered.contains(&number));
         let mode = uplink.mode(turn.now, link.conn);
 
         // `ahead` is how many earlier messages of this origin are queued (*owed*) for the link. An
@@ -111,7 +76,7 @@ impl NewMessage<'_> {
 
         // A small unordered message may pass the link's queue, within a little room that is
         // reserved for that.
-        let may_pass = self.is_unordered
+        let may_pass = is_unordered
             && is_eager
             && !is_large
             && uplink.reserve_passing(link.conn, share_of(self.bytes));
@@ -125,9 +90,22 @@ impl NewMessage<'_> {
             && (link.is_too_fast(turn.now, self.origin, takes_offers)
                 || (is_queue_full && link.must_withhold(is_own, self.bytes)));
 
-        let way = Situation { mode, is_eager, ahead, is_bulk, may_pass, would_overrun }.way();
+        let takes_push = is_eager && !would_overrun;
+        let way = if mode == Mode::Unpaced {
+            if takes_push { Way::Push } else { Way::Announce }
+        } else if takes_push && may_pass {
+            Way::Push
+        } else if is_bulk || would_overrun || ahead == Ahead::Many {
+            Way::Offer
+        } else if !is_eager {
+            Way::Announce
+        } else if mode == Mode::Open && ahead == Ahead::Nothing {
+            Way::Push
+        } else {
+            Way::Queue
+        };
         debug_assert!(
-            way != Way::Push || ahead == Ahead::Nothing || self.is_unordered,
+            way != Way::Push || ahead == Ahead::Nothing || is_unordered,
             "a push passes an owed message"
         );
 
