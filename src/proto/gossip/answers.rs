@@ -9,11 +9,12 @@
 
 use super::MAX_PAYLOAD;
 use super::link::Link;
+use super::link::owed::{MAX_OFFERED, fits_offer};
 use super::list::{MessageList, cost_of, share_of};
 use super::missing::RECHECK;
 use super::offers::offered_positions;
-use super::owed::{MAX_OFFERED, fits_offer};
-use super::plumtree::{Plumtree, PlumtreeTimer};
+use super::plumtree::Plumtree;
+use super::timers::PlumtreeTimer;
 use crate::proto::base::runs::{count_of, without};
 use crate::proto::base::time::Time;
 use crate::proto::flow::downlink::{Downlink, Fetch};

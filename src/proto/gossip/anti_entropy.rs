@@ -29,11 +29,12 @@ use rand::rngs::SmallRng;
 
 use super::authenticity::MAX_PLACEHOLDERS;
 use super::link::Link;
+use super::link::owed::{Debt, MAX_OFFERED_EARLIER};
 use super::list::{HeldMessage, MAX_MESSAGES, MessageList};
-use super::owed::{Debt, MAX_OFFERED_EARLIER};
-use super::plumtree::{EXPIRE_INTERVAL, Plumtree, PlumtreeTimer};
+use super::origins::lowest_of;
+use super::plumtree::{EXPIRE_INTERVAL, Plumtree};
 use super::reconcile::{self, Findings, PendingQuestion};
-use super::room::lowest_of;
+use super::timers::PlumtreeTimer;
 use super::{MAX_AGE, SyncCounters};
 use crate::proto::base::sorted::{SortedMap, sort};
 use crate::proto::base::time::Time;

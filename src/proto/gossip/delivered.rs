@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::list::{HeldMessage, MessageList};
 use super::logged::Logged;
-use super::room::lowest_of;
+use super::origins::lowest_of;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;

@@ -6,8 +6,8 @@
 
 use super::authenticity::KnownMembers;
 use super::custody::AskedMessages;
+use super::link::owed::Debt;
 use super::list::{MAX_MESSAGES, MessageList};
-use super::owed::Debt;
 use super::plumtree::Plumtree;
 use crate::proto::base::runs::{self, gather};
 use crate::proto::base::sorted::SortedSet;

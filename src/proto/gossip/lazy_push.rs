@@ -8,9 +8,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::link::Link;
+use super::link::owed::{Debt, MAX_OFFERED};
 use super::list::{MAX_MESSAGES_OF_PEER, MessageList};
-use super::owed::{Debt, MAX_OFFERED};
-use super::plumtree::{Plumtree, PlumtreeTimer};
+use super::plumtree::Plumtree;
+use super::timers::PlumtreeTimer;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::runs::{count_of, is_sane, lowest, without};

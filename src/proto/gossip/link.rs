@@ -1,20 +1,21 @@
 //! The state of gossip over each link: what the other side has, whether messages are pushed to it,
 //! and what is queued for it.
 
+pub(super) mod owed;
+pub(super) mod way;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
+use self::owed::{Debt, Owed, OwedRange};
+use self::way::{NewMessage, Way};
 use super::list::{MAX_BYTES_OF_PEER, MessageList};
 use super::origins::OriginState;
-use super::owed::{Debt, Owed, OwedRange};
-use super::plumtree::{ANNOUNCE_INTERVAL, GossipTimers, PlumtreeTimer};
 use super::reconcile::Comparison;
-use super::room::watch_backlogs;
-use super::tree::Tree;
-use super::way::{NewMessage, Way};
+use super::timers::{ANNOUNCE_INTERVAL, GossipTimers, PlumtreeTimer, watch_backlogs};
 use super::{Counters, MAX_AGE, MAX_STALL};
 use crate::proto::base::address::Addr;
 use crate::proto::base::bound::Bound;
@@ -366,7 +367,7 @@ impl Links {
         turn: &mut PeerTurn<'_>,
         uplink: &mut Uplink,
         timers: &mut GossipTimers,
-        tree: &Tree,
+        parent: Option<Conn>,
         message: &NewMessage<'_>,
     ) -> Vec<Conn> {
         // In a full mesh the origin reaches all others itself.
@@ -388,8 +389,8 @@ impl Links {
                 continue;
             }
 
-            let is_parent = tree.parent() == Some(*conn);
-            let is_eager = tree.includes(link);
+            let is_parent = parent == Some(*conn);
+            let is_eager = link.edge.eager || is_parent;
             match message.choose_way(turn, uplink, link, is_eager) {
                 way @ (Way::Queue | Way::Offer) => {
                     let debt = if way == Way::Queue { Debt::Push } else { Debt::Offer };

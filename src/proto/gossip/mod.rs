@@ -7,9 +7,9 @@
 //!   and the queues of each.
 //! - `delivered` gives messages to the program, and has those that wait for that, and the order of
 //!   the deliveries.
-//! - `way` chooses how a message crosses a link. `owed` is the queue of those that cannot be pushed
-//!   at once. `offers` sends from the queue when `flow` finds room on the uplink
-//!   (docs/design/slow-links.md).
+//! - `link::way` chooses how a message crosses a link. `link::owed` is the queue of those that
+//!   cannot be pushed at once. `offers` sends from the queue when `flow` finds room on the
+//!   uplink (docs/design/slow-links.md).
 //! - `crossing` lets large payloads enter a region only once (docs/design/distance.md).
 //! - `answers` requests offered messages as far as `room` allows, and `flow` follows them on
 //!   their way. `missing` has the other sources of each. `missed` reports the messages that a slow
@@ -19,7 +19,7 @@
 //! - `list` holds the messages, packed in `message_log`. `origins` has their publishers, and limits
 //!   their rates. `history` lets a peer keep and fetch fewer of them.
 //! - `authenticity` signs messages and checks signatures. Those in `bursts` share one check.
-//! - `logged` has the messages that an earlier run has logged.
+//! - `logged` has the messages that an earlier run has logged. `timers` names the timers.
 //! - `anti_entropy` finds lost messages. It compares two sets with `reconcile`, which walks the
 //!   trie in `index` (docs/design/gossip.md).
 //!
@@ -45,15 +45,14 @@ mod missed;
 mod missing;
 mod offers;
 pub(crate) mod origins;
-mod owed;
 mod parent_watch;
 pub mod plumtree;
 mod publishing;
 mod receiving;
 pub mod reconcile;
 mod room;
+mod timers;
 mod tree;
-mod way;
 
 use std::time::Duration;
 

@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
+use super::link::owed::{Debt, MAX_OFFERED, fits_offer, is_batch};
 use super::link::{Link, Links};
 use super::list::MessageList;
 use super::origins::{Amount, rate_cost};
-use super::owed::{Debt, MAX_OFFERED, fits_offer, is_batch};
 use super::plumtree::Plumtree;
-use super::room::watch_backlogs;
+use super::timers::watch_backlogs;
 use crate::proto::base::runs::count_of;
 use crate::proto::base::time::Time;
 use crate::proto::flow::outflow::Traffic;

@@ -804,3 +804,12 @@ impl OriginTable {
         self.non_members.len() < MAX_NON_MEMBERS
     }
 }
+
+/// The lowest number of each origin.
+pub(super) fn lowest_of(numbers: impl Iterator<Item = (Tag, u64)>) -> SortedMap<Tag, u64> {
+    let mut lowest: SortedMap<Tag, u64> = SortedMap::new();
+    for (tag, number) in numbers {
+        lowest.entry(tag).and_modify(|known| *known = number.min(*known)).or_insert(number);
+    }
+    lowest
+}

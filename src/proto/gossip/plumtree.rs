@@ -30,12 +30,13 @@ use super::authenticity::{Author, UnverifiedMessages};
 use super::bursts::OpenBurst;
 use super::custody::Custody;
 use super::delivered::Deliveries;
+use super::link::way::NewMessage;
 use super::link::{Announcement, Links};
 use super::list::MessageList;
 use super::missed::MissedMessages;
 use super::missing::Missing;
+use super::timers::{GossipTimers, PlumtreeTimer};
 use super::tree::Tree;
-use super::way::NewMessage;
 use crate::proto::base::address::Incarnation;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::Flaw;
@@ -50,43 +51,8 @@ use crate::proto::machine::config::PeerConfig;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::{Envelope, Gossip, Tag};
 
-/// Batching interval for announcements. A peer that misses a push waits up to this long for an
-/// announcement. But pushes are usually missed because a link was lost, and grafts repair that at
-/// once. So saving bytes matters more than this wait. At 100 messages a second, ten announcements
-/// share one frame.
-pub(super) const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
-
 /// Interval at which messages that are too old are dropped.
 pub(super) const EXPIRE_INTERVAL: Duration = Duration::from_secs(30);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum PlumtreeTimer {
-    /// Send the queued announcements.
-    Announce,
-    /// Request the missing messages of an origin.
-    Request(Tag),
-    /// Check for which neighbours and deliveries messages are kept.
-    Backlogs,
-    /// Turn temporarily eager links lazy again.
-    EndGraft,
-    /// Push the messages that were queued for batching.
-    Push,
-    /// Drop messages that are too old.
-    Expire,
-    /// Check again that both sides hold the same messages after a comparison.
-    Confirm(Conn),
-    /// Begin a comparison that was postponed.
-    Compare(Conn),
-    /// Check whether the parent still pushes.
-    WatchParent,
-    /// Report the missed messages of an origin.
-    Missed(Tag),
-    /// Report the messages that could not be checked.
-    Unprovable,
-}
-
-/// The timers of all parts. They share one queue, which fixes the order in which they fire.
-pub(super) type GossipTimers = Timers<PlumtreeTimer>;
 
 /// Gossip status of one link, for operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -354,8 +320,9 @@ impl Plumtree {
             bytes,
             is_of_batch: bytes < LARGE && source.is_some_and(|link| link.is_bulk(&tag)),
         };
+        let parent = self.tree.parent();
         let push =
-            self.links.choose_links(turn, &mut flow.uplink, &mut self.timers, &self.tree, &message);
+            self.links.choose_links(turn, &mut flow.uplink, &mut self.timers, parent, &message);
 
         // Only tests turn this deliberate bug on, to show that their checks find a second copy.
         if self.flaw == Flaw::ForwardTwice {

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use super::authenticity::{KnownMembers, UnverifiedMessage};
 use super::list::{MessageList, Offer, Rejection};
 use super::missed::Unprovable;
-use super::plumtree::{ANNOUNCE_INTERVAL, Plumtree, PlumtreeTimer};
+use super::plumtree::Plumtree;
+use super::timers::{ANNOUNCE_INTERVAL, PlumtreeTimer};
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::Time;
@@ -137,8 +138,8 @@ impl Plumtree {
             }
             Offer::Known(_) => self.counters.duplicates += 1,
             Offer::Refused(Rejection::Unknown) => {
-                // The message waits until its origin is known. Comparisons count it as held, so that
-                // no neighbour sends it again.
+                // The message waits until its origin is known. Comparisons count it as held, so
+                // that no neighbour sends it again.
                 let id = message_id(&gossip);
                 self.list.add_placeholder(id);
                 self.unverified.push(turn.now, id, from, gossip, past);

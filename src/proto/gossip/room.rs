@@ -22,12 +22,14 @@ use std::time::Duration;
 
 use super::MAX_PAYLOAD;
 use super::delivered::Undelivered;
+use super::link::owed::OwedRange;
 use super::link::{Link, Links};
 use super::list::{
     MAX_BYTES, MAX_BYTES_OF_PEER, MAX_MESSAGES_OF_PEER, MessageList, cost_of, share_of,
 };
-use super::owed::OwedRange;
-use super::plumtree::{ANNOUNCE_INTERVAL, GossipTimers, Plumtree, PlumtreeTimer};
+use super::origins::lowest_of;
+use super::plumtree::Plumtree;
+use super::timers::watch_backlogs;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::flow::{Flow, LARGE};
@@ -226,18 +228,4 @@ impl Room<'_> {
         let mut fast = self.links.neighbours().filter(|link| !pace.is_slow(link.conn));
         !fast.any(|link| link.known.get(position))
     }
-}
-
-/// The lowest number of each origin.
-pub(super) fn lowest_of(numbers: impl Iterator<Item = (Tag, u64)>) -> SortedMap<Tag, u64> {
-    let mut lowest: SortedMap<Tag, u64> = SortedMap::new();
-    for (tag, number) in numbers {
-        lowest.entry(tag).and_modify(|known| *known = number.min(*known)).or_insert(number);
-    }
-    lowest
-}
-
-/// Makes sure that `review_backlogs` runs soon.
-pub(super) fn watch_backlogs(now: Time, timers: &mut GossipTimers) {
-    timers.set_if_unset(PlumtreeTimer::Backlogs, now + ANNOUNCE_INTERVAL);
 }

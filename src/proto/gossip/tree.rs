@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Counters;
 use super::link::{Link, Links};
 use super::parent_watch::{ParentWatch, WatchStep};
-use super::plumtree::{GossipTimers, PlumtreeTimer};
+use super::timers::{GossipTimers, PlumtreeTimer};
 use crate::proto::base::time::Time;
 use crate::proto::flow::downlink::Downlink;
 use crate::proto::machine::Conn;

@@ -17,6 +17,7 @@ use crate::proto::gossip::anti_entropy::Repair;
 use crate::proto::gossip::delivered::Undelivered;
 use crate::proto::gossip::link::OWN_PUSH_BUDGET;
 use crate::proto::gossip::list::MAX_MESSAGES_OF_PEER;
+use crate::proto::gossip::timers::ANNOUNCE_INTERVAL;
 use crate::proto::machine::delivery::Audience;
 use crate::proto::machine::event::Event;
 use crate::proto::machine::interface::Effect;

@@ -1,19 +1,19 @@
 //! Chooses the way by which a new message crosses a link (docs/design/slow-links.md).
 
-use super::link::{Announcement, Link};
-use super::list::share_of;
-use super::origins::OriginState;
+use super::{Announcement, Link};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::Time;
 use crate::proto::flow::outflow::Mode;
 use crate::proto::flow::uplink::Uplink;
 use crate::proto::flow::{GOSSIP_BYTES, LARGE};
+use crate::proto::gossip::list::share_of;
+use crate::proto::gossip::origins::OriginState;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::Tag;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(crate) enum Way {
     /// Send it now.
     Push,
     /// Owe it, and push it once the link's window has room.
@@ -35,7 +35,7 @@ enum Ahead {
 
 /// A message that this peer has just accepted or published, with the facts that decide its way over
 /// each link.
-pub(super) struct NewMessage<'a> {
+pub(in crate::proto::gossip) struct NewMessage<'a> {
     /// The link over which it has arrived. None for an own message.
     pub from: Option<Conn>,
     /// None if the list has evicted the message at once.

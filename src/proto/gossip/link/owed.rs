@@ -9,30 +9,30 @@
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::time::Duration;
 
-use super::link::Link;
-use super::list::MessageList;
+use super::Link;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::runs::{BitWindow, count_of, gather, is_sane};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Backoff, Time};
 use crate::proto::flow::uplink::OfferRoom;
 use crate::proto::flow::{GOSSIP_BYTES, LARGE, WINDOW};
+use crate::proto::gossip::list::MessageList;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::order::Ordered;
 use crate::proto::message::signal::{Answer, Offer};
 use crate::proto::message::{Runs, Tag};
 
 /// Maximum number of messages in one offer. A link carries one offer in each round trip.
-pub(super) const MAX_OFFERED: usize = 2_048;
+pub(crate) const MAX_OFFERED: usize = 2_048;
 /// Maximum number of messages in one offer to a peer before protocol version 16.
-pub(super) const MAX_OFFERED_EARLIER: usize = 256;
+pub(crate) const MAX_OFFERED_EARLIER: usize = 256;
 /// Initial and maximum pause after a neighbour has deferred an offer.
 const PAUSE: Backoff =
     Backoff { first: Duration::from_millis(5), longest: Duration::from_millis(500) };
 
 /// Why a message is owed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Debt {
+pub(crate) enum Debt {
     /// Its push waits for room.
     Push,
     /// The neighbour may choose it from an offer.
@@ -44,7 +44,7 @@ pub(super) enum Debt {
 
 /// The limits of one batch.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct BatchSize {
+pub(crate) struct BatchSize {
     pub count: usize,
     /// Bytes up to which a large message is added, and a small one.
     pub large_bytes: usize,
@@ -60,7 +60,7 @@ struct Selection {
 
 /// Offers in a row that a neighbour has deferred.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Deferrals {
+pub(crate) struct Deferrals {
     count: u32,
     /// The time of the first one.
     pub since: Time,
@@ -68,7 +68,7 @@ pub(super) struct Deferrals {
 
 /// The owed messages of one origin.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct OwedRange {
+pub(crate) struct OwedRange {
     /// All owed numbers are in `next..end`.
     next: u64,
     end: u64,
@@ -104,7 +104,7 @@ impl OwedRange {
 
 /// The messages that one link owes to its neighbour.
 #[derive(Debug)]
-pub(super) struct Owed {
+pub(crate) struct Owed {
     /// Log positions of the messages. Those that the neighbour is known to have no longer count.
     positions: BitWindow,
     origins: SortedMap<Tag, OwedRange>,
@@ -375,11 +375,11 @@ fn select(list: &MessageList, positions: impl Iterator<Item = u64>, size: BatchS
 }
 
 /// Whether an offer has small messages, which would have been pushed over a link with room.
-pub(super) fn is_batch(offer: &Offer) -> bool {
+pub(crate) fn is_batch(offer: &Offer) -> bool {
     offer.bytes < count_of(&offer.runs) * LARGE as u64
 }
 
 /// Whether received runs are valid, and name no more messages than an offer has.
-pub(super) fn fits_offer(runs: &Runs) -> bool {
+pub(crate) fn fits_offer(runs: &Runs) -> bool {
     is_sane(runs) && count_of(runs) <= MAX_OFFERED as u64
 }
