@@ -219,7 +219,7 @@ fn gauges_of_peer(peer: &PeerMachine, now: Time) -> Vec<Metric> {
         Gauge.metric(
             "store_disk_bytes",
             "Bytes of the database, its journal and its reserve",
-            peer.replica().disk_bytes(),
+            peer.replica().disk.room().map_or(0, |room| room.used),
         ),
         Gauge.metric(
             "store_expiry_lag_seconds",

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::request::{KeyChange, Reply, StoreChange, StoreError};
 use super::shown::Shown;
 use super::write::Write;
-use crate::proto::base::version_vector::VersionVector;
+use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::flow::payloads::Payloads;
 use crate::proto::machine::operator::OperatorReply;
 use crate::proto::machine::turn::PeerTurn;
@@ -28,7 +28,7 @@ const AMPLE_ROOM: u64 = 3 << 20;
 
 /// An action that runs once the changes that it depends on are durable.
 #[derive(Debug)]
-pub(super) enum DeferredAction {
+pub(crate) enum DeferredAction {
     /// Push own writes to the neighbours. It follows the batch with these writes, so it always
     /// waits. The replica performs it.
     PushWrites(Vec<Arc<Write>>),
@@ -94,7 +94,7 @@ struct Deferred {
 
 /// The batches that are not on disk yet, and the actions that wait for them.
 #[derive(Debug, Default)]
-pub(super) struct DurableQueue {
+pub(crate) struct DurableQueue {
     /// Number of the last batch that was given to the disk.
     batches_used: u64,
     /// Number of the last batch that is on disk.
@@ -105,7 +105,7 @@ pub(super) struct DurableQueue {
     unwritten_bytes: usize,
     deferred: VecDeque<Deferred>,
     /// For each name, the first own write in `deferred`.
-    first_unpushed: VersionVector,
+    first_unconfirmed: VersionVector,
     /// None if the host does not report it.
     room: Option<DiskRoom>,
     /// Bytes of the last write of a client that the disk has refused, until it has room for them.
@@ -119,7 +119,7 @@ pub(super) struct DurableQueue {
 
 impl DurableQueue {
     /// Submits changes to the disk as one batch.
-    pub fn persist(&mut self, turn: &mut PeerTurn<'_>, changes: Vec<StoreChange>) {
+    pub(super) fn persist(&mut self, turn: &mut PeerTurn<'_>, changes: Vec<StoreChange>) {
         let bytes = changes.iter().map(StoreChange::size).sum();
         self.unwritten_batches.push_back(bytes);
         self.unwritten_bytes += bytes;
@@ -146,15 +146,36 @@ impl DurableQueue {
 
         // The pushes that are still queued have exactly the own writes that are not on disk yet. So
         // the record of the first such write under each name is rebuilt from them.
-        self.first_unpushed = VersionVector::new();
+        self.first_unconfirmed = VersionVector::new();
         for Deferred { action, .. } in &self.deferred {
-            action.add_first_writes(&mut self.first_unpushed);
+            action.add_first_writes(&mut self.first_unconfirmed);
         }
         None
     }
 
-    pub fn first_unpushed(&self) -> &VersionVector {
-        &self.first_unpushed
+    /// The first own write that waits for the disk, for each of this replica's names. Anchors and
+    /// seals have names of their own, and as heads of the store they may stand for the writes of a
+    /// release.
+    pub fn first_unconfirmed(&self) -> &VersionVector {
+        &self.first_unconfirmed
+    }
+
+    /// The store's `context` without the own writes that wait for the disk. No neighbour can get
+    /// those yet.
+    pub fn confirmed(&self, context: &VersionVector) -> VersionVector {
+        let mut context = context.clone();
+        let first_unconfirmed = self.first_unconfirmed.iter();
+        let last_confirmed =
+            first_unconfirmed.map(|(name, first)| Dot { replica: name.clone(), count: first - 1 });
+        context.set_all(last_confirmed.collect());
+        context
+    }
+
+    /// The writes of the store's `context` that a neighbour can get. An own write that waits for
+    /// the disk counts, because it may still be confirmed. It no longer counts once the disk has
+    /// stalled, because its client has got an error then.
+    pub fn deliverable(&self, context: &VersionVector) -> VersionVector {
+        if self.is_stalled { self.confirmed(context) } else { context.clone() }
     }
 
     pub fn is_stalled(&self) -> bool {
@@ -162,7 +183,7 @@ impl DurableQueue {
     }
 
     /// Notes whether the disk has stopped answering. Meanwhile no caller waits for it.
-    pub fn set_stalled(&mut self, turn: &mut PeerTurn<'_>, is_stalled: bool) {
+    pub(super) fn set_stalled(&mut self, turn: &mut PeerTurn<'_>, is_stalled: bool) {
         self.is_stalled = is_stalled;
         if is_stalled {
             self.deferred.retain(|deferred| !deferred.action.refuse(turn, &mut self.sent));
@@ -253,7 +274,7 @@ impl DurableQueue {
             return;
         }
 
-        action.add_first_writes(&mut self.first_unpushed);
+        action.add_first_writes(&mut self.first_unconfirmed);
         self.deferred.push_back(Deferred { batch: self.batches_used, action });
     }
 

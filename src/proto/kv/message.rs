@@ -18,7 +18,7 @@ use crate::proto::message::signal::Exchange;
 
 /// Approximate bytes of writes or versions in one frame. It is far below the longest frame, so that
 /// other messages can be sent in between.
-pub(super) const FRAME: usize = 256 << 10;
+pub(crate) const FRAME: usize = 256 << 10;
 
 /// Messages that keep replicas of the store up to date.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -29,7 +29,7 @@ mod anchors;
 mod causal_buffer;
 mod clock_compaction;
 pub mod condition;
-mod durability;
+pub(crate) mod durability;
 mod edits;
 mod heads;
 mod merge;

@@ -13,7 +13,6 @@
 //!   jobs.
 //! - Writes without a client: `expiry` and `upkeep`.
 //! - The name of this replica: `renaming` and `continuity`.
-//! - Requests of other peers for its data: `inspection`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,18 +37,16 @@ use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
-use crate::proto::flow::payloads::Payloads;
 use crate::proto::flow::sources::{ANNOUNCE_DELAY, Sources};
 use crate::proto::flow::uplink::Uplink;
 use crate::proto::flow::{Flow, OpenPaths};
+use crate::proto::machine::Conn;
 use crate::proto::machine::config::StoreConfig;
 use crate::proto::machine::event::Severity;
-use crate::proto::machine::operator::OperatorReply;
 use crate::proto::machine::turn::PeerTurn;
-use crate::proto::machine::{Conn, DiskRoom};
 use crate::proto::message::progress::Progress;
 use crate::proto::message::signal::Exchange;
-use crate::proto::message::{Breach, Envelope, Inspection, StoreSync};
+use crate::proto::message::{Breach, Inspection, StoreSync};
 
 mod backlog;
 mod blocking;
@@ -59,7 +56,6 @@ mod continuity;
 mod expiry;
 mod feeds;
 mod fetching;
-mod inspection;
 mod pasts;
 mod progress;
 mod receiving;
@@ -153,7 +149,8 @@ enum ReplicaTimer {
 pub struct Replication {
     store: StoreState,
     config: StoreConfig,
-    durability: DurableQueue,
+    /// The batches on their way to the disk, and the answers and messages that wait for them.
+    pub(crate) disk: DurableQueue,
     /// The requests that wait, by their token.
     blocked: SortedMap<u64, blocking::BlockedRequest>,
     neighbours: NeighbourLimits,
@@ -205,7 +202,7 @@ impl Replication {
             earlier_runs: VersionVector::new(),
             store,
             config,
-            durability: DurableQueue::default(),
+            disk: DurableQueue::default(),
             blocked: SortedMap::new(),
             neighbours: NeighbourLimits::default(),
             ended_lives: VersionVector::new(),
@@ -261,27 +258,10 @@ impl Replication {
         self.store.form = form;
     }
 
-    pub(crate) fn set_disk_room(&mut self, room: DiskRoom) {
-        self.durability.set_room(room);
-    }
-
-    /// The bytes that this replica takes on its disk.
-    pub(crate) fn disk_bytes(&self) -> u64 {
-        self.durability.room().map_or(0, |room| room.used)
-    }
-
-    pub(crate) fn is_disk_full(&self) -> bool {
-        self.durability.is_full()
-    }
-
-    pub(crate) fn is_disk_stalled(&self) -> bool {
-        self.durability.is_stalled()
-    }
-
     /// Notes whether the disk has stopped answering. Callers that wait for a stalled disk get an
     /// error.
     pub(crate) fn set_disk_stalled(&mut self, turn: &mut PeerTurn<'_>, is_stalled: bool) {
-        self.durability.set_stalled(turn, is_stalled);
+        self.disk.set_stalled(turn, is_stalled);
         if is_stalled {
             self.feeds.drop_queues();
         }
@@ -321,7 +301,7 @@ impl Replication {
         batch: u64,
         paths: &OpenPaths,
     ) {
-        while let Some(writes) = self.durability.persisted(turn, batch) {
+        while let Some(writes) = self.disk.persisted(turn, batch) {
             self.push(turn, uplink, None, writes, paths);
         }
     }
@@ -341,7 +321,7 @@ impl Replication {
         let keys: SortedSet<Arc<str>> = keys.collect();
         let writes = applied.iter().cloned().map(StoreChange::Write);
         let changes = writes.chain(self.versions_of(keys.iter().cloned())).collect();
-        self.durability.persist(turn, changes);
+        self.disk.persist(turn, changes);
 
         // A snapshot's merge works on a copy of the store, which needs these writes too. They may
         // also have values that expire.
@@ -367,7 +347,7 @@ impl Replication {
     /// Persists a seal, a barrier or an anchor of this replica, and pushes it once it is durable.
     pub(super) fn push_keyless(&mut self, turn: &mut PeerTurn<'_>, write: Arc<Write>) {
         self.persist_applied(turn, std::slice::from_ref(&write));
-        self.durability.when_durable(turn, DeferredAction::PushWrites(vec![write]));
+        self.disk.when_durable(turn, DeferredAction::PushWrites(vec![write]));
     }
 
     /// The changes that store the present versions of these keys.
@@ -379,21 +359,6 @@ impl Replication {
             let versions = self.store.get(&key).to_vec();
             StoreChange::Versions(key, versions)
         })
-    }
-
-    /// Answers an operator once everything that the answer depends on is durable.
-    pub(crate) fn operated(&mut self, turn: &mut PeerTurn<'_>, token: u64, outcome: OperatorReply) {
-        self.durability.when_durable(turn, DeferredAction::Operated(token, outcome));
-    }
-
-    /// Sends a message once the present state is on disk.
-    pub(crate) fn send_when_durable(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        conn: Conn,
-        message: Envelope,
-    ) {
-        self.durability.when_durable(turn, DeferredAction::Show(conn, message));
     }
 
     /// Forgets the neighbour of a link that has ended. If this replica was fetching writes or a
@@ -418,11 +383,6 @@ impl Replication {
 
         // Ended transfers leave data that has to be freed in steps.
         self.schedule_step(self.now);
-    }
-
-    /// The payloads of the present turn.
-    pub(crate) fn sent(&mut self) -> &mut Payloads {
-        &mut self.durability.sent
     }
 
     /// Handles a message of a neighbour's replica, now or after the backlog. Returns a breach if it

@@ -14,13 +14,12 @@ use crate::proto::message::order::SHORT_PAST;
 
 /// The writes that this replica has confirmed or shown to its clients.
 #[derive(Debug, Default)]
-pub(super) struct Shown {
+pub(crate) struct Shown {
     /// Dots that stand for the writes in all answers and watched changes so far.
     writes: VersionVector,
     /// The last write that was confirmed to a client. Barriers and deletes of expired values have
     /// no client.
     confirmed: Option<Dot>,
-    /// The last write that was accepted from a client. It may still wait for the disk.
     accepted: Option<Dot>,
     /// The prefixes of the watched keys, each with its number of watchers.
     watched: SortedMap<Arc<str>, usize>,
@@ -31,6 +30,7 @@ impl Shown {
         self.confirmed.as_ref()
     }
 
+    /// The last write that was accepted from a client. It may still wait for the disk.
     pub fn accepted(&self) -> Option<&Dot> {
         self.accepted.as_ref()
     }

@@ -47,7 +47,7 @@ impl Version {
     }
 
     /// Upper bound on its bytes.
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         OVERHEAD + self.past.size() + self.value.text().len()
     }
 

@@ -8,6 +8,7 @@ use super::membership::authority::Authority;
 use super::{PeerMachine, inspect};
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
+use crate::proto::kv::durability::DeferredAction;
 use crate::proto::kv::request::StoreError;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::commands::{
@@ -122,7 +123,7 @@ impl PeerMachine {
                     self.replica.mark_all_shown();
                 }
             }
-            ToPeerMachine::Unwatch(prefix) => self.replica.unwatch(&prefix),
+            ToPeerMachine::Unwatch(prefix) => self.replica.disk.shown.unwatch(&prefix),
             ToPeerMachine::FollowMembers => self.follow_members(),
         }
     }
@@ -267,6 +268,7 @@ impl PeerMachine {
         }
 
         let holding = inspect::holding(self.cx.now(), topic, &self.replica, self.gossip.list());
-        self.replica.operated(&mut self.cx.turn(), token, OperatorReply::Asked(Ok(holding)));
+        let answer = DeferredAction::Operated(token, OperatorReply::Asked(Ok(holding)));
+        self.replica.disk.when_durable(&mut self.cx.turn(), answer);
     }
 }

@@ -11,6 +11,7 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::base::version_vector::{Dot, VersionVector};
+use crate::proto::kv::durability::DeferredAction;
 use crate::proto::kv::replica::Replication;
 use crate::proto::kv::store::StoreState;
 use crate::proto::machine::commands::ToHost;
@@ -225,7 +226,8 @@ impl Copies {
                 if count > confirmed.get(name) {
                     confirmed.raise(name, count);
                     let copied = Custody::Copied(Dot { replica: name.clone(), count });
-                    replica.send_when_durable(&mut cx.turn(), *conn, copied.into());
+                    let show = DeferredAction::Show(*conn, copied.into());
+                    replica.disk.when_durable(&mut cx.turn(), show);
                 }
             }
 

@@ -75,7 +75,7 @@ impl PeerMachine {
         let replica = if !self.cx.config.store.replicates {
             ReplicaState::Absent
         } else if self.data.is_ready() {
-            ReplicaState::Synced(self.replica.confirmed_context())
+            ReplicaState::Synced(self.replica.disk.confirmed(self.replica.store().context()))
         } else {
             ReplicaState::Fetching
         };
@@ -103,7 +103,7 @@ impl PeerMachine {
 
         // A peer whose disk takes no writes is a dead end for them, so its neighbours link around
         // it.
-        let is_blocked = self.replica.is_disk_stalled() || self.replica.lacks_room(self.cx.now());
+        let is_blocked = self.replica.disk.is_stalled() || self.replica.lacks_room(self.cx.now());
         if is_blocked != self.cx.is_blocked {
             self.cx.is_blocked = is_blocked;
             let links = self.cx.links();

@@ -312,7 +312,7 @@ impl PeerMachine {
         let uplink = &mut self.flow.uplink;
         let turn = &mut self.cx.turn();
         uplink.count(turn.now, &mut self.gossip.sent);
-        uplink.count(turn.now, self.replica.sent());
+        uplink.count(turn.now, &mut self.replica.disk.sent);
         uplink.send_marks(turn);
 
         // A peer is leaving only after its hand-over, which passes its data on, has ended.

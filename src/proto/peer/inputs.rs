@@ -574,7 +574,7 @@ impl PeerMachine {
         if self.replica.is_recovered() {
             self.cx.turn().send(conn, Custody::Recovered);
         }
-        for (replica, count) in self.replica.first_unconfirmed().iter() {
+        for (replica, count) in self.replica.disk.first_unconfirmed().iter() {
             let first = Dot { replica: replica.clone(), count };
             self.cx.turn().send(conn, Custody::Unconfirmed(first));
         }

@@ -11,13 +11,17 @@ use super::connections::{Dial, Session};
 use super::context::Context;
 use super::event::{PeerEvent, ReplicaAnswer};
 use crate::proto::base::address::Addr;
+use crate::proto::base::frames::{frames, with_more};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::gossip::list::MessageList;
+use crate::proto::kv::durability::DeferredAction;
+use crate::proto::kv::message::FRAME;
 use crate::proto::kv::replica::Replication;
 use crate::proto::kv::write::Version;
 use crate::proto::machine::operator::{Arrival, Holding, OperatorReply, Topic};
+use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, OpenResult, RequestId};
 use crate::proto::message::id::MessageId;
 use crate::proto::message::{Breach, Inspection, Message, Purpose, Refused};
@@ -272,16 +276,44 @@ pub(super) fn question_received(
         | Inspection::Arrival { .. } => return Err(Breach),
     };
 
-    // The connection serves one request, so its session ends now. The replica closes it after the
-    // answer, which may be long.
+    // The connection serves one request, so its session ends now. It is closed after the answer,
+    // which may be long.
     cx.connections.remove(conn);
-    if topic == Topic::Keys {
-        replica.send_keys(&mut cx.turn(), conn);
-    } else {
-        let holding = holding(cx.now(), topic, replica, list);
-        replica.send_holding(&mut cx.turn(), conn, holding);
-    }
+    answer(&mut cx.turn(), replica, list, conn, topic);
     Ok(())
+}
+
+/// Sends the requested data, and closes the connection. A long list is split into frames.
+fn answer(
+    turn: &mut PeerTurn<'_>,
+    replica: &mut Replication,
+    list: &MessageList,
+    conn: Conn,
+    topic: Topic,
+) {
+    let store = replica.store();
+    let messages: Vec<Inspection> = match topic {
+        Topic::Keys => return replica.send_keys(turn, conn),
+        Topic::Key(key) => with_more(frames(store.get(&key).to_vec(), FRAME, Version::size))
+            .map(|(versions, more)| Inspection::Versions { versions, more })
+            .collect(),
+        // This answer does not wait for the disk: a silent member would make each grant after a
+        // lost holder incomplete.
+        Topic::Writes => {
+            turn.send(conn, Inspection::Writes(replica.disk.deliverable(store.context())));
+            return turn.close(conn);
+        }
+        Topic::Message(id) => {
+            let received = list.find(&id).map(|entry| entry.received().micros());
+            vec![Inspection::Arrival { received, now: turn.now.micros() }]
+        }
+    };
+
+    // The answer may show writes that a crash could still undo, so it waits for the disk.
+    for message in messages {
+        replica.disk.when_durable(turn, DeferredAction::Show(conn, message.into()));
+    }
+    replica.disk.when_durable(turn, DeferredAction::Close(conn));
 }
 
 #[cfg(test)]

@@ -248,7 +248,7 @@ impl Lag {
     /// The time that the disk takes for a sync: that of the quickest of the last ones, or the
     /// duration of a stall.
     fn sample_disk(&mut self, now: Time, replica: &Replication) -> Duration {
-        track_since(&mut self.stalled_since, replica.is_disk_stalled(), now);
+        track_since(&mut self.stalled_since, replica.disk.is_stalled(), now);
         if let Some(since) = self.stalled_since {
             return SAMPLE_INTERVAL + now.since(since);
         }

@@ -986,7 +986,7 @@ impl StateMachine for PeerMachine {
     ) {
         // Measurements of the disk are only noted. They have no effects, and run no timers.
         match input {
-            Input::DiskRoom(room) => return self.replica.set_disk_room(room),
+            Input::DiskRoom(room) => return self.replica.disk.set_room(room),
             Input::DiskSynced(took) => return self.lag.disk_synced(now, took),
             _ => {}
         }

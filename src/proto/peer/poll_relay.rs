@@ -94,8 +94,8 @@ impl PeerMachine {
         if is_asked && !self.cx.own.is_leaving() {
             let step = PollStep::Answer {
                 member: me,
-                writes: self.replica.deliverable(),
-                unconfirmed: self.replica.first_unconfirmed().clone(),
+                writes: self.replica.disk.deliverable(self.replica.store().context()),
+                unconfirmed: self.replica.disk.first_unconfirmed().clone(),
                 is_recovered: self.replica.is_recovered(),
             };
             let answer = RelayedPoll { asker, serial, step };

@@ -32,7 +32,7 @@ impl PeerMachine {
         };
 
         let mut readiness = Readiness::new(self.obstacle(), state, reachable, seed_count);
-        if self.replica.is_disk_full() {
+        if self.replica.disk.is_full() {
             readiness.reason += DISK_FULL;
         }
         readiness
@@ -45,7 +45,7 @@ impl PeerMachine {
         if cx.own.is_stopping() {
             return Some(Obstacle::new(ObstacleKind::Stopping, "leaving the network"));
         }
-        if self.replica.is_disk_stalled() {
+        if self.replica.disk.is_stalled() {
             return Some(Obstacle::stalled_disk());
         }
 

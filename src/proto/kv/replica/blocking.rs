@@ -36,9 +36,9 @@ impl Replication {
         // An invalid request is refused in its turn, after the answers that wait for the disk.
         if let Err(error) = request.check(self.config.max_key) {
             let refused = DeferredAction::Answer(token, Err(error));
-            return self.durability.when_durable(turn, refused);
+            return self.disk.when_durable(turn, refused);
         }
-        if self.is_disk_stalled() {
+        if self.disk.is_stalled() {
             return turn.stored(token, Err(StoreError::DiskStalled));
         }
         if !self.is_ready_for(&request, seen.as_ref()) {
@@ -121,7 +121,7 @@ impl Replication {
     fn refuse_not_ready(&mut self, turn: &mut PeerTurn<'_>, token: u64) {
         self.counters.behind += 1;
         let refusal = DeferredAction::Answer(token, Err(self.not_ready_error()));
-        self.durability.when_durable(turn, refusal);
+        self.disk.when_durable(turn, refusal);
     }
 
     /// Whether this replica has a request's causal dependencies: everything that the client has
@@ -156,7 +156,7 @@ impl Replication {
     /// Whether requests fail neither with [`StoreError::Joining`] nor with
     /// [`StoreError::DiskStalled`].
     pub(crate) fn serves(&self) -> bool {
-        !self.is_on_hold && !self.is_disk_stalled()
+        !self.is_on_hold && !self.disk.is_stalled()
     }
 
     /// Whether client requests are blocked because other replicas may have newer writes.

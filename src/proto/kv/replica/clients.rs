@@ -120,7 +120,7 @@ impl Replication {
 
     /// Fails if a write that does not wait in `blocked` cannot be made.
     fn check_can_write_now(&self) -> Result<(), StoreError> {
-        if self.is_disk_stalled() {
+        if self.disk.is_stalled() {
             Err(StoreError::DiskStalled)
         } else if self.is_on_hold {
             Err(StoreError::Joining)
@@ -143,12 +143,12 @@ impl Replication {
 
         // A lock may be released while the answer waits, and the release has to name the writes in
         // that answer.
-        let waits_for_disk = !self.durability.is_durable(self.durability.last_batch());
+        let waits_for_disk = !self.disk.is_durable(self.disk.last_batch());
         if waits_for_disk {
-            self.durability.shown.add_waiting_answer(&reply, self.store.name());
+            self.disk.shown.add_waiting_answer(&reply, self.store.name());
         }
 
-        self.durability.when_durable(turn, DeferredAction::Answer(token, reply));
+        self.disk.when_durable(turn, DeferredAction::Answer(token, reply));
     }
 
     /// Makes a client's new metadata fit a header. Returns false if that needs a barrier, and this
@@ -330,7 +330,7 @@ impl Replication {
             bytes += 2 * (WRITE_OVERHEAD + key.len() + value.text().len());
         }
 
-        if bytes > 0 && !self.durability.admit_for_client(bytes) {
+        if bytes > 0 && !self.disk.admit_for_client(bytes) {
             turn.over_limit(Limit::Unwritten, None);
             return Err(StoreError::DiskFull);
         }
@@ -356,7 +356,7 @@ impl Replication {
         if let Some(write) = self.store.apply_relayed(turn.wall(), &key, value, clock) {
             self.push_own(turn, vec![write]);
         }
-        self.durability.shown.add(clock);
+        self.disk.shown.add(clock);
         Ok(Done::default())
     }
 
@@ -365,7 +365,7 @@ impl Replication {
         if !writes.is_empty() {
             self.counters.written += writes.len() as u64;
             let keys = self.persist_applied(turn, &writes);
-            self.durability.when_durable(turn, DeferredAction::PushWrites(writes));
+            self.disk.when_durable(turn, DeferredAction::PushWrites(writes));
             self.notify_follower(turn, keys, 0);
         }
     }
@@ -377,16 +377,12 @@ pub(super) const MAX_CHANGES: usize = 1_024;
 
 impl Replication {
     /// Reports each change from now on. Those of keys with this prefix count as shown, until
-    /// `unwatch`.
+    /// `Shown::unwatch`.
     pub(crate) fn watch(&mut self, prefix: Option<Arc<str>>) {
         self.is_followed = true;
         if let Some(prefix) = prefix {
-            self.durability.shown.watch(prefix);
+            self.disk.shown.watch(prefix);
         }
-    }
-
-    pub(crate) fn unwatch(&mut self, prefix: &str) {
-        self.durability.shown.unwatch(prefix);
     }
 
     /// Reports to the program that has subscribed to the store that these keys have just changed,
@@ -416,6 +412,6 @@ impl Replication {
         }
 
         let report = DeferredAction::NotifyFollower(changes, earlier + missed as u64);
-        self.durability.when_durable(turn, report);
+        self.disk.when_durable(turn, report);
     }
 }

@@ -58,6 +58,6 @@ impl Replication {
         self.neighbours.record_context_sent(turn.now, conn);
         let context = self.store.context_with_own();
         let message = StoreSync::Context { context, answer };
-        self.durability.send_when_durable(turn, conn, message);
+        self.disk.send_when_durable(turn, conn, message);
     }
 }

@@ -82,7 +82,7 @@ impl Replication {
         let stored = self.name_to_store();
         change(self);
         if let Some(name) = self.name_to_store().filter(|name| stored.as_ref() != Some(name)) {
-            self.durability.persist(turn, vec![StoreChange::Named(name)]);
+            self.disk.persist(turn, vec![StoreChange::Named(name)]);
         }
     }
 

@@ -136,7 +136,7 @@ impl Replication {
 
         // The deadlines go to the disk. Otherwise each start would begin the times to live anew.
         let changes = self.versions_of(changed_keys).collect();
-        self.durability.persist(turn, changes);
+        self.disk.persist(turn, changes);
     }
 
     /// Looks in received writes, before they are applied, for signs that another replica is
@@ -219,11 +219,11 @@ impl Replication {
 
         // The writes of clients wait behind these deletes. So a busy disk first has to confirm the
         // last ones.
-        let disk_keeps_up = self.durability.unwritten_bytes() < MAX_UNWRITTEN_DELETES
-            || self.durability.is_durable(self.expiries.batch);
-        if can_write && disk_keeps_up && !self.is_disk_stalled() {
+        let disk_keeps_up = self.disk.unwritten_bytes() < MAX_UNWRITTEN_DELETES
+            || self.disk.is_durable(self.expiries.batch);
+        if can_write && disk_keeps_up && !self.disk.is_stalled() {
             self.delete_due(turn, MAX_TOGETHER);
-            self.expiries.batch = self.durability.last_batch();
+            self.expiries.batch = self.disk.last_batch();
         }
 
         self.schedule_expiry();

@@ -221,7 +221,7 @@ impl Replication {
         let onward: Vec<Conn> = eager.filter(|conn| self.feeds.takes_push(uplink, *conn)).collect();
         if !onward.is_empty() {
             for message in StoreSync::of(writes) {
-                self.durability.send(turn, onward.clone(), message);
+                self.disk.send(turn, onward.clone(), message);
             }
         }
     }
@@ -238,21 +238,20 @@ impl Replication {
                 return false;
             };
             while !queue.writes.is_empty()
-                && self.durability.is_durable(queue.batch)
+                && self.disk.is_durable(queue.batch)
                 && uplink.can_stream(*conn)
             {
                 for message in StoreSync::of(queue.take_part()) {
-                    self.durability.send(turn, vec![*conn], message);
+                    self.disk.send(turn, vec![*conn], message);
                 }
-                uplink.end_part(turn, &mut self.durability.sent);
+                uplink.end_part(turn, &mut self.disk.sent);
             }
             !queue.writes.is_empty()
         });
 
         // The next part of a snapshot is begun without a request, unless a message for that link
         // still waits for the disk.
-        let has_room =
-            |conn| uplink.has_room_for(conn, FRAME) && !self.durability.has_messages_for(conn);
+        let has_room = |conn| uplink.has_room_for(conn, FRAME) && !self.disk.has_messages_for(conn);
         if self.transfers.request_ahead(has_room) {
             self.schedule_step(turn.now);
         }
@@ -278,7 +277,7 @@ impl Replication {
         self.feeds.owing.remove(&conn);
         self.feeds.links.entry(conn).or_default().offered = Some(cwnd);
         uplink.begin_offer(turn, Traffic::Writes, conn, FRAME, false);
-        turn.send(conn, Exchange::Offer(self.deliverable()));
+        turn.send(conn, Exchange::Offer(self.disk.deliverable(self.store.context())));
     }
 
     /// Handles a message of the exchange by which replicas fetch writes. One side sends `Offer`,
@@ -361,7 +360,7 @@ impl Replication {
         // offer later.
         let Some(frame) = uplink.frame_bytes(turn.now, conn).map(|bytes| FRAME.min(bytes)) else {
             self.feeds.owing.insert(conn);
-            return self.durability.when_durable(turn, DeferredAction::EndOffer(conn));
+            return self.disk.when_durable(turn, DeferredAction::EndOffer(conn));
         };
 
         // The last offer was fruitless if the neighbour has no more writes than it had then. Its
@@ -375,7 +374,7 @@ impl Replication {
         let repaired = if is_fruitless {
             self.send_lacking(turn, conn, theirs, None, frame)
         } else if uplink.is_stream(conn)
-            && !self.is_disk_stalled()
+            && !self.disk.is_stalled()
             && self.queue_lacking(turn.now, conn, theirs)
         {
             Repaired::All
@@ -393,7 +392,7 @@ impl Replication {
         if repaired == Repaired::Partly {
             self.feeds.owing.insert(conn);
         }
-        self.durability.when_durable(turn, DeferredAction::EndOffer(conn));
+        self.disk.when_durable(turn, DeferredAction::EndOffer(conn));
     }
 
     /// Begins a stream anew with the writes beyond `theirs`. Returns false if the log lacks some of
@@ -404,7 +403,7 @@ impl Replication {
         };
 
         // The log may have writes that are not on disk yet, so the stream waits for the last batch.
-        *queue = StreamQueue { batch: self.durability.last_batch(), ..StreamQueue::default() };
+        *queue = StreamQueue { batch: self.disk.last_batch(), ..StreamQueue::default() };
         let Some(writes) = self.store.since(theirs) else { return false };
         self.counters.repaired += writes.len() as u64;
         queue.extend(&expiry::exported(writes, now));

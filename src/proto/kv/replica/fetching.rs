@@ -69,7 +69,7 @@ impl Replication {
 
         // A part that takes more than this one step is continued in later turns.
         if let Some(part) = self.transfers.continue_part(&self.store, turn.now, conn) {
-            self.durability.send_when_durable(turn, conn, part);
+            self.disk.send_when_durable(turn, conn, part);
         }
         Ok(())
     }

@@ -1,12 +1,11 @@
 //! Names the writes on which the programs at this peer may depend (docs/design/order.md).
 //!
 //! A message or the release of a lock carries such a *past*, and its receiver waits for those
-//! writes. So this replica has to know which writes it has confirmed or shown to its clients, and
-//! which of its own writes still wait for the disk.
+//! writes. So this replica has to know which writes it has confirmed or shown to its clients.
 
 use std::net::SocketAddr;
 
-use super::{Dot, Replication, VersionVector};
+use super::{Replication, VersionVector};
 use crate::proto::base::replica_name;
 use crate::proto::base::sorted::sort_by_key;
 use crate::proto::message::order::MAX_OWN_PAST;
@@ -15,7 +14,7 @@ impl Replication {
     /// Dots that stand for all writes of this peer that it has confirmed.
     pub(crate) fn own_past(&self) -> VersionVector {
         let mut past = self.earlier_runs.clone();
-        if let Some(last) = self.durability.shown.confirmed()
+        if let Some(last) = self.disk.shown.confirmed()
             && last.replica == *self.store.name()
         {
             past.add(last);
@@ -49,41 +48,12 @@ impl Replication {
 
     /// Dots that stand for all writes that this replica has confirmed or shown.
     pub(crate) fn shown(&mut self) -> &VersionVector {
-        self.durability.shown.writes(&self.store)
+        self.disk.shown.writes(&self.store)
     }
 
     /// Counts all writes of this replica as shown, because a client may have got any of them.
     pub(crate) fn mark_all_shown(&mut self) {
-        self.durability.shown.add(self.store.cover());
-    }
-
-    /// The last write that this replica has accepted from a client. It may still wait for the disk.
-    pub(crate) fn last_accepted(&self) -> Option<&Dot> {
-        self.durability.shown.accepted()
-    }
-
-    /// The first own write that waits for the disk, for each of this replica's names. Anchors and
-    /// seals have names of their own, and as heads of the store they may stand for the writes of a
-    /// release.
-    pub(crate) fn first_unconfirmed(&self) -> &VersionVector {
-        self.durability.first_unpushed()
-    }
-
-    /// The context without the own writes that wait for the disk. No neighbour can get those yet.
-    pub(crate) fn confirmed_context(&self) -> VersionVector {
-        let mut context = self.store.context().clone();
-        let first_unconfirmed = self.first_unconfirmed().iter();
-        let last_confirmed =
-            first_unconfirmed.map(|(name, first)| Dot { replica: name.clone(), count: first - 1 });
-        context.set_all(last_confirmed.collect());
-        context
-    }
-
-    /// The writes that a neighbour can get. An own write that waits for the disk counts, because it
-    /// may still be confirmed. It no longer counts once the disk has stalled, because its client
-    /// has got an error then.
-    pub(crate) fn deliverable(&self) -> VersionVector {
-        if self.is_disk_stalled() { self.confirmed_context() } else { self.store.context().clone() }
+        self.disk.shown.add(self.store.cover());
     }
 }
 

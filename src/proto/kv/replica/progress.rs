@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use super::{
-    ANNOUNCE_DELAY, Conn, OpenPaths, PeerTurn, ReplicaTimer, Replication, Time, VersionVector,
-    Write,
+    ANNOUNCE_DELAY, Conn, DeferredAction, OpenPaths, PeerTurn, ReplicaTimer, Replication, Time,
+    VersionVector, Write,
 };
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::flow::sources::Sources;
@@ -70,7 +70,8 @@ impl Replication {
         let raised = std::mem::take(&mut self.announcements.raised);
         for conn in paths.all.iter().copied() {
             if self.announcements.missing.contains_key(&conn) {
-                self.send_when_durable(turn, conn, Progress::Raised(raised.clone()).into());
+                let message = Progress::Raised(raised.clone());
+                self.disk.when_durable(turn, DeferredAction::Show(conn, message.into()));
             } else {
                 self.send_context(turn, conn, false);
             }

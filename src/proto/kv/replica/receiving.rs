@@ -44,7 +44,7 @@ impl Replication {
         flow.sources.count_received(conn, writes.iter().map(|write| write.size()));
 
         // Too much waits for the disk. The writes are dropped, and anti-entropy brings them again.
-        if self.durability.is_far_behind() {
+        if self.disk.is_far_behind() {
             turn.over_limit(Limit::Unwritten, None);
             return Ok(());
         }
@@ -93,7 +93,7 @@ impl Replication {
             // the later ones when there is some.
             if write.value.is_some() && !self.store.has(&write.dot) {
                 received.disk_bytes += disk_bytes_of(&write);
-                if !self.durability.has_room_for_replica(received.disk_bytes) {
+                if !self.disk.has_room_for_replica(received.disk_bytes) {
                     self.note_no_room(turn, &write, writes.as_slice());
                     return received;
                 }
@@ -145,8 +145,7 @@ impl Replication {
         // Buffered writes are applied now only if none is put off already, and the whole buffer
         // fits on the disk, which stores each write twice. This write takes 1 of the turn's limit.
         let bytes_with_waiting = received.disk_bytes + 2 * self.store.waiting_bytes();
-        let all_fit =
-            released.is_empty() && self.durability.has_room_for_replica(bytes_with_waiting);
+        let all_fit = released.is_empty() && self.disk.has_room_for_replica(bytes_with_waiting);
         let most = if all_fit { self.backlog.allowance(turn.now) - 1 } else { 0 };
 
         let dot = write.dot.clone();

@@ -67,7 +67,7 @@ impl Replication {
     ) {
         // The last repair still waits for the disk, or the link is congested. So this one is
         // skipped, and a later announcement of the context makes the neighbour ask again.
-        if self.durability.has_writes_for(conn) || uplink.is_congested(conn) {
+        if self.disk.has_writes_for(conn) || uplink.is_congested(conn) {
             return self.timers.set_if_unset(ReplicaTimer::Announce, turn.now + ANNOUNCE_DELAY);
         }
 
@@ -92,7 +92,7 @@ impl Replication {
         let has_ended_counts = context != *self.store.context();
         if has_ended_counts && self.neighbours.allows_ended_context(turn.now, conn) {
             let message = StoreSync::Context { context, answer: false };
-            self.durability.send_when_durable(turn, conn, message);
+            self.disk.send_when_durable(turn, conn, message);
         }
     }
 
@@ -111,7 +111,7 @@ impl Replication {
         had: Option<&VersionVector>,
         most: usize,
     ) -> Repaired {
-        let is_stalled = self.is_disk_stalled();
+        let is_stalled = self.disk.is_stalled();
         let Some(mut writes) = self.store.since(theirs) else {
             // The size comes first, so that a neighbour without room need not fetch the snapshot.
             if !is_stalled {
@@ -125,7 +125,7 @@ impl Replication {
             writes.retain(|write| self.store.is_known_with(had, &write.dot));
         }
         if is_stalled {
-            let confirmed = self.confirmed_context();
+            let confirmed = self.disk.confirmed(self.store.context());
             writes.retain(|write| self.store.is_known_with(&confirmed, &write.dot));
         }
 
@@ -142,9 +142,9 @@ impl Replication {
 
         for frame in frames(expiry::exported(writes, turn.now), FRAME, |write| write.size()) {
             if is_stalled {
-                self.durability.send(turn, vec![conn], StoreSync::Writes(frame));
+                self.disk.send(turn, vec![conn], StoreSync::Writes(frame));
             } else {
-                self.durability.send_when_durable(turn, conn, StoreSync::Writes(frame));
+                self.disk.send_when_durable(turn, conn, StoreSync::Writes(frame));
             }
         }
         if has_more { Repaired::Partly } else { Repaired::All }

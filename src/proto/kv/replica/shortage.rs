@@ -66,7 +66,7 @@ impl Replication {
     /// Whether all offers are declined at present, because the disk has no room for the missing
     /// writes.
     pub(super) fn awaits_room(&self, now: Time) -> bool {
-        let room = self.durability.room_for_replicas();
+        let room = self.disk.room_for_replicas();
         self.shortage.as_ref().is_some_and(|shortage| !shortage.allows_attempt(now, room, None))
     }
 
@@ -153,7 +153,7 @@ impl Replication {
 
         // The reported room is a cautious estimate. So a snapshot is ruled out without an attempt
         // only if the growth of the store exceeds the room by the factor `CERTAINLY`.
-        let room = self.durability.room_for_replicas();
+        let room = self.disk.room_for_replicas();
         let least_needed = bytes.saturating_sub(self.store.bytes() as u64) / CERTAINLY;
         if least_needed > room {
             self.note_shortage(turn, writes, least_needed, 0);
@@ -189,7 +189,7 @@ impl Replication {
 
         // Enough room allows an attempt early. `expires` then moves to now, so that the time limit
         // above counts from this attempt.
-        if shortage.allows_attempt(now, self.durability.room_for_replicas(), None) {
+        if shortage.allows_attempt(now, self.disk.room_for_replicas(), None) {
             shortage.expires = shortage.expires.min(now);
             self.invite_offers(now);
         }

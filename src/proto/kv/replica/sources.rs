@@ -204,7 +204,7 @@ impl Replication {
 
         // These reasons, and a long queue for the disk, pass. So the neighbours are invited to
         // repeat their offers after a short delay.
-        if is_left_to_pushes || is_left_to_tree || self.durability.is_far_behind() {
+        if is_left_to_pushes || is_left_to_tree || self.disk.is_far_behind() {
             self.invite_offers(now);
             return false;
         }

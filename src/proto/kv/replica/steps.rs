@@ -98,7 +98,7 @@ impl Replication {
     /// Does one step of each job.
     pub(super) fn step(&mut self, turn: &mut PeerTurn<'_>, flow: &mut Flow, paths: &OpenPaths) {
         for (conn, part) in self.transfers.step(&self.store, turn.now) {
-            self.durability.send_when_durable(turn, conn, part);
+            self.disk.send_when_durable(turn, conn, part);
         }
         self.continue_key_list(turn);
         self.continue_backlog(turn, flow, paths);
@@ -139,14 +139,15 @@ impl Replication {
         }
 
         let more = table.versions().at(cursor).is_some();
-        self.send_when_durable(turn, conn, Inspection::Keys { keys, more }.into());
+        self.disk
+            .when_durable(turn, DeferredAction::Show(conn, Inspection::Keys { keys, more }.into()));
 
         if more {
             self.jobs.key_lists.push_back(KeyList { conn, table, cursor });
         } else {
             // Freeing a large copy at once would block this turn, so it is freed in steps.
             self.transfers.garbage.add_table(table);
-            self.durability.when_durable(turn, DeferredAction::Close(conn));
+            self.disk.when_durable(turn, DeferredAction::Close(conn));
         }
     }
 
@@ -184,7 +185,7 @@ impl Replication {
             merge,
             context,
             bytes,
-            room: self.durability.room_for_replicas(),
+            room: self.disk.room_for_replicas(),
             last_piece_batch: None,
             changes: Vec::new(),
             changed: VecDeque::new(),
@@ -208,7 +209,7 @@ impl Replication {
         let due = self
             .jobs
             .merging
-            .take_if(|merging| self.durability.is_durable(merging.last_piece_batch.unwrap_or(0)));
+            .take_if(|merging| self.disk.is_durable(merging.last_piece_batch.unwrap_or(0)));
         let Some(mut merging) = due else { return Ok(()) };
         self.transfer_progress_at = turn.now;
 
@@ -227,7 +228,7 @@ impl Replication {
         let changes = merging.changes_of(&keys);
         let added: usize =
             changes.iter().filter(|change| stores_versions(change)).map(StoreChange::size).sum();
-        if added > 0 && !self.durability.has_room_for_replica(added) {
+        if added > 0 && !self.disk.has_room_for_replica(added) {
             let wanted = merging.context.clone();
             self.note_failed_snapshot(turn, wanted, merging.bytes as u64, merging.room);
             self.abandon_merge(turn, merging);
@@ -237,13 +238,13 @@ impl Replication {
 
         // Only this crate's own hosts understand pieces, and only they report the disk's room. For
         // any other disk, and in the last step, the changes are kept for the final batch.
-        let takes_pieces = self.durability.room().is_some();
+        let takes_pieces = self.disk.room().is_some();
         if is_complete || changes.is_empty() || !takes_pieces {
             merging.changes.extend(changes);
         } else {
             let piece = [StoreChange::piece_mark()].into_iter().chain(changes).collect();
-            self.durability.persist(turn, piece);
-            merging.last_piece_batch = Some(self.durability.last_batch());
+            self.disk.persist(turn, piece);
+            merging.last_piece_batch = Some(self.disk.last_batch());
         }
 
         if is_complete {
@@ -258,7 +259,7 @@ impl Replication {
     fn abandon_merge(&mut self, turn: &mut PeerTurn<'_>, merging: Merging) {
         // A batch with nothing but the mark makes the disk discard the pieces so far.
         if merging.last_piece_batch.is_some() {
-            self.durability.persist(turn, vec![StoreChange::piece_mark()]);
+            self.disk.persist(turn, vec![StoreChange::piece_mark()]);
         }
         merging.merge.abandon(&mut self.transfers.garbage);
     }
@@ -281,7 +282,7 @@ impl Replication {
         let mut changes: Vec<StoreChange> = seals.into_iter().map(StoreChange::Write).collect();
         changes.extend(versions);
         changes.push(StoreChange::Seen(self.store.context().clone(), self.store.lamport()));
-        self.durability.persist(turn, changes);
+        self.disk.persist(turn, changes);
 
         // The subscribed program gets the last changed keys, and the number of the others.
         let changed: SortedSet<Arc<str>> = changed.into_iter().collect();

@@ -6,6 +6,7 @@ use super::*;
 use crate::proto::kv::neighbour_limits::MIN_ASK_INTERVAL;
 use crate::proto::kv::store::{MAX_KEY, ReceiveResult};
 use crate::proto::machine;
+use crate::proto::machine::DiskRoom;
 use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::event::Event;
 use crate::proto::message::{Envelope, Message};
@@ -113,7 +114,7 @@ fn writes(count: usize) -> Vec<Arc<Write>> {
 fn a_replica_without_room_fetches_a_store_that_has_shrunk_while_it_fetched_a_larger_one() {
     let mut stage = TestReplica::new();
     let wanted: VersionVector = [("127.0.0.1:2@7".into(), 9)].into_iter().collect();
-    stage.replica.set_disk_room(DiskRoom::new(0, 5 << 20, 0));
+    stage.replica.disk.set_room(DiskRoom::new(0, 5 << 20, 0));
     let lacks_room = |stage: &mut TestReplica| {
         let turn = &mut PeerTurn { now: NOW, ahead: 0, effects: &mut stage.effects };
         stage.replica.end_fetch(NOW);
@@ -141,7 +142,7 @@ fn a_snapshot_that_seemed_to_fit_and_has_failed_waits_for_more_room() {
     let turn = &mut PeerTurn { now: NOW, ahead: 0, effects: &mut stage.effects };
     stage.replica.note_failed_snapshot(turn, wanted, 7 << 20, 8 << 20);
     for (room, waits) in [(8 << 20, true), (9 << 20, true), (10 << 20, false)] {
-        stage.replica.set_disk_room(DiskRoom::new(0, room, 0));
+        stage.replica.disk.set_room(DiskRoom::new(0, room, 0));
         assert_eq!(stage.replica.awaits_room(NOW), waits, "{room}");
     }
 }

@@ -155,10 +155,10 @@ impl PeerClaims {
             local.shown.clone_from(shown);
         }
         if self.common.flaw != ClaimFlaw::ForgetsUnconfirmed {
-            local.accepted = replica.last_accepted().cloned();
+            local.accepted = replica.disk.shown.accepted().cloned();
         }
-        local.unconfirmed.clone_from(replica.first_unconfirmed());
-        local.is_disk_stalled = replica.is_disk_stalled();
+        local.unconfirmed.clone_from(replica.disk.first_unconfirmed());
+        local.is_disk_stalled = replica.disk.is_stalled();
 
         // A *write-off* is the write with which an operator gives up the lost writes of all locks.
         // A release names the latest one, or the next holder would take the release's writes for
@@ -169,8 +169,8 @@ impl PeerClaims {
     /// Handles writes that have reached the disk. A release may have named them as unconfirmed.
     pub fn writes_confirmed(&mut self, cx: &mut Context, replica: &Replication) {
         let Common { local, releases, .. } = &mut self.common;
-        releases.amend(cx, &local.unconfirmed, replica.first_unconfirmed());
-        local.unconfirmed.clone_from(replica.first_unconfirmed());
+        releases.amend(cx, &local.unconfirmed, replica.disk.first_unconfirmed());
+        local.unconfirmed.clone_from(replica.disk.first_unconfirmed());
     }
 
     /// Notes a time at which this peer was a member, or its replica had writes. Seeds that have

@@ -32,7 +32,7 @@ impl Mesh {
         let mut mesh =
             Self { replicas, flows, now: NOW, messages: VecDeque::new(), disks, most_changed: 0 };
         for at in 0..mesh.replicas.len() {
-            mesh.replicas[at].set_disk_room(DiskRoom::UNLIMITED);
+            mesh.replicas[at].disk.set_room(DiskRoom::UNLIMITED);
             mesh.turn(at, |it, turn, _, _| it.start(turn, format!("127.0.0.1:{at}@8").into()));
         }
         mesh
@@ -219,7 +219,7 @@ fn a_snapshot_with_few_of_many_keys_is_served_in_steps() {
 fn a_full_disk_refuses_values_and_snapshots_but_not_deletes() {
     let mut mesh = Mesh::of(vec![filled("127.0.0.1:0@7"), StoreState::new("".into())]);
     mesh.request(1, Request::put("own", value(json!(1))));
-    mesh.replicas[1].set_disk_room(DiskRoom { for_clients: 0, for_replicas: 0, used: 0 });
+    mesh.replicas[1].disk.set_room(DiskRoom { for_clients: 0, for_replicas: 0, used: 0 });
     mesh.request(1, Request::put("refused", value(json!(1))));
     mesh.request(1, Request::delete("own"));
     mesh.turn(1, |it, turn, _, _| it.begin_sync(turn, 0));
@@ -230,7 +230,7 @@ fn a_full_disk_refuses_values_and_snapshots_but_not_deletes() {
         mesh.now.since(began) > Duration::from_secs(10)
     });
     assert!(mesh.replicas[1].lacks_room(mesh.now) && mesh.replicas[1].store.keys().len() == 0);
-    mesh.replicas[1].set_disk_room(DiskRoom::UNLIMITED);
+    mesh.replicas[1].disk.set_room(DiskRoom::UNLIMITED);
     mesh.run_until(|mesh| mesh.replicas[1].store.keys().len() == KEYS);
     mesh.run_until(|mesh| !mesh.replicas[1].lacks_room(mesh.now));
 }
@@ -239,8 +239,8 @@ fn a_full_disk_refuses_values_and_snapshots_but_not_deletes() {
 fn a_disk_counts_as_full_until_it_has_room_for_the_last_refused_write() {
     let mut mesh = Mesh::of(vec![StoreState::new("".into())]);
     let is_full_with = |mesh: &mut Mesh, room| {
-        mesh.replicas[0].set_disk_room(DiskRoom { for_clients: room, for_replicas: room, used: 0 });
-        mesh.replicas[0].is_disk_full()
+        mesh.replicas[0].disk.set_room(DiskRoom { for_clients: room, for_replicas: room, used: 0 });
+        mesh.replicas[0].disk.is_full()
     };
     assert!(is_full_with(&mut mesh, 100) && !is_full_with(&mut mesh, 10_000));
     mesh.request(0, Request::put("refused", value(json!("x".repeat(10_000)))));
