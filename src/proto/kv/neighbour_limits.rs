@@ -53,13 +53,6 @@ struct NeighbourState {
     seals: RateLimit,
 }
 
-/// Limits that apply to all neighbours together.
-#[derive(Debug, Default)]
-pub(super) struct Limits {
-    /// Rate limit for renaming this replica (`MAX_RENAMES_PER_MINUTE`).
-    pub names: RateLimit,
-}
-
 /// The state of each neighbour.
 #[derive(Debug, Default)]
 pub(super) struct NeighbourLimits(SortedMap<Conn, NeighbourState>);

@@ -21,7 +21,7 @@ use std::time::Duration;
 use super::durability::{DeferredAction, DurableQueue};
 use super::message::{FRAME, ReplicaMessage};
 use super::metadata::Form;
-use super::neighbour_limits::{Limits, NeighbourLimits};
+use super::neighbour_limits::NeighbourLimits;
 pub use super::request::{KeyChange, Request, StoreChange, StoreCounters, StoreError};
 use super::snapshot::Snapshot;
 use super::store::{StoreState, WriteError};
@@ -43,6 +43,7 @@ use crate::proto::flow::{Flow, OpenPaths};
 use crate::proto::machine::Conn;
 use crate::proto::machine::config::StoreConfig;
 use crate::proto::machine::event::Severity;
+use crate::proto::machine::log_dedup::RateLimit;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::progress::Progress;
 use crate::proto::message::signal::Exchange;
@@ -168,16 +169,16 @@ pub struct Replication {
     /// The bytes of the neighbour's store, as last reported before the fetch of a snapshot began.
     offered_size: u64,
     announcements: progress::Announcements,
-    /// Whether the disk has a name of this replica. That shows a later run that it was synced.
-    is_name_kept: bool,
-    runs: continuity::Runs,
+    /// Changes go through `update_runs`.
+    pub(crate) runs: continuity::Runs,
     /// Rises whenever the store gets writes, so that a waiting caller knows when to check again.
     revision: u64,
     /// The last writes of this peer under its earlier names.
     earlier_runs: VersionVector,
     /// Time of the last request or message.
     now: Time,
-    limits: Limits,
+    /// Limits how often this replica takes a new name.
+    renames: RateLimit,
     /// Whether client requests are blocked because other replicas may have newer writes.
     is_on_hold: bool,
     is_stopping: bool,
@@ -195,9 +196,7 @@ impl Replication {
     /// A replica of `store` without neighbours, requests or timers. The caller then calls `start`.
     pub fn new(store: StoreState, config: StoreConfig) -> Self {
         Self {
-            // A store that has a name already counts as recovered from a disk with that name.
-            is_name_kept: !store.name().is_empty(),
-            runs: continuity::Runs::default(),
+            runs: continuity::Runs::new(store.name()),
             revision: 0,
             earlier_runs: VersionVector::new(),
             store,
@@ -217,7 +216,7 @@ impl Replication {
             offered_size: 0,
             announcements: progress::Announcements::default(),
             now: Time::default(),
-            limits: Limits::default(),
+            renames: RateLimit::default(),
             is_on_hold: false,
             is_stopping: false,
             rank: 0,
@@ -271,7 +270,7 @@ impl Replication {
     /// Starts under a new name. If the disk was restored from a backup, continuing under the old
     /// name would reuse dots.
     pub(crate) fn start(&mut self, turn: &mut PeerTurn<'_>, fresh_name: Replica) {
-        self.runs = continuity::Runs::new(self.store.name(), &fresh_name);
+        self.runs.start(self.store.name(), &fresh_name);
         self.rename(turn, fresh_name);
 
         // The clients of the last run may have read any of the recovered writes.
@@ -285,11 +284,6 @@ impl Replication {
     /// A number that changes whenever the store gets writes.
     pub(crate) fn revision(&self) -> u64 {
         self.revision
-    }
-
-    /// Writes the name to the disk, now that this replica has the data of the network.
-    pub(crate) fn keep_name(&mut self, turn: &mut PeerTurn<'_>) {
-        self.update_name(turn, |replica| replica.is_name_kept = !replica.store.name().is_empty());
     }
 
     /// Records that all batches up to this one are on disk. Sends the answers and messages that

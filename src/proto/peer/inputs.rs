@@ -440,7 +440,7 @@ impl PeerMachine {
                 Ok(())
             }
             (Session::Seed(_), Envelope::EarlierIncarnation(earlier)) => {
-                self.replica.note_earlier_incarnation(&mut cx.turn(), earlier);
+                self.replica.update_runs(&mut cx.turn(), |runs| runs.note_earlier(earlier));
                 Ok(())
             }
 
@@ -571,7 +571,7 @@ impl PeerMachine {
     /// has restarted with all writes of its address, and which own writes still wait for the disk.
     fn describe_replica(&mut self, conn: Conn) {
         self.send_first_state(conn);
-        if self.replica.is_recovered() {
+        if self.replica.runs.is_recovered() {
             self.cx.turn().send(conn, Custody::Recovered);
         }
         for (replica, count) in self.replica.disk.first_unconfirmed().iter() {

@@ -96,7 +96,7 @@ impl PeerMachine {
                 member: me,
                 writes: self.replica.disk.deliverable(self.replica.store().context()),
                 unconfirmed: self.replica.disk.first_unconfirmed().clone(),
-                is_recovered: self.replica.is_recovered(),
+                is_recovered: self.replica.runs.is_recovered(),
             };
             let answer = RelayedPoll { asker, serial, step };
             self.cx.turn().send(conn, Envelope::Poll(Box::new(answer)));

@@ -478,7 +478,7 @@ impl PeerMachine {
     fn registered(&mut self) {
         let cx = &mut self.cx;
         let incarnation = cx.own.incarnation();
-        self.replica.note_registration(&mut cx.turn(), incarnation);
+        self.replica.update_runs(&mut cx.turn(), |runs| runs.note_registration(incarnation));
 
         // The seeds may answer the requests for locks differently now.
         self.claims.note_known(cx.now());
@@ -495,7 +495,7 @@ impl PeerMachine {
     fn synced(&mut self) {
         let cx = &mut self.cx;
         self.order.mark_synced(self.replica.store());
-        self.replica.keep_name(&mut cx.turn());
+        self.replica.update_runs(&mut cx.turn(), |runs| runs.keep_name());
         if cx.peers_decide() {
             Seedless::announce_synced(cx, self.replica.store());
         }

@@ -7,7 +7,6 @@
 //! the last one of this address. If the two differ, the disk may be new or a backup. A further
 //! restart would hide that, so the stored name records it.
 
-use super::{PeerTurn, Replication, StoreChange};
 use crate::proto::base::address::Incarnation;
 use crate::proto::base::replica_name::{Replica, format_name, run_of};
 
@@ -17,7 +16,7 @@ const INTERRUPTED: Incarnation = 0;
 
 /// The incarnations of some runs at this address.
 #[derive(Debug, Default)]
-pub(super) struct Runs {
+pub(crate) struct Runs {
     present: Incarnation,
     /// The one in the name that was stored on the disk at the start.
     on_disk: Option<Incarnation>,
@@ -25,14 +24,44 @@ pub(super) struct Runs {
     earlier: Option<Incarnation>,
     /// The latest one with which the present run has registered. A rejoin raises it.
     registered: Option<Incarnation>,
+    /// Whether the disk has a name of this replica. That shows a later run that it was synced.
+    is_name_kept: bool,
 }
 
 impl Runs {
-    pub fn new(stored_name: &str, fresh_name: &str) -> Self {
-        let Some((address, present)) = run_of(fresh_name) else { return Self::default() };
+    /// A store that has a name already counts as recovered from a disk with that name.
+    pub(super) fn new(stored_name: &str) -> Self {
+        Self { is_name_kept: !stored_name.is_empty(), ..Self::default() }
+    }
+
+    /// Begins the present run, which has the `fresh_name`.
+    pub(super) fn start(&mut self, stored_name: &str, fresh_name: &str) {
+        let Some((address, present)) = run_of(fresh_name) else { return };
         let stored = run_of(stored_name).filter(|(stored_address, _)| *stored_address == address);
-        let on_disk = stored.map(|(_, incarnation)| incarnation);
-        Self { present, on_disk, ..Self::default() }
+        self.on_disk = stored.map(|(_, incarnation)| incarnation);
+        self.present = present;
+    }
+
+    /// Notes an incarnation that a seed has known when this peer registered.
+    pub fn note_earlier(&mut self, earlier: Incarnation) {
+        if earlier < self.present {
+            self.earlier = self.earlier.max(Some(earlier));
+        }
+    }
+
+    /// Notes the incarnation with which this run has registered.
+    pub fn note_registration(&mut self, incarnation: Incarnation) {
+        self.registered = Some(incarnation);
+    }
+
+    /// Lets the disk have the name, now that this replica has the data of the network.
+    pub fn keep_name(&mut self) {
+        self.is_name_kept = true;
+    }
+
+    /// Whether this replica has restarted with all writes of its address.
+    pub fn is_recovered(&self) -> bool {
+        self.earlier.is_some() && !self.is_interrupted()
     }
 
     /// Whether the disk may have missed a run at this address.
@@ -50,53 +79,19 @@ impl Runs {
         }
         self.registered.or(self.on_disk).unwrap_or(self.present)
     }
-}
 
-impl Replication {
-    /// Notes an incarnation that a seed has known when this peer registered.
-    pub(crate) fn note_earlier_incarnation(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        earlier: Incarnation,
-    ) {
-        if earlier < self.runs.present {
-            self.update_name(turn, |Self { runs, .. }| {
-                runs.earlier = runs.earlier.max(Some(earlier))
-            });
-        }
-    }
-
-    /// Notes the incarnation with which this run has registered.
-    pub(crate) fn note_registration(&mut self, turn: &mut PeerTurn<'_>, incarnation: Incarnation) {
-        self.update_name(turn, |Self { runs, .. }| runs.registered = Some(incarnation));
-    }
-
-    /// Whether this replica has restarted with all writes of its address.
-    pub(crate) fn is_recovered(&self) -> bool {
-        self.runs.earlier.is_some() && !self.runs.is_interrupted()
-    }
-
-    /// Makes a change, and writes the name to the disk if the change has altered the name to be
-    /// stored.
-    pub(super) fn update_name(&mut self, turn: &mut PeerTurn<'_>, change: impl FnOnce(&mut Self)) {
-        let stored = self.name_to_store();
-        change(self);
-        if let Some(name) = self.name_to_store().filter(|name| stored.as_ref() != Some(name)) {
-            self.disk.persist(turn, vec![StoreChange::Named(name)]);
-        }
-    }
-
-    /// The name that belongs on the disk. The disk has no name until this replica has been synced.
-    fn name_to_store(&self) -> Option<Replica> {
-        if !self.is_name_kept {
+    /// The form of this replica's `name` that belongs on the disk. The disk has no name until this
+    /// replica has been synced.
+    pub(super) fn name_to_store(&self, name: &Replica) -> Option<Replica> {
+        if !self.is_name_kept || name.is_empty() {
             return None;
         }
-        match run_of(self.store.name()) {
-            Some((address, run)) if run == self.runs.present => {
-                Some(format_name(address, self.runs.incarnation_to_store()).into())
+        match run_of(name) {
+            Some((address, run)) if run == self.present => {
+                Some(format_name(address, self.incarnation_to_store()).into())
             }
             // After `renaming` the disk may be an old copy. No seed names this incarnation.
-            _ => Some(self.store.name().clone()),
+            _ => Some(name.clone()),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The messages of a snapshot: its offer, the requests for its parts, and the parts. `steps` merges
 //! it.
 
+use super::renaming::names_unmade_writes;
 use super::{
     Breach, Conn, OpenPaths, PeerTurn, ReplicaTimer, Replication, Severity, Time, VersionVector,
 };
@@ -103,7 +104,7 @@ impl Replication {
         for seal in &part.seals {
             self.rename_if_ended(turn, seal);
         }
-        if self.names_unmade_writes(&part.context) {
+        if names_unmade_writes(&self.store, |name| part.context.get(name)) {
             // A replica that really was behind was renamed just above, and has no writes under its
             // new name. So a snapshot that still claims unknown writes of this replica is forged.
             return self.refuse_snapshot(turn, "it names writes that this replica has not made");

@@ -5,7 +5,7 @@
 
 use std::net::SocketAddr;
 
-use super::{Replication, VersionVector};
+use super::{Replication, StoreState, VersionVector};
 use crate::proto::base::replica_name;
 use crate::proto::base::sorted::sort_by_key;
 use crate::proto::message::order::MAX_OWN_PAST;
@@ -22,30 +22,6 @@ impl Replication {
         past
     }
 
-    /// The last write under each of this peer's most recent names, just before it takes the `next`
-    /// name. Each start of a peer (a *run*) has a new name, `address@start`. The messages of its
-    /// programs still depend on the writes under the old ones, so `own_past` includes these.
-    pub(super) fn last_own_runs(&self, next: &str) -> VersionVector {
-        let present = self.store.name();
-        let own_addresses = [address_of(present), address_of(next)];
-
-        // A name is this peer's if it has the present or the next address. Names for anchors are
-        // skipped: they have only bookkeeping writes, and none of a client.
-        let mut runs = Vec::new();
-        for (name, count) in self.store.context().iter() {
-            let is_at_own_address = !replica_name::is_anchor_name(name)
-                && address_of(name).is_some_and(|address| own_addresses.contains(&Some(address)));
-            if name == present || is_at_own_address {
-                runs.push((name, count));
-            }
-        }
-
-        // The latest runs are kept. One place stays free for the run under the next name.
-        sort_by_key(&mut runs, |(name, _)| replica_name::run_of(name).map(|(_, started)| started));
-        let latest = runs.into_iter().rev().take(MAX_OWN_PAST - 1);
-        latest.map(|(name, count)| (name.clone(), count)).collect()
-    }
-
     /// Dots that stand for all writes that this replica has confirmed or shown.
     pub(crate) fn shown(&mut self) -> &VersionVector {
         self.disk.shown.writes(&self.store)
@@ -55,6 +31,30 @@ impl Replication {
     pub(crate) fn mark_all_shown(&mut self) {
         self.disk.shown.add(self.store.cover());
     }
+}
+
+/// The last write under each of this peer's most recent names, just before it takes the `next`
+/// name. Each start of a peer (a *run*) has a new name, `address@start`. The messages of its
+/// programs still depend on the writes under the old ones, so `own_past` includes these.
+pub(super) fn last_own_runs(store: &StoreState, next: &str) -> VersionVector {
+    let present = store.name();
+    let own_addresses = [address_of(present), address_of(next)];
+
+    // A name is this peer's if it has the present or the next address. Names for anchors are
+    // skipped: they have only bookkeeping writes, and none of a client.
+    let mut runs = Vec::new();
+    for (name, count) in store.context().iter() {
+        let is_at_own_address = !replica_name::is_anchor_name(name)
+            && address_of(name).is_some_and(|address| own_addresses.contains(&Some(address)));
+        if name == present || is_at_own_address {
+            runs.push((name, count));
+        }
+    }
+
+    // The latest runs are kept. One place stays free for the run under the next name.
+    sort_by_key(&mut runs, |(name, _)| replica_name::run_of(name).map(|(_, started)| started));
+    let latest = runs.into_iter().rev().take(MAX_OWN_PAST - 1);
+    latest.map(|(name, count)| (name.clone(), count)).collect()
 }
 
 /// The address in the name of a replica.

@@ -146,7 +146,7 @@ impl DeliveryOrder {
         {
             // This peer may be the lost holder itself. If it is back with its disk, it answers for
             // its own writes.
-            if sources.replica.is_recovered() {
+            if sources.replica.runs.is_recovered() {
                 findings.recovered.push(cx.me());
                 findings.writes.merge(&sources.replica.own_past());
             }
