@@ -398,7 +398,7 @@ impl Replication {
             self.transfers.note_fast(conn, flow.downlink.last_fast(conn));
         }
 
-        let result = match self.defer(turn, conn, message)? {
+        let result = match self.backlog.defer(turn, conn, message)? {
             Some(message) => self.dispatch(turn, flow, conn, message, paths),
             None => Ok(()),
         };

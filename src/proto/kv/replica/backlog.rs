@@ -6,10 +6,9 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::{Breach, Conn, Limit, OpenPaths, PeerTurn, Replication, StoreSync, Time, Write};
+use super::{Breach, Conn, Limit, PeerTurn, StoreSync, Time, Write};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::sorted::SortedSet;
-use crate::proto::flow::Flow;
 use crate::proto::kv::message::ReplicaMessage;
 use crate::proto::message::signal::Exchange;
 
@@ -28,10 +27,10 @@ pub(super) const NO_LINK: Conn = Conn::MAX;
 
 /// A message that waits for a later turn.
 #[derive(Debug)]
-struct Waiting {
-    conn: Conn,
-    message: ReplicaMessage,
-    bytes: usize,
+pub(super) struct Waiting {
+    pub conn: Conn,
+    pub message: ReplicaMessage,
+    pub bytes: usize,
 }
 
 #[derive(Debug, Default)]
@@ -99,86 +98,48 @@ impl Backlog {
     pub fn link_down(&mut self, conn: Conn) {
         self.breached.remove(&conn);
     }
-}
 
-impl Replication {
     /// Puts a received message at the end of the backlog, so that it does not overtake waiting
     /// writes. Returns the message if it can be handled at once: the backlog is empty, or the
     /// message is of a kind that never waits.
-    pub(super) fn defer(
+    pub fn defer(
         &mut self,
         turn: &mut PeerTurn<'_>,
         conn: Conn,
         message: ReplicaMessage,
     ) -> Result<Option<ReplicaMessage>, Breach> {
-        let backlog = &mut self.backlog;
-
         // A message from the backlog was invalid. A link can be closed only while one of its
         // messages arrives, so that happens now.
-        if backlog.breached.remove(&conn) {
+        if self.breached.remove(&conn) {
             return Err(Breach);
         }
 
-        if backlog.is_empty() {
+        if self.is_empty() {
             return Ok(Some(message));
         }
         let Some(bytes) = size_of(&message) else { return Ok(Some(message)) };
 
         // A full backlog drops the message. Anti-entropy brings its writes again.
-        if backlog.bytes + bytes > MAX_BACKLOG {
+        if self.bytes + bytes > MAX_BACKLOG {
             turn.over_limit(Limit::Unwritten, None);
         } else {
-            backlog.bytes += bytes;
-            backlog.messages.push_back(Waiting { conn, message, bytes });
+            self.bytes += bytes;
+            self.messages.push_back(Waiting { conn, message, bytes });
         }
         Ok(None)
     }
 
-    /// Receives the writes again that wait for their causal past, which a snapshot may have
-    /// brought.
-    pub(super) fn retry_waiting(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        flow: &mut Flow,
-        paths: &OpenPaths,
-    ) {
-        let waiting = self.store.take_waiting();
-        // They were checked when they arrived, so the result is of no use.
-        let _ = self.on_writes(turn, flow, NO_LINK, waiting, paths);
+    /// Takes the first message, unless the turn at `now` has done its share. It has `handled`
+    /// waiting messages of this many bytes so far.
+    pub fn pop(&mut self, now: Time, handled: usize) -> Option<Waiting> {
+        if handled >= MAX_HANDLED || self.allowance(now) == 0 {
+            return None;
+        }
+        self.messages.pop_front().inspect(|first| self.bytes -= first.bytes)
     }
 
-    /// Handles the first messages of the backlog, as many as one turn allows.
-    pub(super) fn continue_backlog(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        flow: &mut Flow,
-        paths: &OpenPaths,
-    ) {
-        let mut handled = 0;
-        while handled < MAX_HANDLED
-            && self.backlog.allowance(turn.now) > 0
-            && let Some(Waiting { conn, message, bytes }) = self.backlog.messages.pop_front()
-        {
-            self.backlog.bytes -= bytes;
-            handled += bytes;
-
-            // Of a link that has ended, only the writes still count. They may be the last ones of a
-            // leaving peer.
-            let is_up = paths.all.contains(&conn);
-            let has_writes =
-                matches!(message, ReplicaMessage::Sync(StoreSync::Write(_) | StoreSync::Writes(_)));
-            if !is_up && !has_writes {
-                continue;
-            }
-
-            // Handling the message may create the rate limits of an ended link anew, so they are
-            // removed again. A link with an invalid message is closed at its next message.
-            let result = self.dispatch(turn, flow, conn, message, paths);
-            if !is_up {
-                self.neighbours.link_down(conn);
-            } else if result.is_err() {
-                self.backlog.breached.insert(conn);
-            }
-        }
+    /// Notes that a waiting message of this link was invalid.
+    pub fn mark_breached(&mut self, conn: Conn) {
+        self.breached.insert(conn);
     }
 }

@@ -16,14 +16,19 @@ use crate::proto::kv::store::ReceiveResult;
 const MAX_KEY_SHOWN: usize = 50;
 
 /// The result of receiving the writes of one message.
+#[derive(Default)]
 struct ReceivedWrites {
     applied: Vec<Arc<Write>>,
     /// Bytes that the disk has to take for them.
     disk_bytes: usize,
+    /// Buffered writes whose causal past has now arrived, but for which the allowance or the disk's
+    /// room did not suffice. They go to the backlog after the last write of the message. An invalid
+    /// write or a full disk drops them, and anti-entropy has to bring them again.
+    released: Vec<Arc<Write>>,
     /// Whether a write waits for others that have not arrived.
     has_gap: bool,
-    /// Whether all writes were valid.
-    is_valid: bool,
+    /// Whether a write was invalid.
+    has_invalid: bool,
 }
 
 impl Replication {
@@ -51,19 +56,18 @@ impl Replication {
 
         // `forward` persists the applied writes, and passes them on. That is needed even if a later
         // write of the message was invalid.
-        let ReceivedWrites { applied, has_gap, is_valid, .. } =
-            self.receive_all(turn, conn, writes);
-        if !applied.is_empty() {
-            self.forward(turn, flow, conn, applied, paths);
+        let received = self.receive_all(turn, conn, writes);
+        if !received.applied.is_empty() {
+            self.forward(turn, flow, conn, received.applied, paths);
             self.serve_blocked(turn);
         }
-        if !is_valid {
+        if received.has_invalid {
             return Err(Breach);
         }
 
         // A write waits for its causal past. From this replica's context (its version vector) the
         // sender finds the writes that are missing here.
-        if has_gap && conn != backlog::NO_LINK {
+        if received.has_gap && conn != backlog::NO_LINK {
             self.exchange_contexts(turn, conn);
         }
         Ok(())
@@ -78,13 +82,8 @@ impl Replication {
         conn: Conn,
         writes: Vec<Arc<Write>>,
     ) -> ReceivedWrites {
-        let mut received =
-            ReceivedWrites { applied: Vec::new(), disk_bytes: 0, has_gap: false, is_valid: true };
+        let mut received = ReceivedWrites::default();
         let mut writes = writes.into_iter();
-        // Buffered writes whose causal past has now arrived, but for which the allowance or the
-        // disk's room did not suffice. They go to the backlog at the end. An early return drops
-        // them, and anti-entropy has to bring them again.
-        let mut released = Vec::new();
 
         while self.backlog.allowance(turn.now) > 0
             && let Some(mut write) = writes.next()
@@ -105,14 +104,14 @@ impl Replication {
                 }
             }
 
-            self.receive_one(turn, conn, write, &mut received, &mut released);
-            if !received.is_valid {
+            self.receive_one(turn, conn, write, &mut received);
+            if received.has_invalid {
                 return received;
             }
         }
 
         self.backlog.put_back(conn, writes.collect());
-        self.backlog.put_back(backlog::NO_LINK, released);
+        self.backlog.put_back(backlog::NO_LINK, std::mem::take(&mut received.released));
         received
     }
 
@@ -126,7 +125,6 @@ impl Replication {
         conn: Conn,
         write: Arc<Write>,
         received: &mut ReceivedWrites,
-        released: &mut Vec<Arc<Write>>,
     ) {
         // Many seals (the writes of clock compaction) slow down comparisons, so each neighbour has
         // a rate limit for them. One beyond it is dropped, and anti-entropy resends it later.
@@ -145,12 +143,13 @@ impl Replication {
         // Buffered writes are applied now only if none is put off already, and the whole buffer
         // fits on the disk, which stores each write twice. This write takes 1 of the turn's limit.
         let bytes_with_waiting = received.disk_bytes + 2 * self.store.waiting_bytes();
-        let all_fit = released.is_empty() && self.disk.has_room_for_replica(bytes_with_waiting);
+        let all_fit =
+            received.released.is_empty() && self.disk.has_room_for_replica(bytes_with_waiting);
         let most = if all_fit { self.backlog.allowance(turn.now) - 1 } else { 0 };
 
         let dot = write.dot.clone();
         let key = write.key.clone();
-        match self.store.receive_some(write, most, released) {
+        match self.store.receive_some(write, most, &mut received.released) {
             Ok(result) => self.count_received(turn, result, received),
             // The local version vector is full, but an honest sender's may not be. So this is
             // not a protocol violation, and later writes in the message may still fit.
@@ -161,7 +160,7 @@ impl Replication {
             Err(error) => {
                 self.counters.refused += 1;
                 log_refused_write(turn, &dot, &key, &error);
-                received.is_valid = false;
+                received.has_invalid = true;
             }
         }
     }

@@ -7,10 +7,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::backlog::Waiting;
 use super::clients::MAX_CHANGES;
 use super::{
-    Breach, Conn, DeferredAction, FRAME, Inspection, Limit, OpenPaths, PeerTurn, ReplicaTimer,
-    Replication, STEP_PAUSE, Severity, Snapshot, Time, VersionVector, Write, WriteError,
+    Breach, Conn, DeferredAction, FRAME, Inspection, Limit, OpenPaths, PeerTurn, ReplicaMessage,
+    ReplicaTimer, Replication, STEP_PAUSE, Severity, Snapshot, StoreSync, Time, VersionVector,
+    Write, WriteError, backlog,
 };
 use crate::proto::base::cow_map::Cursor;
 use crate::proto::base::sorted::SortedSet;
@@ -295,14 +297,42 @@ impl Replication {
         self.schedule_compaction(turn);
         self.schedule_anchor(turn.now);
 
-        // Buffered writes and blocked requests may have waited for the writes of the snapshot.
-        self.retry_waiting(turn, flow, paths);
+        // Buffered writes and blocked requests may have waited for the writes of the snapshot. The
+        // former were checked when they arrived, so the result is of no use.
+        let waiting = self.store.take_waiting();
+        let _ = self.on_writes(turn, flow, backlog::NO_LINK, waiting, paths);
         self.serve_blocked(turn);
 
         // Contexts are compared with all neighbours. They may lack these writes as well, and the
         // snapshot's sender may have further ones by now.
         for &conn in &paths.all {
             self.begin_sync(turn, conn);
+        }
+    }
+
+    /// Handles the first messages of the backlog, as many as one turn allows.
+    fn continue_backlog(&mut self, turn: &mut PeerTurn<'_>, flow: &mut Flow, paths: &OpenPaths) {
+        let mut handled = 0;
+        while let Some(Waiting { conn, message, bytes }) = self.backlog.pop(turn.now, handled) {
+            handled += bytes;
+
+            // Of a link that has ended, only the writes still count. They may be the last ones of a
+            // leaving peer.
+            let is_up = paths.all.contains(&conn);
+            let has_writes =
+                matches!(message, ReplicaMessage::Sync(StoreSync::Write(_) | StoreSync::Writes(_)));
+            if !is_up && !has_writes {
+                continue;
+            }
+
+            // Handling the message may create the rate limits of an ended link anew, so they are
+            // removed again. A link with an invalid message is closed at its next message.
+            let result = self.dispatch(turn, flow, conn, message, paths);
+            if !is_up {
+                self.neighbours.link_down(conn);
+            } else if result.is_err() {
+                self.backlog.mark_breached(conn);
+            }
         }
     }
 }
