@@ -100,6 +100,16 @@ enum ReplicaTimer {
     Room,
 }
 
+/// The timers of all parts. They are one set, so that those of one time fire in a fixed order.
+type ReplicaTimers = Timers<ReplicaTimer>;
+
+impl ReplicaTimers {
+    /// Announces the context soon, so that neighbours repeat the offers that were declined.
+    fn invite_offers(&mut self, now: Time) {
+        self.set_if_unset(ReplicaTimer::Announce, now + ANNOUNCE_DELAY);
+    }
+}
+
 /// This peer's replica of the store: it serves clients, and exchanges writes with the neighbours.
 ///
 /// `StoreState` has the data and the rules for merging it. This type decides *when* a request is
@@ -164,10 +174,7 @@ pub struct Replication {
     backlog: backlog::Backlog,
     feeds: feeds::Feeds,
     declined: SortedMap<Conn, sources::Declined>,
-    /// Set while the disk has no room for the writes of other replicas.
-    shortage: Option<shortage::Shortage>,
-    /// The bytes of the neighbour's store, as last reported before the fetch of a snapshot began.
-    offered_size: u64,
+    pub(crate) room: shortage::Room,
     announcements: progress::Announcements,
     /// Changes go through `update_runs`.
     pub(crate) runs: continuity::Runs,
@@ -189,7 +196,7 @@ pub struct Replication {
     transfer_progress_at: Time,
     /// Whether the application has subscribed to the changes of the store.
     is_followed: bool,
-    timers: Timers<ReplicaTimer>,
+    timers: ReplicaTimers,
 }
 
 impl Replication {
@@ -212,8 +219,7 @@ impl Replication {
             backlog: backlog::Backlog::default(),
             feeds: feeds::Feeds::default(),
             declined: SortedMap::new(),
-            shortage: None,
-            offered_size: 0,
+            room: shortage::Room::default(),
             announcements: progress::Announcements::default(),
             now: Time::default(),
             renames: RateLimit::default(),
@@ -242,9 +248,8 @@ impl Replication {
     /// Time at which a transfer last made progress: bytes of a fetch arrived, or a snapshot's merge
     /// took a step. Progress while the disk lacks room does not count.
     pub(crate) fn last_part(&self) -> Time {
-        self.shortage.as_ref().map_or(self.transfer_progress_at, |shortage| {
-            shortage.since.min(self.transfer_progress_at)
-        })
+        let last = self.transfer_progress_at;
+        self.room.short_since().map_or(last, |since| since.min(last))
     }
 
     /// The store as it is now. It may have writes that are not on disk yet.
@@ -264,7 +269,7 @@ impl Replication {
         if is_stalled {
             self.feeds.drop_queues();
         }
-        self.invite_offers(turn.now);
+        self.timers.invite_offers(turn.now);
     }
 
     /// Starts under a new name. If the disk was restored from a backup, continuing under the old
@@ -362,7 +367,7 @@ impl Replication {
         self.feeds.link_down(conn);
         self.declined.remove(&conn);
         if sources.is_source(conn) {
-            self.invite_offers(self.now);
+            self.timers.invite_offers(self.now);
         }
 
         self.neighbours.link_down(conn);
@@ -485,7 +490,9 @@ impl Replication {
                 ReplicaTimer::Anchor => self.make_anchor(turn),
                 ReplicaTimer::Expire => self.delete_expired(turn),
                 ReplicaTimer::Step => self.step(turn, flow, paths),
-                ReplicaTimer::Room => self.check_room(turn, paths),
+                ReplicaTimer::Room => {
+                    self.room.check(turn, &mut self.timers, &self.store, &self.disk, paths)
+                }
                 ReplicaTimer::SourceSilent => self.check_sources(turn, &mut flow.sources),
                 ReplicaTimer::Progress => self.announce_progress(turn, paths),
                 ReplicaTimer::Missing(conn) => self.request_missing(turn, &mut flow.sources, conn),

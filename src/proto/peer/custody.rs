@@ -103,7 +103,8 @@ impl PeerMachine {
 
         // A peer whose disk takes no writes is a dead end for them, so its neighbours link around
         // it.
-        let is_blocked = self.replica.disk.is_stalled() || self.replica.lacks_room(self.cx.now());
+        let is_blocked =
+            self.replica.disk.is_stalled() || self.replica.room.is_lacking(self.cx.now());
         if is_blocked != self.cx.is_blocked {
             self.cx.is_blocked = is_blocked;
             let links = self.cx.links();

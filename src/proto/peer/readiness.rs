@@ -63,7 +63,7 @@ impl PeerMachine {
 
         // Its replica has to have the data. With seeds, missing data is reported only once the
         // member list has arrived. Until then the last check names that list as the obstacle.
-        if self.replica.lacks_room(cx.now()) {
+        if self.replica.room.is_lacking(cx.now()) {
             let words = "the disk has no room for the writes of other replicas; enlarge or clear the volume of the data directory, or delete keys";
             return Some(Obstacle::new(ObstacleKind::Data, words));
         }

@@ -1,7 +1,7 @@
 //! Sends this replica's context to its neighbours. A neighbour compares it with its own, and sends
 //! or offers the writes that are missing here (`repairs`).
 
-use super::{ANNOUNCE_DELAY, Conn, OpenPaths, PeerTurn, ReplicaTimer, Replication, StoreSync};
+use super::{Conn, OpenPaths, PeerTurn, Replication, StoreSync};
 use crate::proto::flow::sources::Sources;
 
 impl Replication {
@@ -52,7 +52,7 @@ impl Replication {
         // The context lacks the writes in the backlog, so the neighbour would send them again. It
         // is sent later instead.
         if !self.backlog.is_empty() {
-            return self.timers.set_if_unset(ReplicaTimer::Announce, turn.now + ANNOUNCE_DELAY);
+            return self.timers.invite_offers(turn.now);
         }
 
         self.neighbours.record_context_sent(turn.now, conn);

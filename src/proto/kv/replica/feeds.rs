@@ -336,7 +336,7 @@ impl Replication {
             feed.accepted_with = None;
             feed.next_offer = turn.now + ANNOUNCE_DELAY;
         }
-        self.invite_offers(turn.now);
+        self.timers.invite_offers(turn.now);
     }
 
     /// Sends missing writes to a neighbour that has accepted this replica's offer of them with its

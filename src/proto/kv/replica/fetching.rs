@@ -24,14 +24,14 @@ impl Replication {
     /// offers are ignored, because a snapshot can remove versions.
     pub(super) fn on_snapshot_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
         let is_solicited = self.neighbours.accepts_offer(turn.now, conn);
-        if is_solicited && !self.jobs.is_merging() && !self.awaits_room(turn.now) {
+        if is_solicited && !self.jobs.is_merging() && !self.room.is_awaited(turn.now, &self.disk) {
             self.fetch_snapshot(turn, conn);
         }
     }
 
     /// Requests a snapshot from a neighbour, unless another fetch is under way that does not give
     /// way to it.
-    pub(super) fn fetch_snapshot(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
+    fn fetch_snapshot(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
         // No need to wait until the context is durable: the request does not change the other
         // side's store.
         if let Some(request) = self.transfers.begin_fetch(turn.now, conn, self.store.context()) {
@@ -130,7 +130,7 @@ impl Replication {
     pub(super) fn end_fetch(&mut self, now: Time) {
         self.transfers.give_up();
         self.timers.cancel(&ReplicaTimer::FetchTimeout);
-        self.invite_offers(now);
+        self.timers.invite_offers(now);
     }
 
     /// Aborts the fetch of an invalid snapshot.
@@ -143,5 +143,29 @@ impl Replication {
         self.timers.cancel(&ReplicaTimer::FetchTimeout);
         turn.note(Severity::Warn, "snapshot refused", vec![("reason", reason.to_owned())]);
         Err(Breach)
+    }
+
+    /// Handles the size of a neighbour's store, which shows whether its snapshot can fit on this
+    /// disk. `writes` imply all that the neighbour has.
+    pub(super) fn on_store_size(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        conn: Conn,
+        bytes: u64,
+        writes: VersionVector,
+    ) {
+        let has_snapshot_under_way = self.jobs.is_merging() || self.transfers.is_fetching_any();
+        if has_snapshot_under_way || self.store.covers(&writes) {
+            return;
+        }
+
+        let room = self.disk.room_for_replicas();
+        if let Some(needed) = self.room.note_size(&self.store, room, bytes) {
+            self.room.note_shortage(turn, &mut self.timers, writes, needed, 0);
+        } else if self.room.allows_only_snapshot(turn.now, room, bytes) {
+            // The snapshot is requested directly, because the neighbour would offer its log, which
+            // may still have the deleted values.
+            self.fetch_snapshot(turn, conn);
+        }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::{
     ANNOUNCE_DELAY, Conn, DeferredAction, OpenPaths, PeerTurn, ReplicaTimer, Replication, Time,
-    VersionVector, Write,
+    VersionVector, Write, shortage,
 };
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::flow::sources::Sources;
@@ -93,7 +93,7 @@ impl Replication {
                 self.schedule_anchor(turn.now);
             }
             Progress::Size { bytes, writes } => self.on_store_size(turn, conn, bytes, writes),
-            Progress::AskSize => self.send_size(turn, conn),
+            Progress::AskSize => shortage::send_size(turn, &self.store, conn),
             Progress::Raised(raised) => self.on_announced(turn, sources, conn, raised),
         }
     }

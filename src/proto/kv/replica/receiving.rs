@@ -202,7 +202,7 @@ impl Replication {
     fn note_no_room(&mut self, turn: &mut PeerTurn<'_>, write: &Write, later: &[Arc<Write>]) {
         let wanted = [(write.dot.replica.clone(), write.dot.count)].into_iter().collect();
         let wasted = write.size() + later.iter().map(|write| write.size()).sum::<usize>();
-        self.note_shortage(turn, wanted, 2 * wasted as u64, wasted as u64);
+        self.room.note_shortage(turn, &mut self.timers, wanted, 2 * wasted as u64, wasted as u64);
     }
 
     /// Persists writes that arrived over a link and were applied, and forwards them.

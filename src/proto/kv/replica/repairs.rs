@@ -4,8 +4,7 @@
 //! A neighbour that understands offers gets them only once it has accepted one (`feeds`).
 
 use super::{
-    ANNOUNCE_DELAY, Conn, FRAME, PeerTurn, ReplicaTimer, Replication, StoreSync, VersionVector,
-    expiry,
+    Conn, FRAME, PeerTurn, ReplicaTimer, Replication, StoreSync, VersionVector, expiry, shortage,
 };
 use crate::proto::base::bound::Bound;
 use crate::proto::base::frames::frames;
@@ -68,7 +67,7 @@ impl Replication {
         // The last repair still waits for the disk, or the link is congested. So this one is
         // skipped, and a later announcement of the context makes the neighbour ask again.
         if self.disk.has_writes_for(conn) || uplink.is_congested(conn) {
-            return self.timers.set_if_unset(ReplicaTimer::Announce, turn.now + ANNOUNCE_DELAY);
+            return self.timers.invite_offers(turn.now);
         }
 
         // This starts the pause before the next repair, even if no write is sent below.
@@ -115,7 +114,7 @@ impl Replication {
         let Some(mut writes) = self.store.since(theirs) else {
             // The size comes first, so that a neighbour without room need not fetch the snapshot.
             if !is_stalled {
-                self.send_size(turn, conn);
+                shortage::send_size(turn, &self.store, conn);
                 turn.send(conn, StoreSync::SnapshotOffer);
             }
             return Repaired::NeedsSnapshot;

@@ -12,7 +12,8 @@
 use std::time::Duration;
 
 use super::{
-    Conn, Limit, OpenPaths, PeerTurn, Progress, ReplicaTimer, Replication, Time, VersionVector,
+    Conn, DurableQueue, Limit, OpenPaths, PeerTurn, Progress, ReplicaTimer, ReplicaTimers,
+    StoreState, Time, VersionVector,
 };
 
 /// Interval at which the room is checked, and the sizes of the neighbours' stores are requested.
@@ -32,9 +33,9 @@ const CERTAINLY: u64 = 2;
 
 /// A lack of room on the disk for writes of other replicas.
 #[derive(Debug)]
-pub(super) struct Shortage {
+struct Shortage {
     /// The time of the first failed attempt.
-    pub since: Time,
+    since: Time,
     /// The writes that had no room.
     wanted: VersionVector,
     /// The bytes of room that they need.
@@ -57,29 +58,56 @@ impl Shortage {
     }
 }
 
-impl Replication {
+/// The figures of a snapshot whose merge has begun. If the disk fills up, they show what the next
+/// attempt needs.
+#[derive(Debug)]
+pub(super) struct Attempt {
+    /// The context of the snapshot.
+    pub context: VersionVector,
+    /// The bytes of its versions.
+    pub bytes: u64,
+    /// The room on the disk before the merge.
+    pub room: u64,
+}
+
+/// Decides whether the room on the disk allows a fetch.
+#[derive(Debug, Default)]
+pub(crate) struct Room {
+    /// Set while the disk has no room for the writes of other replicas.
+    shortage: Option<Shortage>,
+    /// The bytes of the neighbour's store, as last reported before the fetch of a snapshot began.
+    offered_size: u64,
+}
+
+impl Room {
+    /// The time of the first failed attempt, during a shortage.
+    pub(super) fn short_since(&self) -> Option<Time> {
+        self.shortage.as_ref().map(|shortage| shortage.since)
+    }
+
     /// Whether this replica lacks writes for which its disk has no room.
-    pub(crate) fn lacks_room(&self, now: Time) -> bool {
+    pub fn is_lacking(&self, now: Time) -> bool {
         self.shortage.as_ref().is_some_and(|shortage| now.since(shortage.since) >= GRACE)
     }
 
     /// Whether all offers are declined at present, because the disk has no room for the missing
     /// writes.
-    pub(super) fn awaits_room(&self, now: Time) -> bool {
-        let room = self.disk.room_for_replicas();
+    pub(super) fn is_awaited(&self, now: Time, disk: &DurableQueue) -> bool {
+        let room = disk.room_for_replicas();
         self.shortage.as_ref().is_some_and(|shortage| !shortage.allows_attempt(now, room, None))
     }
 
     /// Records that a fetch of the `wanted` writes has failed, or would fail, because the disk
     /// lacks the `needed` bytes of room. `wasted` bytes were fetched in vain. Offers of writes are
-    /// then declined until there is that room, or until a pause `expires`. Returns the record.
+    /// then declined until there is that room, or until a pause `expires`.
     pub(super) fn note_shortage(
         &mut self,
         turn: &mut PeerTurn<'_>,
+        timers: &mut ReplicaTimers,
         wanted: VersionVector,
         needed: u64,
         wasted: u64,
-    ) -> &mut Shortage {
+    ) {
         turn.over_limit(Limit::Unwritten, None);
 
         // The more an attempt has wasted, the longer is the pause before the next one.
@@ -102,102 +130,88 @@ impl Replication {
             }
         }
 
-        self.timers.set_if_unset(ReplicaTimer::Room, turn.now + CHECK_INTERVAL);
-        self.shortage.insert(next)
+        timers.set_if_unset(ReplicaTimer::Room, turn.now + CHECK_INTERVAL);
+        self.shortage = Some(next);
     }
 
-    /// Notes that a snapshot with these `bytes` did not fit into the `room` that its merge began
-    /// with.
+    /// Notes that a snapshot did not fit on the disk.
     pub(super) fn note_failed_snapshot(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        wanted: VersionVector,
-        bytes: u64,
-        room: u64,
+        timers: &mut ReplicaTimers,
+        attempt: &Attempt,
     ) {
         // A snapshot may fail although it seemed to fit, for example under a quota. It then needs
         // clearly more.
-        let needed = bytes.max(room.saturating_add(room / 4));
-        let tried_size = Some(self.offered_size);
+        let needed = attempt.bytes.max(attempt.room.saturating_add(attempt.room / 4));
+        self.note_shortage(turn, timers, attempt.context.clone(), needed, attempt.bytes);
 
         // The figures of this attempt replace those of earlier ones.
-        let shortage = self.note_shortage(turn, wanted, needed, bytes);
-        shortage.needed = needed;
-        shortage.tried_size = tried_size;
-    }
-
-    /// Sends a neighbour the bytes of this store, and writes that stand for its context.
-    pub(super) fn send_size(&self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        turn.send(
-            conn,
-            Progress::Size { bytes: self.store.bytes() as u64, writes: self.store.cover().clone() },
-        );
-    }
-
-    /// Decides from the `bytes` of a neighbour's store whether its snapshot can fit on this disk.
-    /// The size arrives before the offer of a snapshot, or on request while the disk here is full.
-    /// `writes` imply all that the neighbour has.
-    pub(super) fn on_store_size(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        conn: Conn,
-        bytes: u64,
-        writes: VersionVector,
-    ) {
-        let has_snapshot_under_way = self.jobs.is_merging() || self.transfers.is_fetching_any();
-        if has_snapshot_under_way || self.store.covers(&writes) {
-            return;
+        if let Some(shortage) = &mut self.shortage {
+            shortage.needed = needed;
+            shortage.tried_size = Some(self.offered_size);
         }
+    }
+
+    /// Notes the `bytes` of a neighbour's store, which has writes that are missing here. The size
+    /// arrives before the offer of a snapshot, or on request while the disk here is full. If that
+    /// snapshot cannot fit on the disk, returns the least room that it needs.
+    pub(super) fn note_size(&mut self, store: &StoreState, room: u64, bytes: u64) -> Option<u64> {
         // If the snapshot fails, later sizes are compared with this one.
         self.offered_size = bytes;
 
         // The reported room is a cautious estimate. So a snapshot is ruled out without an attempt
         // only if the growth of the store exceeds the room by the factor `CERTAINLY`.
-        let room = self.disk.room_for_replicas();
-        let least_needed = bytes.saturating_sub(self.store.bytes() as u64) / CERTAINLY;
-        if least_needed > room {
-            self.note_shortage(turn, writes, least_needed, 0);
-            return;
-        }
+        let least_needed = bytes.saturating_sub(store.bytes() as u64) / CERTAINLY;
+        (least_needed > room).then_some(least_needed)
+    }
 
-        // Deletes may have shrunk the neighbour's store enough since the failed attempt. Then a
-        // snapshot is requested directly, because the neighbour would offer its log, which may
-        // still have the deleted values.
-        let snapshot_may_fit = self
-            .shortage
-            .as_ref()
-            .is_some_and(|shortage| shortage.allows_attempt(turn.now, room, Some(bytes)));
-        if self.awaits_room(turn.now) && snapshot_may_fit {
-            self.fetch_snapshot(turn, conn);
-        }
+    /// Whether offers are declined, but deletes have shrunk a neighbour's store to `bytes` that may
+    /// fit.
+    pub(super) fn allows_only_snapshot(&self, now: Time, room: u64, bytes: u64) -> bool {
+        let Some(shortage) = &self.shortage else { return false };
+        !shortage.allows_attempt(now, room, None) && shortage.allows_attempt(now, room, Some(bytes))
     }
 
     /// Runs every second while the disk lacks room for the writes of other replicas, and this
     /// replica declines their offers. Ends that shortage, or invites offers for another attempt.
-    pub(super) fn check_room(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) {
+    pub(super) fn check(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        timers: &mut ReplicaTimers,
+        store: &StoreState,
+        disk: &DurableQueue,
+        paths: &OpenPaths,
+    ) {
         let now = turn.now;
 
         // `expires` is the time from which another attempt is allowed. If none has failed for long
         // after that, the missing writes may no longer exist, so the shortage ends without them.
         let Some(shortage) = &mut self.shortage else { return };
         let is_outdated = now.since(shortage.expires) > FORGET_AFTER;
-        if is_outdated || self.store.covers(&shortage.wanted) {
+        if is_outdated || store.covers(&shortage.wanted) {
             self.shortage = None;
             // Offers of further writes may have been declined meanwhile.
-            return self.invite_offers(now);
+            return timers.invite_offers(now);
         }
 
         // Enough room allows an attempt early. `expires` then moves to now, so that the time limit
         // above counts from this attempt.
-        if shortage.allows_attempt(now, self.disk.room_for_replicas(), None) {
+        if shortage.allows_attempt(now, disk.room_for_replicas(), None) {
             shortage.expires = shortage.expires.min(now);
-            self.invite_offers(now);
+            timers.invite_offers(now);
         }
 
         // Deletes may have made a neighbour's store small enough, so the sizes are requested.
-        if self.lacks_room(now) {
+        if self.is_lacking(now) {
             turn.send_many(paths.all.clone(), Progress::AskSize);
         }
-        self.timers.set(ReplicaTimer::Room, now + CHECK_INTERVAL);
+        timers.set(ReplicaTimer::Room, now + CHECK_INTERVAL);
     }
+}
+
+/// Sends a neighbour the bytes of this store, and writes that stand for its context.
+pub(super) fn send_size(turn: &mut PeerTurn<'_>, store: &StoreState, conn: Conn) {
+    let writes = store.cover().clone();
+    turn.send(conn, Progress::Size { bytes: store.bytes() as u64, writes });
 }

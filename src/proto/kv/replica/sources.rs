@@ -9,9 +9,7 @@
 
 use std::time::Duration;
 
-use super::{
-    ANNOUNCE_DELAY, Conn, FETCH_TIMEOUT, PeerTurn, ReplicaTimer, Replication, Time, VersionVector,
-};
+use super::{Conn, FETCH_TIMEOUT, PeerTurn, ReplicaTimer, Replication, Time, VersionVector};
 use crate::proto::base::version_vector::Dot;
 use crate::proto::flow::sources::Sources;
 use crate::proto::kv::store::StoreState;
@@ -99,7 +97,7 @@ impl Replication {
             self.timers.cancel(&ReplicaTimer::SourceSilent);
             self.timers.cancel(&ReplicaTimer::SourceOutrun);
         }
-        self.invite_offers(now);
+        self.timers.invite_offers(now);
     }
 
     /// Sends the context to a neighbour that has missing writes, so that it offers them.
@@ -119,11 +117,6 @@ impl Replication {
             sources.set_asked(conn, Some(turn.now));
         }
         self.send_context(turn, conn, false);
-    }
-
-    /// Announces the context soon, so that neighbours repeat the offers that were declined.
-    pub(super) fn invite_offers(&mut self, now: Time) {
-        self.timers.set_if_unset(ReplicaTimer::Announce, now + ANNOUNCE_DELAY);
     }
 
     /// Handles the answer to a ping, which has taken this long.
@@ -165,9 +158,10 @@ impl Replication {
         let expected = declined.expected.take();
         declined.awaited.take_if(|awaited| self.store.covers(&awaited.context));
 
-        // A peer that holds no replica has no name. `awaits_room` means that the disk is full.
-        let takes_no_writes =
-            self.store.name().is_empty() || self.is_stopping || self.awaits_room(now);
+        // A peer that holds no replica has no name. Room is awaited while the disk is full.
+        let takes_no_writes = self.store.name().is_empty()
+            || self.is_stopping
+            || self.room.is_awaited(now, &self.disk);
         if takes_no_writes || self.store.covers(theirs) {
             return false;
         }
@@ -205,7 +199,7 @@ impl Replication {
         // These reasons, and a long queue for the disk, pass. So the neighbours are invited to
         // repeat their offers after a short delay.
         if is_left_to_pushes || is_left_to_tree || self.disk.is_far_behind() {
-            self.invite_offers(now);
+            self.timers.invite_offers(now);
             return false;
         }
         true
@@ -277,7 +271,7 @@ impl Replication {
         }
 
         if silent > 0 || sources.active().is_empty() {
-            self.invite_offers(now);
+            self.timers.invite_offers(now);
         }
         if let Some(end) = sources.next_end() {
             self.timers.set(ReplicaTimer::SourceSilent, end);

@@ -9,10 +9,11 @@ use std::sync::Arc;
 
 use super::backlog::Waiting;
 use super::clients::MAX_CHANGES;
+use super::shortage::Attempt;
 use super::{
     Breach, Conn, DeferredAction, FRAME, Inspection, Limit, OpenPaths, PeerTurn, ReplicaMessage,
-    ReplicaTimer, Replication, STEP_PAUSE, Severity, Snapshot, StoreSync, Time, VersionVector,
-    Write, WriteError, backlog,
+    ReplicaTimer, Replication, STEP_PAUSE, Severity, Snapshot, StoreSync, Time, Write, WriteError,
+    backlog,
 };
 use crate::proto::base::cow_map::Cursor;
 use crate::proto::base::sorted::SortedSet;
@@ -54,12 +55,7 @@ impl Jobs {
 #[derive(Debug)]
 struct Merging {
     merge: Merge,
-    /// The context of the snapshot.
-    context: VersionVector,
-    /// The bytes of its versions.
-    bytes: usize,
-    /// The room on the disk before the first piece.
-    room: u64,
+    attempt: Attempt,
     /// The batch with the last piece on its way to the disk. None before the first one.
     last_piece_batch: Option<u64>,
     /// The changes so far, for a disk that takes no pieces.
@@ -171,23 +167,23 @@ impl Replication {
         mut entries: VecDeque<SharedEntry>,
         paths: &OpenPaths,
     ) -> Result<(), Breach> {
-        let context = snapshot.context.clone();
-        let bytes = entries.iter().map(|(key, versions)| size_of(key, versions)).sum();
+        let attempt = Attempt {
+            context: snapshot.context.clone(),
+            bytes: entries.iter().map(|(key, versions)| size_of(key, versions) as u64).sum(),
+            room: self.disk.room_for_replicas(),
+        };
 
         // On failure the entries are left. Freeing them at once could block this turn.
         let merge = Merge::begin(&self.store, snapshot, &mut entries);
         self.transfers.garbage.add_entries(entries);
         let merge = match merge {
             Ok(merge) => merge,
-            Err(error) => return refuse(turn, context.len(), &error),
+            Err(error) => return refuse(turn, attempt.context.len(), &error),
         };
 
-        // If the disk fills up, `context`, `bytes` and `room` show what the next attempt needs.
         self.jobs.merging = Some(Merging {
             merge,
-            context,
-            bytes,
-            room: self.disk.room_for_replicas(),
+            attempt,
             last_piece_batch: None,
             changes: Vec::new(),
             changed: VecDeque::new(),
@@ -219,7 +215,7 @@ impl Replication {
         let is_complete = match merging.merge.step(&mut keys) {
             Ok(is_complete) => is_complete,
             Err(error) => {
-                let refused = refuse(turn, merging.context.len(), &error);
+                let refused = refuse(turn, merging.attempt.context.len(), &error);
                 self.abandon_merge(turn, merging);
                 return refused;
             }
@@ -231,8 +227,7 @@ impl Replication {
         let added: usize =
             changes.iter().filter(|change| stores_versions(change)).map(StoreChange::size).sum();
         if added > 0 && !self.disk.has_room_for_replica(added) {
-            let wanted = merging.context.clone();
-            self.note_failed_snapshot(turn, wanted, merging.bytes as u64, merging.room);
+            self.room.note_failed_snapshot(turn, &mut self.timers, &merging.attempt);
             self.abandon_merge(turn, merging);
             return Ok(());
         }

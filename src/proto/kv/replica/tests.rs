@@ -118,7 +118,8 @@ fn a_replica_without_room_fetches_a_store_that_has_shrunk_while_it_fetched_a_lar
     let lacks_room = |stage: &mut TestReplica| {
         let turn = &mut PeerTurn { now: NOW, ahead: 0, effects: &mut stage.effects };
         stage.replica.end_fetch(NOW);
-        stage.replica.note_failed_snapshot(turn, wanted.clone(), 8 << 20, 5 << 20);
+        let attempt = shortage::Attempt { context: wanted.clone(), bytes: 8 << 20, room: 5 << 20 };
+        stage.replica.room.note_failed_snapshot(turn, &mut stage.replica.timers, &attempt);
     };
     let fetches_after = |stage: &mut TestReplica, bytes| {
         let turn = &mut PeerTurn { now: NOW, ahead: 0, effects: &mut stage.effects };
@@ -126,7 +127,8 @@ fn a_replica_without_room_fetches_a_store_that_has_shrunk_while_it_fetched_a_lar
         stage.sent(|message| matches!(message, Message::StoreSync(StoreSync::SnapshotAsk { .. })))
     };
     let turn = &mut PeerTurn { now: NOW, ahead: 0, effects: &mut stage.effects };
-    stage.replica.note_shortage(turn, wanted.clone(), 6 << 20, 3 << 20);
+    let timers = &mut stage.replica.timers;
+    stage.replica.room.note_shortage(turn, timers, wanted.clone(), 6 << 20, 3 << 20);
     assert_eq!(fetches_after(&mut stage, 8 << 20), 1);
     assert_eq!(fetches_after(&mut stage, 1 << 10), 1, "the first fetch still runs");
     lacks_room(&mut stage);
@@ -140,10 +142,11 @@ fn a_snapshot_that_seemed_to_fit_and_has_failed_waits_for_more_room() {
     let mut stage = TestReplica::new();
     let wanted: VersionVector = [("127.0.0.1:2@7".into(), 9)].into_iter().collect();
     let turn = &mut PeerTurn { now: NOW, ahead: 0, effects: &mut stage.effects };
-    stage.replica.note_failed_snapshot(turn, wanted, 7 << 20, 8 << 20);
+    let attempt = shortage::Attempt { context: wanted, bytes: 7 << 20, room: 8 << 20 };
+    stage.replica.room.note_failed_snapshot(turn, &mut stage.replica.timers, &attempt);
     for (room, waits) in [(8 << 20, true), (9 << 20, true), (10 << 20, false)] {
         stage.replica.disk.set_room(DiskRoom::new(0, room, 0));
-        assert_eq!(stage.replica.awaits_room(NOW), waits, "{room}");
+        assert_eq!(stage.replica.room.is_awaited(NOW, &stage.replica.disk), waits, "{room}");
     }
 }
 

@@ -229,10 +229,10 @@ fn a_full_disk_refuses_values_and_snapshots_but_not_deletes() {
         assert!(!full.transfers.is_fetching_any() && !full.jobs.is_merging(), "it fetches in vain");
         mesh.now.since(began) > Duration::from_secs(10)
     });
-    assert!(mesh.replicas[1].lacks_room(mesh.now) && mesh.replicas[1].store.keys().len() == 0);
+    assert!(mesh.replicas[1].room.is_lacking(mesh.now) && mesh.replicas[1].store.keys().len() == 0);
     mesh.replicas[1].disk.set_room(DiskRoom::UNLIMITED);
     mesh.run_until(|mesh| mesh.replicas[1].store.keys().len() == KEYS);
-    mesh.run_until(|mesh| !mesh.replicas[1].lacks_room(mesh.now));
+    mesh.run_until(|mesh| !mesh.replicas[1].room.is_lacking(mesh.now));
 }
 
 #[test]
