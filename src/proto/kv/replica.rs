@@ -57,6 +57,8 @@ mod continuity;
 mod expiry;
 mod feeds;
 mod fetching;
+mod key_lists;
+mod merging;
 mod pasts;
 mod progress;
 mod receiving;
@@ -170,7 +172,9 @@ pub struct Replication {
     transfers: SnapshotTransfers,
     counters: StoreCounters,
     expiries: expiry::Expiries,
-    jobs: steps::Jobs,
+    /// The snapshot that is being merged.
+    merging: Option<merging::Merging>,
+    key_lists: key_lists::KeyLists,
     backlog: backlog::Backlog,
     feeds: feeds::Feeds,
     declined: SortedMap<Conn, sources::Declined>,
@@ -215,7 +219,8 @@ impl Replication {
             transfers: SnapshotTransfers::default(),
             counters: StoreCounters::default(),
             expiries: expiry::Expiries::default(),
-            jobs: steps::Jobs::default(),
+            merging: None,
+            key_lists: key_lists::KeyLists::default(),
             backlog: backlog::Backlog::default(),
             feeds: feeds::Feeds::default(),
             declined: SortedMap::new(),
@@ -324,7 +329,9 @@ impl Replication {
 
         // A snapshot's merge works on a copy of the store, which needs these writes too. They may
         // also have values that expire.
-        self.note_for_merge(applied);
+        if let Some(merging) = &mut self.merging {
+            merging.note(applied);
+        }
         self.schedule_expiry_of(applied);
 
         // The version vector may have grown long. An *anchor* is a write that names the whole

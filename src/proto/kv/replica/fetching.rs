@@ -24,7 +24,7 @@ impl Replication {
     /// offers are ignored, because a snapshot can remove versions.
     pub(super) fn on_snapshot_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
         let is_solicited = self.neighbours.accepts_offer(turn.now, conn);
-        if is_solicited && !self.jobs.is_merging() && !self.room.is_awaited(turn.now, &self.disk) {
+        if is_solicited && self.merging.is_none() && !self.room.is_awaited(turn.now, &self.disk) {
             self.fetch_snapshot(turn, conn);
         }
     }
@@ -154,7 +154,7 @@ impl Replication {
         bytes: u64,
         writes: VersionVector,
     ) {
-        let has_snapshot_under_way = self.jobs.is_merging() || self.transfers.is_fetching_any();
+        let has_snapshot_under_way = self.merging.is_some() || self.transfers.is_fetching_any();
         if has_snapshot_under_way || self.store.covers(&writes) {
             return;
         }

@@ -175,7 +175,7 @@ impl Replication {
             return false;
         }
         // A snapshot that arrives fast enough, or is being merged, is finished first.
-        if self.transfers.is_fetching_well(now, conn) || self.jobs.is_merging() {
+        if self.transfers.is_fetching_well(now, conn) || self.merging.is_some() {
             return false;
         }
 
@@ -284,7 +284,7 @@ impl Replication {
     pub(crate) fn is_fetching(&self, sources: &Sources, writes: &VersionVector) -> bool {
         let mut sending = sources.active().values().filter(|source| source.since < source.progress);
         self.transfers.is_fetching_any()
-            || self.jobs.is_merging()
+            || self.merging.is_some()
             || sending.any(|source| self.store.lacks_common(writes, &source.offered))
     }
 

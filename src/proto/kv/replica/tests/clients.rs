@@ -165,7 +165,7 @@ fn a_large_change_reports_its_last_keys_and_the_number_missed() {
             }
         }
         stage.persisted();
-        while stage.replica.jobs.is_merging() {
+        while stage.replica.merging.is_some() {
             stage.pass(STEP_PAUSE);
             stage.persisted();
         }

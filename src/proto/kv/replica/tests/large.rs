@@ -138,9 +138,9 @@ fn a_snapshot_is_merged_in_steps_beside_writes_and_shown_as_a_whole() {
     let mut mesh = Mesh::of(vec![filled("127.0.0.1:0@7"), StoreState::new("".into())]);
     mesh.now = NOW + TTL / 2;
     mesh.turn(1, |it, turn, _, _| it.begin_sync(turn, 0));
-    mesh.run_until(|mesh| mesh.replicas[1].jobs.is_merging());
+    mesh.run_until(|mesh| mesh.replicas[1].merging.is_some());
     let mut written = 0;
-    while mesh.replicas[1].jobs.is_merging() {
+    while mesh.replicas[1].merging.is_some() {
         assert_eq!(mesh.replicas[1].store.keys().len(), written, "only its own keys");
         mesh.request(1, Request::put(format!("k{written}"), value(json!("beside"))));
         written += 1;
@@ -226,7 +226,7 @@ fn a_full_disk_refuses_values_and_snapshots_but_not_deletes() {
     let began = mesh.now;
     mesh.run_until(|mesh| {
         let full = &mesh.replicas[1];
-        assert!(!full.transfers.is_fetching_any() && !full.jobs.is_merging(), "it fetches in vain");
+        assert!(!full.transfers.is_fetching_any() && full.merging.is_none(), "it fetches in vain");
         mesh.now.since(began) > Duration::from_secs(10)
     });
     assert!(mesh.replicas[1].room.is_lacking(mesh.now) && mesh.replicas[1].store.keys().len() == 0);

@@ -1,0 +1,136 @@
+//! The merge of a fetched snapshot, in steps, and its way to the disk.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::clients::MAX_CHANGES;
+use super::shortage::Attempt;
+use super::{DurableQueue, PeerTurn, SortedSet, StoreChange, StoreState, Write, WriteError};
+use crate::proto::kv::merge::Merge;
+use crate::proto::kv::table::Garbage;
+
+/// A snapshot that is being merged. Its changes go to the disk in *pieces*, one for each step,
+/// which take effect together with the last batch.
+#[derive(Debug)]
+pub(super) struct Merging {
+    merge: Merge,
+    pub attempt: Attempt,
+    /// The batch with the last piece on its way to the disk. None before the first one.
+    last_piece_batch: Option<u64>,
+    /// The changes so far, for a disk that takes no pieces.
+    changes: Vec<StoreChange>,
+    /// The last changed keys, for the program that follows the store.
+    changed: VecDeque<Arc<str>>,
+    /// Number of earlier changed keys.
+    missed: u64,
+}
+
+/// The state of a merge after a step.
+pub(super) enum Stepped {
+    Unfinished,
+    Complete,
+    /// The disk has no room for the changes of this step.
+    NoRoom,
+    Invalid(WriteError),
+}
+
+impl Merging {
+    pub fn new(merge: Merge, attempt: Attempt) -> Self {
+        Self {
+            merge,
+            attempt,
+            last_piece_batch: None,
+            changes: Vec::new(),
+            changed: VecDeque::new(),
+            missed: 0,
+        }
+    }
+
+    /// Notes writes that the store has just applied, because the merge has to repeat them.
+    pub fn note(&mut self, applied: &[Arc<Write>]) {
+        self.merge.note(applied);
+    }
+
+    /// Whether the next step may follow. It waits until the last piece is on disk.
+    pub fn is_due(&self, disk: &DurableQueue) -> bool {
+        disk.is_durable(self.last_piece_batch.unwrap_or(0))
+    }
+
+    /// Does one step. Its changes go to the disk as a *piece*: a batch that takes effect only with
+    /// the final one. One batch with all changes would make every later request wait for it.
+    pub fn step(&mut self, turn: &mut PeerTurn<'_>, disk: &mut DurableQueue) -> Stepped {
+        let mut keys = Vec::new();
+        let is_complete = match self.merge.step(&mut keys) {
+            Ok(is_complete) => is_complete,
+            Err(error) => return Stepped::Invalid(error),
+        };
+
+        // The disk gets the versions that the changed keys have in the result so far. Deleted keys
+        // need no room.
+        let store = |key: &Arc<str>| StoreChange::Versions(key.clone(), self.merge.get(key).into());
+        let changes: Vec<StoreChange> = keys.iter().map(store).collect();
+        let added: usize =
+            changes.iter().filter(|change| stores_versions(change)).map(StoreChange::size).sum();
+        if added > 0 && !disk.has_room_for_replica(added) {
+            return Stepped::NoRoom;
+        }
+        self.note_changed(keys);
+
+        // Only this crate's own hosts understand pieces, and only they report the disk's room. For
+        // any other disk, and in the last step, the changes are kept for the final batch.
+        let takes_pieces = disk.room().is_some();
+        if is_complete || changes.is_empty() || !takes_pieces {
+            self.changes.extend(changes);
+        } else {
+            let piece = [StoreChange::piece_mark()].into_iter().chain(changes).collect();
+            disk.persist(turn, piece);
+            self.last_piece_batch = Some(disk.last_batch());
+        }
+
+        if is_complete { Stepped::Complete } else { Stepped::Unfinished }
+    }
+
+    /// Gives up the merge. The store stays as it was.
+    pub fn abandon(self, turn: &mut PeerTurn<'_>, disk: &mut DurableQueue, garbage: &mut Garbage) {
+        // A batch with nothing but the mark makes the disk discard the pieces so far.
+        if self.last_piece_batch.is_some() {
+            disk.persist(turn, vec![StoreChange::piece_mark()]);
+        }
+        self.merge.abandon(garbage);
+    }
+
+    /// Puts the result of the complete merge in place of the store, and persists it. Returns the
+    /// last changed keys, and the number of the others.
+    pub fn finish(
+        self,
+        turn: &mut PeerTurn<'_>,
+        store: &mut StoreState,
+        disk: &mut DurableQueue,
+        garbage: &mut Garbage,
+    ) -> (SortedSet<Arc<str>>, u64) {
+        let seals = self.merge.finish(store, garbage);
+
+        // Earlier steps may have written their changes to the disk provisionally. They take effect
+        // with the new context, which ends this batch. So a crash leaves all of the merge or none.
+        let mut changes: Vec<StoreChange> = seals.into_iter().map(StoreChange::Write).collect();
+        changes.extend(self.changes);
+        changes.push(StoreChange::Seen(store.context().clone(), store.lamport()));
+        disk.persist(turn, changes);
+
+        (self.changed.into_iter().collect(), self.missed)
+    }
+
+    /// Remembers changed keys for the program that follows the store. All but the last
+    /// `MAX_CHANGES` are only counted.
+    fn note_changed(&mut self, keys: Vec<Arc<str>>) {
+        self.changed.extend(keys);
+        let excess = self.changed.len().saturating_sub(MAX_CHANGES);
+        self.changed.drain(..excess);
+        self.missed += excess as u64;
+    }
+}
+
+/// Whether a change gives a key at least one version, and so needs room on the disk.
+fn stores_versions(change: &StoreChange) -> bool {
+    matches!(change, StoreChange::Versions(_, versions) if !versions.is_empty())
+}
