@@ -176,7 +176,7 @@ pub struct Replication {
     merging: Option<merging::Merging>,
     key_lists: key_lists::KeyLists,
     backlog: backlog::Backlog,
-    feeds: feeds::Feeds,
+    pub(crate) feeds: feeds::Feeds,
     declined: SortedMap<Conn, sources::Declined>,
     pub(crate) room: shortage::Room,
     announcements: progress::Announcements,
@@ -306,7 +306,7 @@ impl Replication {
         paths: &OpenPaths,
     ) {
         while let Some(writes) = self.disk.persisted(turn, batch) {
-            self.push(turn, uplink, None, writes, paths);
+            self.feeds.push(turn, &mut self.disk, uplink, None, writes, paths);
         }
     }
 
@@ -511,6 +511,41 @@ impl Replication {
 
         // Any of these may have begun a long job, or left one unfinished.
         self.schedule_step(turn.now);
+    }
+
+    /// Handles a message of the exchange by which replicas fetch writes. One side sends `Offer`,
+    /// and the other answers `Accept` or `Decline`, each with its context. After `Accept` come the
+    /// writes, and `End`. This replica may be either side. Returns a breach if a context is
+    /// invalid.
+    fn on_exchange(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
+        conn: Conn,
+        step: &Exchange,
+    ) -> Result<(), Breach> {
+        if !step.context().is_none_or(VersionVector::is_sane) {
+            return Err(Breach);
+        }
+
+        match step {
+            Exchange::Offer(theirs) => {
+                self.feeds.link_up(conn);
+                self.answer_offer(turn, &mut flow.sources, conn, theirs);
+            }
+            Exchange::End => self.end_offer(turn.now, &mut flow.sources, conn),
+            Exchange::Accept(theirs) => self.serve_offer(turn, &flow.uplink, conn, theirs),
+            Exchange::Decline(theirs) => {
+                self.feeds.on_declined(turn.now, conn, self.store.is_covered_by(theirs))
+            }
+            // The neighbour has declined the snapshot that this replica has requested.
+            Exchange::NoSnapshot(round) => {
+                if self.transfers.is_fetching(conn, *round) {
+                    self.end_fetch(turn.now);
+                }
+            }
+        }
+        Ok(())
     }
 }
 

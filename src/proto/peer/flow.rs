@@ -51,7 +51,7 @@ impl PeerMachine {
         // much is under way on it, or while its neighbour lacks earlier writes.
         let is_eager = self.gossip.flow(conn).is_some_and(|flow| flow.pushes || flow.parent);
         let is_backed_up = self.flow.uplink.mode(now, conn) == Mode::BackedUp;
-        let is_catching_up = is_eager && writes > 0 && self.replica.needs_offers(conn);
+        let is_catching_up = is_eager && writes > 0 && self.replica.feeds.needs_offers(conn);
         let mode = if is_backed_up || is_catching_up {
             "offered"
         } else if is_eager {
@@ -114,7 +114,7 @@ impl PeerMachine {
                 // A quicker answer to this ping corrects the value.
                 ping(&mut self.cx, vec![conn]);
             }
-            Signal::Stream(false) => self.replica.end_stream(conn),
+            Signal::Stream(false) => self.replica.feeds.end_stream(conn),
             _ => {}
         }
 
@@ -352,14 +352,15 @@ impl PeerMachine {
         // The others are first *offered*, and sent if the neighbour accepts. The uplink chooses the
         // link for each offer, and alternates between messages and writes.
         loop {
-            let owing =
-                gossip.links.candidates(&gossip.list, &flow.uplink).chain(replica.owing_links());
+            let owing_messages = gossip.links.candidates(&gossip.list, &flow.uplink);
+            let owing = owing_messages.chain(replica.feeds.owing_links());
             match flow.next_offer(turn.now, owing) {
                 NextOffer::Now { lane: Traffic::Messages, conn, .. } => {
                     gossip.make_offer(turn, &mut flow.uplink, conn)
                 }
                 NextOffer::Now { lane: Traffic::Writes, conn, room } => {
-                    replica.make_offer(turn, &mut flow.uplink, conn, room)
+                    let context = replica.disk.deliverable(replica.store().context());
+                    replica.feeds.make_offer(turn, &mut flow.uplink, conn, room, context)
                 }
                 NextOffer::Wait(at) => return at,
             }

@@ -60,4 +60,13 @@ impl Replication {
         let message = StoreSync::Context { context, answer };
         self.disk.send_when_durable(turn, conn, message);
     }
+
+    /// Notes that a neighbour understands offers. It gets this replica's context, unless it has it.
+    pub(crate) fn offer_to(&mut self, turn: &mut PeerTurn<'_>, sources: &mut Sources, conn: Conn) {
+        self.feeds.link_up(conn);
+        sources.link_up(conn);
+        if !self.neighbours.was_ever_asked(conn) {
+            self.begin_sync(turn, conn);
+        }
+    }
 }

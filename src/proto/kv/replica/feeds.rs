@@ -2,7 +2,7 @@
 //!
 //! Small writes are pushed along the tree, to neighbours that have all earlier ones. Everything
 //! else is offered when the uplink has room. A neighbour that accepts the offer (`sources`) gets a
-//! frame of the writes beyond its context (docs/design/slow-links.md).
+//! frame of the writes beyond its context from `repairs` (docs/design/slow-links.md).
 //!
 //! A link that carries a stream gets all writes in order, without offers (`gossip::crossing`).
 //!
@@ -15,17 +15,14 @@ use std::time::Duration;
 
 use super::repairs::Repaired;
 use super::{
-    ANNOUNCE_DELAY, Conn, FRAME, OpenPaths, PeerTurn, Replication, StoreSync, Time, VersionVector,
-    Write, expiry,
+    ANNOUNCE_DELAY, Conn, DurableQueue, FRAME, OpenPaths, PeerTurn, StoreSync, Time, VersionVector,
+    Write,
 };
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::flow::outflow::Traffic;
 use crate::proto::flow::scheduler::Candidate;
-use crate::proto::flow::sources::Sources;
 use crate::proto::flow::uplink::Uplink;
-use crate::proto::flow::{Flow, LARGE, STREAM_BYTES};
-use crate::proto::kv::durability::DeferredAction;
-use crate::proto::message::Breach;
+use crate::proto::flow::{LARGE, STREAM_BYTES};
 use crate::proto::message::signal::Exchange;
 
 /// Pause before the next offer to a neighbour that has declined one.
@@ -97,7 +94,7 @@ impl Feed {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Feeds {
+pub(crate) struct Feeds {
     links: SortedMap<Conn, Feed>,
     /// The links that need an offer.
     owing: SortedSet<Conn>,
@@ -106,8 +103,19 @@ pub(super) struct Feeds {
 }
 
 impl Feeds {
+    /// Notes that a neighbour understands offers.
+    pub(super) fn link_up(&mut self, conn: Conn) {
+        self.links.entry(conn).or_default();
+    }
+
+    pub(super) fn link_down(&mut self, conn: Conn) {
+        self.links.remove(&conn);
+        self.owing.remove(&conn);
+        self.streams.remove(&conn);
+    }
+
     /// Notes that a link needs an offer of writes. Returns false if the neighbour knows no offers.
-    pub fn owe(&mut self, conn: Conn) -> bool {
+    pub(super) fn owe(&mut self, conn: Conn) -> bool {
         let knows_offers = self.links.contains_key(&conn);
         if knows_offers {
             self.owing.insert(conn);
@@ -115,29 +123,43 @@ impl Feeds {
         knows_offers
     }
 
-    /// Drops the writes that wait for streams. Their neighbours get offers instead.
-    pub fn drop_queues(&mut self) {
-        for (conn, feed) in self.links.iter_mut() {
-            let had_queue = feed.drop_queue();
-            if had_queue {
-                self.owing.insert(*conn);
-            }
+    /// Whether a neighbour lacks earlier writes, so that no new one is pushed to it.
+    pub fn needs_offers(&self, conn: Conn) -> bool {
+        self.links.get(&conn).is_some_and(|feed| feed.is_behind)
+    }
+
+    /// Handles the end of a neighbour's stream. The writes that were waiting for it are offered
+    /// instead.
+    pub fn end_stream(&mut self, conn: Conn) {
+        let had_queue = self.links.get_mut(&conn).is_some_and(Feed::drop_queue);
+        if had_queue {
+            self.owing.insert(conn);
         }
     }
 
-    /// Decides how each neighbour gets new writes, except the one that they came `from`. Neighbours
-    /// whose software is too old for offers are not in `links`, and only get the caller's pushes.
+    /// Drops the writes that wait for streams. Their neighbours get offers instead.
+    pub(super) fn drop_queues(&mut self) {
+        for conn in std::mem::take(&mut self.streams) {
+            self.end_stream(conn);
+        }
+    }
+
+    /// Passes on writes that are on the disk of their writer: as a push, in a stream, or by a later
+    /// offer. `from` is the link over which they have arrived, and does not get them. Neighbours
+    /// whose software is too old for offers are not in `links`, and only get pushes.
     ///
     /// - A distant neighbour may want a *stream*: all writes in order. They are queued for it here.
-    /// - A neighbour on the broadcast tree gets a push from the caller, unless it `is_behind`.
+    /// - A neighbour on the broadcast tree gets a push, unless it `is_behind`.
     /// - A neighbour in `owing` later gets an offer, which it may accept or decline.
     /// - Any other neighbour gets nothing now. Small writes reach it over its own links of the
     ///   tree.
-    fn route(
+    pub(super) fn push(
         &mut self,
+        turn: &mut PeerTurn<'_>,
+        disk: &mut DurableQueue,
         uplink: &Uplink,
         from: Option<Conn>,
-        writes: &[Arc<Write>],
+        writes: Vec<Arc<Write>>,
         paths: &OpenPaths,
     ) {
         let is_large = writes.iter().map(|write| write.size()).sum::<usize>() >= LARGE;
@@ -146,7 +168,7 @@ impl Feeds {
             // offer below.
             let is_stream = uplink.is_stream(*conn);
             if is_stream && !feed.is_behind {
-                feed.stream.extend(writes);
+                feed.stream.extend(&writes);
                 self.streams.insert(*conn);
                 if feed.stream.bytes <= MAX_STREAM_QUEUE {
                     continue;
@@ -166,6 +188,14 @@ impl Feeds {
                 self.owing.insert(*conn);
             }
         }
+
+        let eager = paths.eager.iter().copied().filter(|conn| Some(*conn) != from);
+        let onward: Vec<Conn> = eager.filter(|conn| self.takes_push(uplink, *conn)).collect();
+        if !onward.is_empty() {
+            for message in StoreSync::of(writes) {
+                disk.send(turn, onward.clone(), message);
+            }
+        }
     }
 
     /// Whether new writes may be pushed over an eager link. A neighbour that knows no offers gets
@@ -174,152 +204,63 @@ impl Feeds {
         self.links.get(&conn).is_none_or(|feed| !feed.is_behind && !uplink.is_stream(conn))
     }
 
-    pub fn link_down(&mut self, conn: Conn) {
-        self.links.remove(&conn);
-        self.owing.remove(&conn);
-        self.streams.remove(&conn);
-    }
-}
-
-impl Replication {
-    /// Notes that a neighbour understands offers. It gets this replica's context, unless it has it.
-    pub(crate) fn offer_to(&mut self, turn: &mut PeerTurn<'_>, sources: &mut Sources, conn: Conn) {
-        self.feeds.links.entry(conn).or_default();
-        sources.link_up(conn);
-        if !self.neighbours.was_ever_asked(conn) {
-            self.begin_sync(turn, conn);
-        }
-    }
-
-    /// Whether a neighbour lacks earlier writes, so that no new one is pushed to it.
-    pub(crate) fn needs_offers(&self, conn: Conn) -> bool {
-        self.feeds.links.get(&conn).is_some_and(|feed| feed.is_behind)
-    }
-
-    /// Handles the end of a neighbour's stream. The writes that were waiting for it are offered
-    /// instead.
-    pub(crate) fn end_stream(&mut self, conn: Conn) {
-        let had_queue = self.feeds.links.get_mut(&conn).is_some_and(Feed::drop_queue);
-        if had_queue {
-            self.feeds.owing.insert(conn);
-        }
-    }
-
-    /// Passes on writes that are on the disk of their writer: as a push, in a stream, or by a later
-    /// offer. `from` is the link over which they have arrived.
-    pub(super) fn push(
+    /// Sends the queued writes of streams, as far as their links have room.
+    pub(super) fn feed_streams(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        uplink: &Uplink,
-        from: Option<Conn>,
-        writes: Vec<Arc<Write>>,
-        paths: &OpenPaths,
+        disk: &mut DurableQueue,
+        uplink: &mut Uplink,
     ) {
-        self.feeds.route(uplink, from, &writes, paths);
-
-        let eager = paths.eager.iter().copied().filter(|conn| Some(*conn) != from);
-        let onward: Vec<Conn> = eager.filter(|conn| self.feeds.takes_push(uplink, *conn)).collect();
-        if !onward.is_empty() {
-            for message in StoreSync::of(writes) {
-                self.disk.send(turn, onward.clone(), message);
-            }
-        }
-    }
-
-    /// Sends data over distant links ahead of requests, as far as they have room, so that they do
-    /// not idle for a round trip after each part. The data is the queued writes of *streams* (links
-    /// that get all writes in order), and the parts of snapshots.
-    pub(crate) fn feed_streams(&mut self, turn: &mut PeerTurn<'_>, uplink: &mut Uplink) {
         // Queued writes leave only once they are on disk. `end_part` counts each part against the
         // link's room. `streams` keeps the links that still have writes queued.
-        let Feeds { links, streams, .. } = &mut self.feeds;
-        streams.retain(|conn| {
-            let Some(queue) = links.get_mut(conn).map(|feed| &mut feed.stream) else {
+        self.streams.retain(|conn| {
+            let Some(queue) = self.links.get_mut(conn).map(|feed| &mut feed.stream) else {
                 return false;
             };
             while !queue.writes.is_empty()
-                && self.disk.is_durable(queue.batch)
+                && disk.is_durable(queue.batch)
                 && uplink.can_stream(*conn)
             {
                 for message in StoreSync::of(queue.take_part()) {
-                    self.disk.send(turn, vec![*conn], message);
+                    disk.send(turn, vec![*conn], message);
                 }
-                uplink.end_part(turn, &mut self.disk.sent);
+                uplink.end_part(turn, &mut disk.sent);
             }
             !queue.writes.is_empty()
         });
-
-        // The next part of a snapshot is begun without a request, unless a message for that link
-        // still waits for the disk.
-        let has_room = |conn| uplink.has_room_for(conn, FRAME) && !self.disk.has_messages_for(conn);
-        if self.transfers.request_ahead(has_room) {
-            self.schedule_step(turn.now);
-        }
     }
 
     /// The links that need an offer.
-    pub(crate) fn owing_links(&self) -> impl Iterator<Item = Candidate> {
-        self.feeds.owing.iter().filter_map(|conn| {
+    pub fn owing_links(&self) -> impl Iterator<Item = Candidate> {
+        self.owing.iter().filter_map(|conn| {
             // The answer to an offer would request the writes of the stream again.
-            let feed = self.feeds.links.get(conn).filter(|feed| !feed.has_queue())?;
+            let feed = self.links.get(conn).filter(|feed| !feed.has_queue())?;
             Some(Candidate { lane: Traffic::Writes, conn: *conn, not_before: feed.next_offer })
         })
     }
 
-    /// Makes an offer over a link, which has room for `cwnd` bytes because of its length.
-    pub(crate) fn make_offer(
+    /// Offers the writes in `context` over a link, which has room for `cwnd` bytes because of its
+    /// length.
+    pub fn make_offer(
         &mut self,
         turn: &mut PeerTurn<'_>,
         uplink: &mut Uplink,
         conn: Conn,
         cwnd: usize,
+        context: VersionVector,
     ) {
-        self.feeds.owing.remove(&conn);
-        self.feeds.links.entry(conn).or_default().offered = Some(cwnd);
+        self.owing.remove(&conn);
+        self.links.entry(conn).or_default().offered = Some(cwnd);
         uplink.begin_offer(turn, Traffic::Writes, conn, FRAME, false);
-        turn.send(conn, Exchange::Offer(self.disk.deliverable(self.store.context())));
+        turn.send(conn, Exchange::Offer(context));
     }
 
-    /// Handles a message of the exchange by which replicas fetch writes. One side sends `Offer`,
-    /// and the other answers `Accept` or `Decline`, each with its context. After `Accept` come the
-    /// writes, and `End`. This replica may be either side. Returns a breach if a context is
-    /// invalid.
-    pub(super) fn on_exchange(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        flow: &mut Flow,
-        conn: Conn,
-        step: &Exchange,
-    ) -> Result<(), Breach> {
-        if !step.context().is_none_or(VersionVector::is_sane) {
-            return Err(Breach);
-        }
-
-        match step {
-            Exchange::Offer(theirs) => {
-                // An entry in `links` records that the neighbour's release understands offers.
-                self.feeds.links.entry(conn).or_default();
-                self.answer_offer(turn, &mut flow.sources, conn, theirs);
-            }
-            Exchange::End => self.end_offer(turn.now, &mut flow.sources, conn),
-            Exchange::Accept(theirs) => self.serve_offer(turn, &flow.uplink, conn, theirs),
-            Exchange::Decline(theirs) => self.on_declined(turn.now, conn, theirs),
-            // The neighbour has declined the snapshot that this replica has requested.
-            Exchange::NoSnapshot(round) => {
-                if self.transfers.is_fetching(conn, *round) {
-                    self.end_fetch(turn.now);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Handles the refusal of an offer by a neighbour with the context `theirs`.
-    fn on_declined(&mut self, now: Time, conn: Conn, theirs: &VersionVector) {
-        let Some(feed) = self.feeds.links.get_mut(&conn) else { return };
+    /// Handles the refusal of an offer by a neighbour that `has_all` writes, or lacks some.
+    pub(super) fn on_declined(&mut self, now: Time, conn: Conn, has_all: bool) {
+        let Some(feed) = self.links.get_mut(&conn) else { return };
 
         // A neighbour that has all writes can apply pushes again.
-        if self.store.is_covered_by(theirs) {
+        if has_all {
             feed.is_behind = false;
         }
 
@@ -332,82 +273,45 @@ impl Replication {
     /// which is not delayed as fruitless.
     pub(super) fn decline_snapshot(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, round: u64) {
         turn.send(conn, Exchange::NoSnapshot(round));
-        if let Some(feed) = self.feeds.links.get_mut(&conn) {
+        if let Some(feed) = self.links.get_mut(&conn) {
             feed.accepted_with = None;
             feed.next_offer = turn.now + ANNOUNCE_DELAY;
         }
-        self.timers.invite_offers(turn.now);
     }
 
-    /// Sends missing writes to a neighbour that has accepted this replica's offer of them with its
-    /// context `theirs`. Then signals the end, so that the neighbour may accept other offers.
-    fn serve_offer(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        uplink: &Uplink,
-        conn: Conn,
-        theirs: &VersionVector,
-    ) {
-        // Taking `offered` lets each offer be served once. `cwnd` is the bytes that a distant link
-        // needs in flight beyond one frame.
-        let Some(feed) = self.feeds.links.get_mut(&conn) else { return };
-        let Some(cwnd) = feed.offered.take() else { return };
+    /// Takes the open offer of a link, so that each offer is served once. Returns the bytes that a
+    /// distant link needs in flight beyond one frame.
+    pub(super) fn take_offer(&mut self, conn: Conn) -> Option<usize> {
+        self.links.get_mut(&conn)?.offered.take()
+    }
 
-        // Only a whole frame is applied, and all else on the link waits behind it. So it is fitted
-        // to the link's rate, which may have become known while the offer waited behind payloads.
-        // If this peer's own connection is slow, its slow links carry writes one at a time. There
-        // is no frame if such a transfer has begun since the offer. The neighbour then gets a new
-        // offer later.
-        let Some(frame) = uplink.frame_bytes(turn.now, conn).map(|bytes| FRAME.min(bytes)) else {
-            self.feeds.owing.insert(conn);
-            return self.disk.when_durable(turn, DeferredAction::EndOffer(conn));
-        };
-
-        // The last offer was fruitless if the neighbour has no more writes than it had then. Its
-        // disk may be full.
+    /// Notes that a neighbour has accepted an offer with its context `theirs`. Returns whether the
+    /// last offer was fruitless: the neighbour has no more writes than it had then. Its disk may be
+    /// full, so the next offer waits.
+    pub(super) fn note_accepted(&mut self, now: Time, conn: Conn, theirs: &VersionVector) -> bool {
+        let feed = self.links.entry(conn).or_default();
         let is_fruitless = feed.accepted_with == Some(theirs.total());
         feed.accepted_with = Some(theirs.total());
-
-        // A neighbour that keeps nothing gets only one frame. If a neighbour wants a stream (all
-        // writes in order, without offers), `queue_lacking` queues them all and returns true. That
-        // queue waits for this replica's disk, so it is not used while the disk is stalled.
-        let repaired = if is_fruitless {
-            self.send_lacking(turn, conn, theirs, None, frame)
-        } else if uplink.is_stream(conn)
-            && !self.disk.is_stalled()
-            && self.queue_lacking(turn.now, conn, theirs)
-        {
-            Repaired::All
-        } else {
-            self.send_lacking(turn, conn, theirs, None, frame + cwnd)
-        };
-
-        // Pushes resume once the neighbour has been sent all writes. If the log has more for it, it
-        // gets another offer.
-        let feed = self.feeds.links.entry(conn).or_default();
-        feed.is_behind = repaired != Repaired::All;
         if is_fruitless {
-            feed.next_offer = turn.now + FRUITLESS_PAUSE;
+            feed.next_offer = now + FRUITLESS_PAUSE;
         }
-        if repaired == Repaired::Partly {
-            self.feeds.owing.insert(conn);
-        }
-        self.disk.when_durable(turn, DeferredAction::EndOffer(conn));
+        is_fruitless
     }
 
-    /// Begins a stream anew with the writes beyond `theirs`. Returns false if the log lacks some of
-    /// them.
-    fn queue_lacking(&mut self, now: Time, conn: Conn, theirs: &VersionVector) -> bool {
-        let Some(Feed { stream: queue, .. }) = self.feeds.links.get_mut(&conn) else {
-            return false;
-        };
+    /// Begins a stream anew with these writes, which leave once `batch` is on disk.
+    pub(super) fn restart_stream(&mut self, conn: Conn, batch: u64, writes: &[Arc<Write>]) {
+        let queue = &mut self.links.entry(conn).or_default().stream;
+        *queue = StreamQueue { batch, ..StreamQueue::default() };
+        queue.extend(writes);
+        self.streams.insert(conn);
+    }
 
-        // The log may have writes that are not on disk yet, so the stream waits for the last batch.
-        *queue = StreamQueue { batch: self.disk.last_batch(), ..StreamQueue::default() };
-        let Some(writes) = self.store.since(theirs) else { return false };
-        self.counters.repaired += writes.len() as u64;
-        queue.extend(&expiry::exported(writes, now));
-        self.feeds.streams.insert(conn);
-        true
+    /// Notes what a neighbour was sent for an accepted offer. Pushes resume once that is all
+    /// writes. If the log has more for the neighbour, it gets another offer.
+    pub(super) fn note_served(&mut self, conn: Conn, repaired: Repaired) {
+        self.links.entry(conn).or_default().is_behind = repaired != Repaired::All;
+        if repaired == Repaired::Partly {
+            self.owing.insert(conn);
+        }
     }
 }

@@ -64,7 +64,8 @@ impl Replication {
         let is_served =
             self.transfers.request_part(&self.store, turn.now, conn, round, seen, &paths.lagging);
         if !is_served {
-            self.decline_snapshot(turn, conn, round);
+            self.feeds.decline_snapshot(turn, conn, round);
+            self.timers.invite_offers(turn.now);
             return Ok(());
         }
 

@@ -222,7 +222,8 @@ impl Replication {
         // The replica that made the writes has them on disk, so they can be forwarded at once.
         // Repaired writes are forwarded as well, because neighbours further down the tree may lack
         // them. A neighbour that has them drops them.
-        self.push(turn, &flow.uplink, Some(conn), expiry::exported(applied, turn.now), paths);
+        let writes = expiry::exported(applied, turn.now);
+        self.feeds.push(turn, &mut self.disk, &flow.uplink, Some(conn), writes, paths);
     }
 }
 

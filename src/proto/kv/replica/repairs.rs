@@ -4,7 +4,8 @@
 //! A neighbour that understands offers gets them only once it has accepted one (`feeds`).
 
 use super::{
-    Conn, FRAME, PeerTurn, ReplicaTimer, Replication, StoreSync, VersionVector, expiry, shortage,
+    Conn, DeferredAction, FRAME, PeerTurn, ReplicaTimer, Replication, StoreSync, Time,
+    VersionVector, expiry, shortage,
 };
 use crate::proto::base::bound::Bound;
 use crate::proto::base::frames::frames;
@@ -56,7 +57,7 @@ impl Replication {
     /// Sends a neighbour the writes beyond its context `theirs` (a *repair*), without offering them
     /// first, because its earlier release knows no offers. For a delayed repair, `had` is this
     /// replica's context at the time of the request. Later writes were forwarded already.
-    pub(super) fn repair_now(
+    fn repair_now(
         &mut self,
         turn: &mut PeerTurn<'_>,
         uplink: &Uplink,
@@ -102,7 +103,7 @@ impl Replication {
     /// Normally the writes wait until all is on disk. If the disk has stopped answering, that could
     /// take for ever, and this may be their only copy. So they leave at once, except own writes
     /// that are not on disk (not *confirmed*). A snapshot would have those, so none is offered.
-    pub(super) fn send_lacking(
+    fn send_lacking(
         &mut self,
         turn: &mut PeerTurn<'_>,
         conn: Conn,
@@ -183,6 +184,73 @@ impl Replication {
             && !self.store.is_as_far(&theirs, &ours)
         {
             self.repair_now(turn, uplink, conn, &theirs, Some(&ours));
+        }
+    }
+
+    /// Sends missing writes to a neighbour that has accepted this replica's offer of them with its
+    /// context `theirs`. Then signals the end, so that the neighbour may accept other offers.
+    pub(super) fn serve_offer(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        uplink: &Uplink,
+        conn: Conn,
+        theirs: &VersionVector,
+    ) {
+        let Some(cwnd) = self.feeds.take_offer(conn) else { return };
+
+        // Only a whole frame is applied, and all else on the link waits behind it. So it is fitted
+        // to the link's rate, which may have become known while the offer waited behind payloads.
+        // If this peer's own connection is slow, its slow links carry writes one at a time. There
+        // is no frame if such a transfer has begun since the offer. The neighbour then gets a new
+        // offer later.
+        let Some(frame) = uplink.frame_bytes(turn.now, conn).map(|bytes| FRAME.min(bytes)) else {
+            self.feeds.owe(conn);
+            return self.disk.when_durable(turn, DeferredAction::EndOffer(conn));
+        };
+
+        // A neighbour that keeps nothing gets only one frame. If a neighbour wants a stream (all
+        // writes in order, without offers), `queue_lacking` queues them all and returns true. That
+        // queue waits for this replica's disk, so it is not used while the disk is stalled.
+        let is_fruitless = self.feeds.note_accepted(turn.now, conn, theirs);
+        let repaired = if is_fruitless {
+            self.send_lacking(turn, conn, theirs, None, frame)
+        } else if uplink.is_stream(conn)
+            && !self.disk.is_stalled()
+            && self.queue_lacking(turn.now, conn, theirs)
+        {
+            Repaired::All
+        } else {
+            self.send_lacking(turn, conn, theirs, None, frame + cwnd)
+        };
+
+        self.feeds.note_served(conn, repaired);
+        self.disk.when_durable(turn, DeferredAction::EndOffer(conn));
+    }
+
+    /// Begins a stream anew with the writes beyond `theirs`. Returns false, and leaves the stream
+    /// empty, if the log lacks some of them.
+    fn queue_lacking(&mut self, now: Time, conn: Conn, theirs: &VersionVector) -> bool {
+        let lacking = self.store.since(theirs);
+        let is_in_log = lacking.is_some();
+        let writes = expiry::exported(lacking.unwrap_or_default(), now);
+        self.counters.repaired += writes.len() as u64;
+
+        // The log may have writes that are not on disk yet, so the stream waits for the last batch.
+        self.feeds.restart_stream(conn, self.disk.last_batch(), &writes);
+        is_in_log
+    }
+
+    /// Sends data over distant links ahead of requests, as far as they have room, so that they do
+    /// not idle for a round trip after each part. The data is the queued writes of *streams* (links
+    /// that get all writes in order), and the parts of snapshots.
+    pub(crate) fn feed_streams(&mut self, turn: &mut PeerTurn<'_>, uplink: &mut Uplink) {
+        self.feeds.feed_streams(turn, &mut self.disk, uplink);
+
+        // The next part of a snapshot is begun without a request, unless a message for that link
+        // still waits for the disk.
+        let has_room = |conn| uplink.has_room_for(conn, FRAME) && !self.disk.has_messages_for(conn);
+        if self.transfers.request_ahead(has_room) {
+            self.schedule_step(turn.now);
         }
     }
 }
