@@ -318,7 +318,7 @@ impl Replication {
         applied: &[Arc<Write>],
     ) -> SortedSet<Arc<str>> {
         self.revision += 1;
-        self.announce_soon(turn.now, applied);
+        self.announcements.add(turn.now, &mut self.timers, applied);
 
         // The disk gets each write, and the versions that each changed key has now.
         let keys = applied.iter().filter(|write| write.has_key()).map(|write| write.key.clone());
@@ -546,6 +546,26 @@ impl Replication {
             }
         }
         Ok(())
+    }
+
+    /// Handles a neighbour's report about its store, or its request for the size of this one.
+    fn on_progress(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        sources: &mut Sources,
+        conn: Conn,
+        message: Progress,
+    ) {
+        match message {
+            Progress::Heads { context, heads } => self.store.learn_heads(context, heads),
+            Progress::Anchors(chains) => {
+                self.store.learn_anchors(chains);
+                self.schedule_anchor(turn.now);
+            }
+            Progress::Size { bytes, writes } => self.on_store_size(turn, conn, bytes, writes),
+            Progress::AskSize => shortage::send_size(turn, &self.store, conn),
+            Progress::Raised(raised) => self.on_announced(turn, sources, conn, raised),
+        }
     }
 }
 

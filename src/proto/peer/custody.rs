@@ -152,7 +152,7 @@ impl PeerMachine {
             Custody::Question { .. } if self.cx.own.is_stopping() => self.send_state(vec![conn]),
             Custody::Question { serial, messages } => {
                 let lacking = self.gossip.list().lacking_of(&messages)?;
-                self.replica.announce_to(&mut self.cx.turn(), conn);
+                self.replica.send_context(&mut self.cx.turn(), conn, false);
                 self.cx.turn().send(conn, Custody::Answer { serial, lacking });
             }
             // This peer hands over. An answer after the end of the hand-over is ignored.

@@ -1,7 +1,12 @@
 //! Sends this replica's context to its neighbours. A neighbour compares it with its own, and sends
 //! or offers the writes that are missing here (`repairs`).
+//!
+//! In between, the neighbours announce their new writes to each other (`progress`).
 
-use super::{Conn, OpenPaths, PeerTurn, Replication, StoreSync};
+use super::{
+    ANNOUNCE_DELAY, Conn, DeferredAction, OpenPaths, PeerTurn, Progress, ReplicaTimer, Replication,
+    StoreSync, VersionVector,
+};
 use crate::proto::flow::sources::Sources;
 
 impl Replication {
@@ -14,16 +19,9 @@ impl Replication {
     /// Sends a neighbour this replica's context and requests the neighbour's, unless that was done
     /// just now.
     pub(super) fn exchange_contexts(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        if self.neighbours.was_just_asked(turn.now, conn) {
-            return;
+        if !self.neighbours.was_just_asked(turn.now, conn) {
+            self.begin_sync(turn, conn);
         }
-        self.neighbours.record_asked(turn.now, conn);
-        self.send_context(turn, conn, true);
-    }
-
-    /// Sends a neighbour this replica's context.
-    pub(crate) fn announce_to(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        self.send_context(turn, conn, false);
     }
 
     /// Sends the context to all neighbours, so that they offer the writes that it lacks. Neighbours
@@ -43,7 +41,7 @@ impl Replication {
 
     /// Sends this replica's context to a neighbour, once all writes in that context are on disk.
     /// With `answer`, a neighbour that lacks writes has to reply with its own context.
-    pub(super) fn send_context(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, answer: bool) {
+    pub(crate) fn send_context(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, answer: bool) {
         // A peer that holds no replica has no name.
         if self.store.name().is_empty() {
             return;
@@ -67,6 +65,83 @@ impl Replication {
         sources.link_up(conn);
         if !self.neighbours.was_ever_asked(conn) {
             self.begin_sync(turn, conn);
+        }
+    }
+
+    /// Notes that a neighbour understands `Progress`, and sends it the heads of a large store.
+    pub(crate) fn report_progress_to(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
+        self.announcements.link_up(conn);
+
+        let context = self.store.context();
+        let heads = self.store.cover();
+        if heads.len() < context.len() {
+            turn.send(conn, Progress::Heads { context: context.clone(), heads: heads.clone() });
+        }
+    }
+
+    /// Sends a neighbour the anchors, if there are any.
+    pub(crate) fn send_anchors(&self, turn: &mut PeerTurn<'_>, conn: Conn) {
+        let chains = self.store.anchor_chains();
+        if !chains.is_empty() {
+            turn.send(conn, Progress::Anchors(chains.to_vec()));
+        }
+    }
+
+    /// Announces the writes since the last announcement. A neighbour that does not understand
+    /// `Progress` gets the whole context.
+    pub(super) fn announce_progress(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) {
+        let raised = self.announcements.take_raised();
+        for conn in paths.all.iter().copied() {
+            if self.announcements.is_understood_by(conn) {
+                let message = Progress::Raised(raised.clone());
+                self.disk.when_durable(turn, DeferredAction::Show(conn, message.into()));
+            } else {
+                self.send_context(turn, conn, false);
+            }
+        }
+    }
+
+    /// Handles a neighbour's announcement of the writes that it has applied, which reveals writes
+    /// whose push to this replica was lost. Those are requested, at once or after a short wait.
+    pub(super) fn on_announced(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        sources: &mut Sources,
+        conn: Conn,
+        announced: VersionVector,
+    ) {
+        if self.store.covers(&announced) {
+            return;
+        }
+
+        // Unknown writes under this replica's own name mean that its disk is an old copy.
+        self.rename_if_behind(turn, &announced);
+
+        let is_check_pending = self.timers.is_set(&ReplicaTimer::Missing(conn));
+        self.announcements.note_missing(conn, announced, is_check_pending);
+        if is_check_pending {
+            return;
+        }
+
+        // While pushes arrive, these writes are probably on their way too. And a neighbour that was
+        // just asked is not asked again at once.
+        if sources.is_pushed(turn.now) || self.neighbours.was_just_asked(turn.now, conn) {
+            self.timers.set(ReplicaTimer::Missing(conn), turn.now + ANNOUNCE_DELAY);
+        } else {
+            self.request_missing(turn, sources, conn);
+        }
+    }
+
+    /// Sends a neighbour the context if writes that it has announced are still missing.
+    pub(super) fn request_missing(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        sources: &mut Sources,
+        conn: Conn,
+    ) {
+        let due = self.announcements.take_due(turn.now, &mut self.timers, &self.store, conn);
+        if due.is_some_and(|due| !self.store.covers(&due)) {
+            self.ask_for_writes(turn, sources, conn);
         }
     }
 }

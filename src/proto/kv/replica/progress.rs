@@ -6,12 +6,9 @@
 use std::sync::Arc;
 
 use super::{
-    ANNOUNCE_DELAY, Conn, DeferredAction, OpenPaths, PeerTurn, ReplicaTimer, Replication, Time,
-    VersionVector, Write, shortage,
+    ANNOUNCE_DELAY, Conn, ReplicaTimer, ReplicaTimers, StoreState, Time, VersionVector, Write,
 };
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::flow::sources::Sources;
-use crate::proto::message::progress::Progress;
 
 /// The writes that one neighbour has announced, and that were missing here.
 #[derive(Debug, Default)]
@@ -34,125 +31,56 @@ impl Announcements {
     pub fn link_down(&mut self, conn: Conn) {
         self.missing.remove(&conn);
     }
-}
 
-impl Replication {
-    /// Notes that a neighbour understands `Progress`, and sends it the heads of a large store.
-    pub(crate) fn report_progress_to(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        self.announcements.missing.insert(conn, Missing::default());
-
-        let context = self.store.context();
-        let heads = self.store.cover();
-        if heads.len() < context.len() {
-            turn.send(conn, Progress::Heads { context: context.clone(), heads: heads.clone() });
-        }
+    /// Notes that a neighbour understands `Progress`.
+    pub fn link_up(&mut self, conn: Conn) {
+        self.missing.insert(conn, Missing::default());
     }
 
-    /// Sends a neighbour the anchors, if there are any.
-    pub(crate) fn send_anchors(&self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        let chains = self.store.anchor_chains();
-        if !chains.is_empty() {
-            turn.send(conn, Progress::Anchors(chains.to_vec()));
-        }
+    pub fn is_understood_by(&self, conn: Conn) -> bool {
+        self.missing.contains_key(&conn)
     }
 
     /// Adds applied writes to the next announcement, and schedules it.
-    pub(super) fn announce_soon(&mut self, now: Time, applied: &[Arc<Write>]) {
+    pub fn add(&mut self, now: Time, timers: &mut ReplicaTimers, applied: &[Arc<Write>]) {
         for write in applied {
-            self.announcements.raised.add(&write.dot);
+            self.raised.add(&write.dot);
         }
-        self.timers.set_if_unset(ReplicaTimer::Progress, now + ANNOUNCE_DELAY);
+        timers.set_if_unset(ReplicaTimer::Progress, now + ANNOUNCE_DELAY);
     }
 
-    /// Announces the writes since the last announcement. A neighbour that does not understand
-    /// `Progress` gets the whole context.
-    pub(super) fn announce_progress(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) {
-        let raised = std::mem::take(&mut self.announcements.raised);
-        for conn in paths.all.iter().copied() {
-            if self.announcements.missing.contains_key(&conn) {
-                let message = Progress::Raised(raised.clone());
-                self.disk.when_durable(turn, DeferredAction::Show(conn, message.into()));
-            } else {
-                self.send_context(turn, conn, false);
-            }
-        }
+    /// Takes the entries that have changed since the last announcement.
+    pub fn take_raised(&mut self) -> VersionVector {
+        std::mem::take(&mut self.raised)
     }
 
-    /// Handles a neighbour's report about its store, or its request for the size of this one.
-    pub(super) fn on_progress(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        sources: &mut Sources,
-        conn: Conn,
-        message: Progress,
-    ) {
-        match message {
-            Progress::Heads { context, heads } => self.store.learn_heads(context, heads),
-            Progress::Anchors(chains) => {
-                self.store.learn_anchors(chains);
-                self.schedule_anchor(turn.now);
-            }
-            Progress::Size { bytes, writes } => self.on_store_size(turn, conn, bytes, writes),
-            Progress::AskSize => shortage::send_size(turn, &self.store, conn),
-            Progress::Raised(raised) => self.on_announced(turn, sources, conn, raised),
-        }
-    }
-
-    /// Handles a neighbour's announcement of the writes that it has applied, which reveals writes
-    /// whose push to this replica was lost. Those are requested, at once or after a short wait.
-    fn on_announced(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        sources: &mut Sources,
-        conn: Conn,
-        announced: VersionVector,
-    ) {
-        if self.store.covers(&announced) {
-            return;
-        }
-
-        // Unknown writes under this replica's own name mean that its disk is an old copy.
-        self.rename_if_behind(turn, &announced);
-
-        // The timer requests the writes in `due` that are still missing then. If it is running
-        // already, these writes go to `later`, so that they get a full wait in its next round.
-        let missing = self.announcements.missing.entry(conn).or_default();
-        if self.timers.is_set(&ReplicaTimer::Missing(conn)) {
+    /// Notes writes that a neighbour has `announced`, of which some are missing here. If a check is
+    /// pending already, they wait for the one after it, so that they get a full wait.
+    pub fn note_missing(&mut self, conn: Conn, announced: VersionVector, is_check_pending: bool) {
+        let missing = self.missing.entry(conn).or_default();
+        if !is_check_pending {
+            missing.due = announced;
+        } else if missing.later.is_sane() {
             // `later` stops growing at the size limit of a context, against a malicious neighbour.
-            if missing.later.is_sane() {
-                missing.later.merge(&announced);
-            }
-            return;
-        }
-        missing.due = announced;
-
-        // While pushes arrive, these writes are probably on their way too. And a neighbour that was
-        // just asked is not asked again at once.
-        if sources.is_pushed(turn.now) || self.neighbours.was_just_asked(turn.now, conn) {
-            self.timers.set(ReplicaTimer::Missing(conn), turn.now + ANNOUNCE_DELAY);
-        } else {
-            self.request_missing(turn, sources, conn);
+            missing.later.merge(&announced);
         }
     }
 
-    /// Sends a neighbour the context if writes that it has announced are still missing.
-    pub(super) fn request_missing(
+    /// Takes the writes that a neighbour has announced, and that should have arrived by now. Sets
+    /// the timer for the next check, if later ones are missing.
+    pub fn take_due(
         &mut self,
-        turn: &mut PeerTurn<'_>,
-        sources: &mut Sources,
+        now: Time,
+        timers: &mut ReplicaTimers,
+        store: &StoreState,
         conn: Conn,
-    ) {
-        let Some(missing) = self.announcements.missing.get_mut(&conn) else { return };
-
-        // The writes that were announced later are due at the next check.
+    ) -> Option<VersionVector> {
+        let missing = self.missing.get_mut(&conn)?;
         let was_due = std::mem::take(&mut missing.due);
         missing.due = std::mem::take(&mut missing.later);
-        if !self.store.covers(&missing.due) {
-            self.timers.set(ReplicaTimer::Missing(conn), turn.now + ANNOUNCE_DELAY);
+        if !store.covers(&missing.due) {
+            timers.set(ReplicaTimer::Missing(conn), now + ANNOUNCE_DELAY);
         }
-
-        if !self.store.covers(&was_due) {
-            self.ask_for_writes(turn, sources, conn);
-        }
+        Some(was_due)
     }
 }
