@@ -67,6 +67,7 @@ mod repairs;
 mod shortage;
 mod sources;
 mod steps;
+mod unasked;
 pub(crate) mod upkeep;
 
 /// Pause between two steps of a long job. Any pause ends the turn, so other inputs come first.
@@ -167,8 +168,6 @@ pub struct Replication {
     /// The requests that wait, by their token.
     blocked: SortedMap<u64, blocking::BlockedRequest>,
     neighbours: NeighbourLimits,
-    /// Incarnations that had ended at the last check, with their last writes.
-    ended_lives: VersionVector,
     transfers: SnapshotTransfers,
     counters: StoreCounters,
     expiries: expiry::Expiries,
@@ -193,8 +192,7 @@ pub struct Replication {
     /// Whether client requests are blocked because other replicas may have newer writes.
     is_on_hold: bool,
     is_stopping: bool,
-    /// Number of older members, as far as it matters for anchors and seals.
-    rank: usize,
+    upkeep: upkeep::Upkeep,
     /// Time at which a transfer last made progress: bytes of a fetch arrived, or a snapshot's merge
     /// took a step.
     transfer_progress_at: Time,
@@ -208,6 +206,7 @@ impl Replication {
     pub fn new(store: StoreState, config: StoreConfig) -> Self {
         Self {
             runs: continuity::Runs::new(store.name()),
+            upkeep: upkeep::Upkeep::new(config.seal_from),
             revision: 0,
             earlier_runs: VersionVector::new(),
             store,
@@ -215,7 +214,6 @@ impl Replication {
             disk: DurableQueue::default(),
             blocked: SortedMap::new(),
             neighbours: NeighbourLimits::default(),
-            ended_lives: VersionVector::new(),
             transfers: SnapshotTransfers::default(),
             counters: StoreCounters::default(),
             expiries: expiry::Expiries::default(),
@@ -230,7 +228,6 @@ impl Replication {
             renames: RateLimit::default(),
             is_on_hold: false,
             is_stopping: false,
-            rank: 0,
             transfer_progress_at: Time::default(),
             is_followed: false,
             timers: Timers::default(),
@@ -286,7 +283,7 @@ impl Replication {
         // The clients of the last run may have read any of the recovered writes.
         self.mark_all_shown();
 
-        self.schedule_compaction(turn);
+        self.upkeep.schedule_compaction(turn.now, &mut self.timers, &self.store);
         self.date_recovered(turn);
         self.schedule_expiry();
     }
@@ -337,17 +334,9 @@ impl Replication {
         // The version vector may have grown long. An *anchor* is a write that names the whole
         // vector, so that clients' metadata needs only one entry for it. Compaction removes the
         // entries of stopped replicas from the vector itself.
-        self.schedule_anchor(turn.now);
-        self.schedule_compaction(turn);
+        self.upkeep.schedule_anchor(turn.now, &mut self.timers, &self.store);
+        self.upkeep.schedule_compaction(turn.now, &mut self.timers, &self.store);
         keys
-    }
-
-    /// Whether this replica may make writes that no client has requested.
-    pub(super) fn may_write_unasked(&self) -> bool {
-        !self.is_on_hold
-            && !self.is_stopping
-            && !self.store.name().is_empty()
-            && self.store.has_room_to_write()
     }
 
     /// Persists a seal, a barrier or an anchor of this replica, and pushes it once it is durable.
@@ -560,7 +549,7 @@ impl Replication {
             Progress::Heads { context, heads } => self.store.learn_heads(context, heads),
             Progress::Anchors(chains) => {
                 self.store.learn_anchors(chains);
-                self.schedule_anchor(turn.now);
+                self.upkeep.schedule_anchor(turn.now, &mut self.timers, &self.store);
             }
             Progress::Size { bytes, writes } => self.on_store_size(turn, conn, bytes, writes),
             Progress::AskSize => shortage::send_size(turn, &self.store, conn),

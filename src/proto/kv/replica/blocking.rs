@@ -179,7 +179,7 @@ impl Replication {
         // A replica on hold makes no writes of its own, so deletes and anchors may be due.
         self.expiries.resume(turn.now);
         self.schedule_expiry();
-        self.schedule_anchor(turn.now);
+        self.upkeep.schedule_anchor(turn.now, &mut self.timers, &self.store);
 
         self.serve_blocked(turn);
     }

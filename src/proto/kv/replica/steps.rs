@@ -126,8 +126,8 @@ impl Replication {
         // The snapshot may have brought values that expire, and so many entries of the context that
         // it has to be shortened.
         self.schedule_expiry();
-        self.schedule_compaction(turn);
-        self.schedule_anchor(turn.now);
+        self.upkeep.schedule_compaction(turn.now, &mut self.timers, &self.store);
+        self.upkeep.schedule_anchor(turn.now, &mut self.timers, &self.store);
 
         // Buffered writes and blocked requests may have waited for the writes of the snapshot. The
         // former were checked when they arrived, so the result is of no use.
