@@ -285,7 +285,7 @@ impl Replication {
 
         self.upkeep.schedule_compaction(turn.now, &mut self.timers, &self.store);
         self.date_recovered(turn);
-        self.schedule_expiry();
+        self.expiries.schedule(&mut self.timers, &self.store, self.transfer_progress_at);
     }
 
     /// A number that changes whenever the store gets writes.
@@ -329,7 +329,8 @@ impl Replication {
         if let Some(merging) = &mut self.merging {
             merging.note(applied);
         }
-        self.schedule_expiry_of(applied);
+        let transfer_at = self.transfer_progress_at;
+        self.expiries.schedule_for(&mut self.timers, &self.store, transfer_at, applied);
 
         // The version vector may have grown long. An *anchor* is a write that names the whole
         // vector, so that clients' metadata needs only one entry for it. Compaction removes the

@@ -178,7 +178,7 @@ impl Replication {
 
         // A replica on hold makes no writes of its own, so deletes and anchors may be due.
         self.expiries.resume(turn.now);
-        self.schedule_expiry();
+        self.expiries.schedule(&mut self.timers, &self.store, self.transfer_progress_at);
         self.upkeep.schedule_anchor(turn.now, &mut self.timers, &self.store);
 
         self.serve_blocked(turn);

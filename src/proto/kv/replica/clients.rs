@@ -52,7 +52,11 @@ impl Replication {
         // A read first deletes the expired values of its key. A write with a time to live helps to
         // delete others if the timer lags.
         self.now = turn.now;
-        self.expire_before(turn, &request);
+        if !self.store.table.deadlines().is_empty() && self.may_write_unasked() {
+            let transfer_at = self.transfer_progress_at;
+            let deletes = self.expiries.delete_before(turn, &mut self.store, transfer_at, &request);
+            self.push_own(turn, deletes);
+        }
 
         let reply = match request {
             Request::Get(key) => self.read(&key, seen),

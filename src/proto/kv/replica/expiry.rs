@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{
-    Dot, PeerTurn, Replica, ReplicaTimer, Replication, Request, STEP_PAUSE, Seen, Time, Value,
-    Write,
+    Dot, DurableQueue, PeerTurn, Replica, ReplicaTimer, ReplicaTimers, Request, STEP_PAUSE, Seen,
+    StoreState, Time, Value, Write,
 };
 use crate::proto::base::cow_map::Cursor;
 use crate::proto::base::sorted::SortedMap;
@@ -30,7 +30,7 @@ const GRACE: Duration = Duration::from_millis(500);
 /// Maximum jitter added to `GRACE`, so that usually only one replica makes the delete.
 const SPREAD: Duration = Duration::from_secs(2);
 /// Maximum number of expired keys deleted in one turn, because a turn blocks all other work.
-const MAX_TOGETHER: usize = 500;
+pub(super) const MAX_TOGETHER: usize = 500;
 /// Maximum bytes that may wait for the disk when a further step of deletes begins. Clients' writes
 /// wait behind them.
 const MAX_UNWRITTEN_DELETES: usize = 1 << 20;
@@ -44,7 +44,10 @@ const TRY_AGAIN: Duration = Duration::from_secs(1);
 /// its time to live alone, which is shorter on the wire.
 const FRESH: Duration = Duration::from_millis(50);
 
-/// The state that delays the deletes of this replica.
+/// Decides when this replica deletes an expired value, and makes the delete in the store. The
+/// caller persists and pushes it.
+///
+/// In the methods, `transfer_at` is the time at which a fetch or a merge last made progress.
 #[derive(Debug, Default)]
 pub(super) struct Expiries {
     /// By writer: the last time at which an earlier replica in the order deleted an expired value.
@@ -62,6 +65,185 @@ impl Expiries {
     pub fn resume(&mut self, now: Time) {
         self.serving_since = now;
         self.next_step = now;
+    }
+
+    /// Looks in received writes, before they are applied, for signs that another replica is
+    /// deleting expired values, so that this one does not repeat that work.
+    ///
+    /// Each replica deletes a writer's expired values after a `delay` of its own. While one with a
+    /// shorter delay is doing so, this replica puts its deletes off (`deleted_elsewhere`).
+    pub fn note_deletes(&mut self, now: Time, store: &StoreState, writes: &[Arc<Write>]) {
+        let me = store.name();
+        for delete in writes.iter().filter(|write| write.value.is_none() && !write.is_seal()) {
+            let Some(deleted) = delete.replaces.first() else { continue };
+            let writer = &deleted.replica;
+            let has_expiring_values = store.table.deadlines().contains_key(writer);
+            // One record for each writer is enough in this turn.
+            if !has_expiring_values || self.deleted_elsewhere.get(writer) == Some(&now) {
+                continue;
+            }
+
+            // A client's delete of a live value does not count. A missing version may have expired
+            // here too. Deadlines differ a little between replicas, so a near one counts as passed.
+            let version = store.get(&delete.key).iter().find(|version| version.dot == *deleted);
+            let is_expired = version
+                .is_none_or(|version| version.value.deadline().is_some_and(|at| at <= now + GRACE));
+
+            // Names break a tie, so that two replicas never wait for each other.
+            let deleter = &delete.dot.replica;
+            if is_expired && (delay(deleter, writer), deleter) < (delay(me, writer), me) {
+                self.deleted_elsewhere.insert(writer.clone(), now);
+            }
+        }
+    }
+
+    /// The time of this replica's next delete of a writer's value.
+    fn next_of(&self, store: &StoreState, transfer_at: Time, writer: &Replica) -> Option<Time> {
+        let (&(deadline, _), _) = store.table.deadlines().get(writer)?.at(Cursor::default())?;
+
+        // The wait begins anew with each delete of an earlier replica. A snapshot under way may
+        // bring the deletes too.
+        let elsewhere = self.deleted_elsewhere.get(writer).copied().unwrap_or_default();
+        Some(self.due_at(store, deadline.max(elsewhere).max(transfer_at), writer))
+    }
+
+    /// The time at which this replica may delete a writer's value with this deadline.
+    fn due_at(&self, store: &StoreState, deadline: Time, writer: &str) -> Time {
+        deadline.max(self.serving_since) + delay(store.name(), writer)
+    }
+
+    /// The time of this replica's next delete, and the writer of that value.
+    fn next<'a>(&self, store: &'a StoreState, transfer_at: Time) -> Option<(Time, &'a Replica)> {
+        let writers = store.table.deadlines().keys();
+        writers.filter_map(|writer| Some((self.next_of(store, transfer_at, writer)?, writer))).min()
+    }
+
+    /// Brings the timer forward for the values of new writes. If they have replaced the next value
+    /// to expire, the timer fires in vain once.
+    pub fn schedule_for(
+        &self,
+        timers: &mut ReplicaTimers,
+        store: &StoreState,
+        transfer_at: Time,
+        writes: &[Arc<Write>],
+    ) {
+        let expiring = writes.iter().filter(|write| expires(&write.value));
+        let next =
+            expiring.filter_map(|write| self.next_of(store, transfer_at, &write.dot.replica));
+        if let Some(at) = next.min() {
+            timers.set_earlier(ReplicaTimer::Expire, at.max(self.next_step));
+        }
+    }
+
+    /// Sets the timer for the next value that expires.
+    pub fn schedule(&mut self, timers: &mut ReplicaTimers, store: &StoreState, transfer_at: Time) {
+        let deadlines = store.table.deadlines();
+        self.deleted_elsewhere.retain(|writer, _| deadlines.contains_key(writer));
+        match self.next(store, transfer_at) {
+            Some((at, _)) => timers.set(ReplicaTimer::Expire, at.max(self.next_step)),
+            None => timers.cancel(&ReplicaTimer::Expire),
+        }
+    }
+
+    /// Notes that the timer has fired. Returns whether deletes may be made now.
+    pub fn begin_step(&mut self, now: Time, disk: &DurableQueue, can_write: bool) -> bool {
+        self.next_step = now + if can_write { STEP_PAUSE } else { TRY_AGAIN };
+
+        // The writes of clients wait behind these deletes. So a busy disk first has to confirm the
+        // last ones.
+        let disk_keeps_up =
+            disk.unwritten_bytes() < MAX_UNWRITTEN_DELETES || disk.is_durable(self.batch);
+        can_write && disk_keeps_up && !disk.is_stalled()
+    }
+
+    /// Notes that the deletes of a step have gone to the disk, with this batch at the latest.
+    pub fn end_step(&mut self, batch: u64) {
+        self.batch = batch;
+    }
+
+    /// Deletes expired values before a request is served. A read first deletes the values of its
+    /// key that are due. A request that writes values with a time to live helps with the deletes if
+    /// those lag, so that writers cannot outrun them. Returns the deletes.
+    pub fn delete_before(
+        &self,
+        turn: &PeerTurn<'_>,
+        store: &mut StoreState,
+        transfer_at: Time,
+        request: &Request,
+    ) -> Vec<Arc<Write>> {
+        let expiring = match request {
+            Request::Get(key) => return self.delete_due_of(turn, store, key),
+            Request::Edit(edit, _) => usize::from(expires(&edit.value)),
+            Request::All(edits) => edits.iter().filter(|edit| expires(&edit.value)).count(),
+            Request::AllIf(edits) => edits.iter().filter(|(edit, _)| expires(&edit.value)).count(),
+            Request::List(_) | Request::Relayed(..) => 0,
+        };
+
+        // Deletes in small batches would cost more, so the timer does them while it keeps up.
+        if expiring > 0 && self.next(store, transfer_at).is_some_and(|(at, _)| at + LAG < turn.now)
+        {
+            return self.delete_due(turn, store, transfer_at, DELETES_PER_WRITE * expiring);
+        }
+        Vec::new()
+    }
+
+    /// Deletes up to `most` values that are due, and returns the deletes. It begins with the writer
+    /// whose values are due first.
+    ///
+    /// A value is due a `delay` after its deadline. That is zero at the writer's address and
+    /// differs between the other replicas, so that normally only one of them deletes.
+    pub fn delete_due(
+        &self,
+        turn: &PeerTurn<'_>,
+        store: &mut StoreState,
+        transfer_at: Time,
+        most: usize,
+    ) -> Vec<Arc<Write>> {
+        let mut writes = Vec::new();
+        while let Some((at, writer)) = self.next(store, transfer_at)
+            && at <= turn.now
+            && let Some(deadlines) = store.table.deadlines().get(writer)
+        {
+            // A writer's values are in the order of their deadlines. The due ones are collected
+            // first, because each delete changes that index.
+            let writer = writer.clone();
+            let delay = delay(store.name(), &writer);
+            let due =
+                deadlines.iter().take_while(|((deadline, _), _)| *deadline + delay <= turn.now);
+            let due = due.take(most.saturating_sub(writes.len()));
+            let due: Vec<(u64, Arc<str>)> =
+                due.map(|((_, count), key)| (*count, key.clone())).collect();
+
+            let before = writes.len();
+            for (count, key) in due {
+                let dot = Dot { replica: writer.clone(), count };
+                writes.extend(delete_version(store, turn.wall(), key, &dot));
+            }
+            if writes.len() == before {
+                break;
+            }
+        }
+        writes
+    }
+
+    /// Deletes the values of one key that are due, even if their deletes may be on the way from
+    /// another replica.
+    fn delete_due_of(
+        &self,
+        turn: &PeerTurn<'_>,
+        store: &mut StoreState,
+        key: &Arc<str>,
+    ) -> Vec<Arc<Write>> {
+        let mut due = Vec::new();
+        for version in store.get(key) {
+            if let Some(deadline) = version.value.deadline()
+                && self.due_at(store, deadline, &version.dot.replica) <= turn.now
+            {
+                due.push(version.dot.clone());
+            }
+        }
+
+        due.iter().flat_map(|dot| delete_version(store, turn.wall(), key.clone(), dot)).collect()
     }
 }
 
@@ -107,225 +289,15 @@ pub(super) fn exported(mut writes: Vec<Arc<Write>>, now: Time) -> Vec<Arc<Write>
     writes
 }
 
-impl Replication {
-    /// At the start, gives a deadline to each recovered value that has a time to live but no
-    /// deadline. This crate's own storage keeps deadlines, but that of an embedding program may
-    /// not.
-    pub(super) fn date_recovered(&mut self, turn: &mut PeerTurn<'_>) {
-        if !self.store.table.has_undated() {
-            return;
-        }
+/// Deletes one version as a client would that has seen only this one, so its siblings survive.
+fn delete_version(store: &mut StoreState, wall: Time, key: Arc<str>, dot: &Dot) -> Vec<Arc<Write>> {
+    let Some(expired) = store.get(&key).iter().find(|version| version.dot == *dot) else {
+        return Vec::new();
+    };
+    let mut seen = Seen::default();
+    expired.add_to_seen(&mut seen);
 
-        // The loop reads a copy of the table, because it changes the store's.
-        let recovered = self.store.table.clone();
-        let mut changed_keys = Vec::new();
-        for (key, versions) in recovered.iter() {
-            let mut versions = versions.to_vec();
-            let mut has_changed = false;
-            for version in &mut versions {
-                if version.value.ttl().is_some() && version.value.deadline().is_none() {
-                    version.value.import(turn.now);
-                    has_changed = true;
-                }
-            }
-            if has_changed {
-                Arc::make_mut(&mut self.store.table).set(key, versions);
-                changed_keys.push(key.clone());
-            }
-        }
-
-        // The deadlines go to the disk. Otherwise each start would begin the times to live anew.
-        let changes = self.versions_of(changed_keys).collect();
-        self.disk.persist(turn, changes);
-    }
-
-    /// Looks in received writes, before they are applied, for signs that another replica is
-    /// deleting expired values, so that this one does not repeat that work.
-    ///
-    /// Each replica deletes a writer's expired values after a `delay` of its own. While one with a
-    /// shorter delay is doing so, this replica puts its deletes off (`deleted_elsewhere`).
-    pub(super) fn note_deletes(&mut self, now: Time, writes: &[Arc<Write>]) {
-        let me = self.store.name();
-        for delete in writes.iter().filter(|write| write.value.is_none() && !write.is_seal()) {
-            let Some(deleted) = delete.replaces.first() else { continue };
-            let writer = &deleted.replica;
-            let has_expiring_values = self.store.table.deadlines().contains_key(writer);
-            // One record for each writer is enough in this turn.
-            if !has_expiring_values || self.expiries.deleted_elsewhere.get(writer) == Some(&now) {
-                continue;
-            }
-
-            // A client's delete of a live value does not count. A missing version may have expired
-            // here too. Deadlines differ a little between replicas, so a near one counts as passed.
-            let version =
-                self.store.get(&delete.key).iter().find(|version| version.dot == *deleted);
-            let is_expired = version
-                .is_none_or(|version| version.value.deadline().is_some_and(|at| at <= now + GRACE));
-
-            // Names break a tie, so that two replicas never wait for each other.
-            let deleter = &delete.dot.replica;
-            if is_expired && (delay(deleter, writer), deleter) < (delay(me, writer), me) {
-                self.expiries.deleted_elsewhere.insert(writer.clone(), now);
-            }
-        }
-    }
-
-    /// The time of this replica's next delete of a writer's value.
-    fn next_expiry_of(&self, writer: &Replica) -> Option<Time> {
-        let (&(deadline, _), _) = self.store.table.deadlines().get(writer)?.at(Cursor::default())?;
-
-        // The wait begins anew with each delete of an earlier replica. A snapshot under way may
-        // bring the deletes too.
-        let elsewhere = self.expiries.deleted_elsewhere.get(writer).copied().unwrap_or_default();
-        Some(self.due_at(deadline.max(elsewhere).max(self.transfer_progress_at), writer))
-    }
-
-    /// The time at which this replica may delete a writer's value with this deadline.
-    fn due_at(&self, deadline: Time, writer: &str) -> Time {
-        deadline.max(self.expiries.serving_since) + delay(self.store.name(), writer)
-    }
-
-    /// The time of this replica's next delete, and the writer of that value.
-    fn next_expiry(&self) -> Option<(Time, &Replica)> {
-        let writers = self.store.table.deadlines().keys();
-        writers.filter_map(|writer| Some((self.next_expiry_of(writer)?, writer))).min()
-    }
-
-    /// Brings the timer forward for the values of new writes. If they have replaced the next value
-    /// to expire, the timer fires in vain once.
-    pub(super) fn schedule_expiry_of(&mut self, writes: &[Arc<Write>]) {
-        let expiring = writes.iter().filter(|write| expires(&write.value));
-        let next = expiring.filter_map(|write| self.next_expiry_of(&write.dot.replica));
-        if let Some(at) = next.min() {
-            self.timers.set_earlier(ReplicaTimer::Expire, at.max(self.expiries.next_step));
-        }
-    }
-
-    /// Sets the timer for the next value that expires.
-    pub(super) fn schedule_expiry(&mut self) {
-        let deadlines = self.store.table.deadlines();
-        self.expiries.deleted_elsewhere.retain(|writer, _| deadlines.contains_key(writer));
-        match self.next_expiry() {
-            Some((at, _)) => self.timers.set(ReplicaTimer::Expire, at.max(self.expiries.next_step)),
-            None => self.timers.cancel(&ReplicaTimer::Expire),
-        }
-    }
-
-    /// Deletes a bounded number of expired values when the timer is due, and sets it for the next
-    /// ones.
-    pub(super) fn delete_expired(&mut self, turn: &mut PeerTurn<'_>) {
-        let can_write = self.may_write_unasked();
-        self.expiries.next_step = turn.now + if can_write { STEP_PAUSE } else { TRY_AGAIN };
-
-        // The writes of clients wait behind these deletes. So a busy disk first has to confirm the
-        // last ones.
-        let disk_keeps_up = self.disk.unwritten_bytes() < MAX_UNWRITTEN_DELETES
-            || self.disk.is_durable(self.expiries.batch);
-        if can_write && disk_keeps_up && !self.disk.is_stalled() {
-            self.delete_due(turn, MAX_TOGETHER);
-            self.expiries.batch = self.disk.last_batch();
-        }
-
-        self.schedule_expiry();
-    }
-
-    /// Deletes expired values before a request is served. A read first deletes the values of its
-    /// key that are due. A request that writes values with a time to live helps with the deletes if
-    /// those lag, so that writers cannot outrun them.
-    pub(super) fn expire_before(&mut self, turn: &mut PeerTurn<'_>, request: &Request) {
-        if self.store.table.deadlines().is_empty() || !self.may_write_unasked() {
-            return;
-        }
-
-        let expiring = match request {
-            Request::Get(key) => return self.delete_due_of(turn, key),
-            Request::Edit(edit, _) => usize::from(expires(&edit.value)),
-            Request::All(edits) => edits.iter().filter(|edit| expires(&edit.value)).count(),
-            Request::AllIf(edits) => edits.iter().filter(|(edit, _)| expires(&edit.value)).count(),
-            Request::List(_) | Request::Relayed(..) => 0,
-        };
-
-        // Deletes in small batches would cost more, so the timer does them while it keeps up.
-        if expiring > 0 && self.next_expiry().is_some_and(|(at, _)| at + LAG < turn.now) {
-            self.delete_due(turn, DELETES_PER_WRITE * expiring);
-        }
-    }
-
-    /// Deletes up to `most` values that are due, in the order of their deadlines.
-    fn delete_due(&mut self, turn: &mut PeerTurn<'_>, most: usize) {
-        let mut writes = Vec::new();
-        while self.add_deletes(turn, &mut writes, most) {}
-        self.push_own(turn, writes);
-    }
-
-    /// Deletes the values of one key that are due, even if their deletes may be on the way from
-    /// another replica.
-    fn delete_due_of(&mut self, turn: &mut PeerTurn<'_>, key: &Arc<str>) {
-        let mut due = Vec::new();
-        for version in self.store.get(key) {
-            if let Some(deadline) = version.value.deadline()
-                && self.due_at(deadline, &version.dot.replica) <= turn.now
-            {
-                due.push(version.dot.clone());
-            }
-        }
-
-        let mut writes = Vec::new();
-        for dot in &due {
-            writes.extend(self.delete_version(turn, key.clone(), dot));
-        }
-        self.push_own(turn, writes);
-    }
-
-    /// Deletes one version as a client would that has seen only this one, so its siblings survive.
-    fn delete_version(&mut self, turn: &PeerTurn<'_>, key: Arc<str>, dot: &Dot) -> Vec<Arc<Write>> {
-        let Some(expired) = self.store.get(&key).iter().find(|version| version.dot == *dot) else {
-            return Vec::new();
-        };
-        let mut seen = Seen::default();
-        expired.add_to_seen(&mut seen);
-
-        let edit = Edit { key, value: None };
-        let edited = self.store.edit_within(usize::MAX, turn.wall(), vec![edit], Some(&seen));
-        edited.map(|edited| edited.writes).unwrap_or_default()
-    }
-
-    /// The time since the deadline of the oldest expired value that this replica still has.
-    pub(crate) fn expiry_lag(&self, now: Time) -> Duration {
-        let of_writers = self.store.table.deadlines().values();
-        let first = of_writers.filter_map(|deadlines| deadlines.at(Cursor::default()));
-        first.map(|((deadline, _), _)| now.since(*deadline)).max().unwrap_or_default()
-    }
-
-    /// Deletes the expired values of the writer whose values are due first, and adds the deletes to
-    /// `writes` until it has `most`. Returns whether it has added any.
-    ///
-    /// A value is due a `delay` after its deadline. That is zero at the writer's address and
-    /// differs between the other replicas, so that normally only one of them deletes.
-    fn add_deletes(
-        &mut self,
-        turn: &PeerTurn<'_>,
-        writes: &mut Vec<Arc<Write>>,
-        most: usize,
-    ) -> bool {
-        let Some((_, writer)) = self.next_expiry().filter(|(at, _)| *at <= turn.now) else {
-            return false;
-        };
-        let writer = writer.clone();
-        let Some(deadlines) = self.store.table.deadlines().get(&writer) else { return false };
-
-        // A writer's values are in the order of their deadlines. The due ones are collected first,
-        // because each delete changes that index.
-        let delay = delay(self.store.name(), &writer);
-        let due = deadlines.iter().take_while(|((deadline, _), _)| *deadline + delay <= turn.now);
-        let due = due.take(most.saturating_sub(writes.len()));
-        let due: Vec<(u64, Arc<str>)> =
-            due.map(|((_, count), key)| (*count, key.clone())).collect();
-
-        let before = writes.len();
-        for (count, key) in due {
-            writes.extend(self.delete_version(turn, key, &Dot { replica: writer.clone(), count }));
-        }
-        writes.len() > before
-    }
+    let edit = Edit { key, value: None };
+    let edited = store.edit_within(usize::MAX, wall, vec![edit], Some(&seen));
+    edited.map(|edited| edited.writes).unwrap_or_default()
 }

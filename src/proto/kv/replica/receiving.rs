@@ -45,7 +45,7 @@ impl Replication {
     ) -> Result<(), Breach> {
         // Even if the writes are dropped below, they show that another replica is deleting expired
         // values, and that a fetch makes progress.
-        self.note_deletes(turn.now, &writes);
+        self.expiries.note_deletes(turn.now, &self.store, &writes);
         flow.sources.count_received(conn, writes.iter().map(|write| write.size()));
 
         // Too much waits for the disk. The writes are dropped, and anti-entropy brings them again.

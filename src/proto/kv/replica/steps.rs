@@ -125,7 +125,7 @@ impl Replication {
 
         // The snapshot may have brought values that expire, and so many entries of the context that
         // it has to be shortened.
-        self.schedule_expiry();
+        self.expiries.schedule(&mut self.timers, &self.store, self.transfer_progress_at);
         self.upkeep.schedule_compaction(turn.now, &mut self.timers, &self.store);
         self.upkeep.schedule_anchor(turn.now, &mut self.timers, &self.store);
 

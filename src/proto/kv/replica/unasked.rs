@@ -1,8 +1,13 @@
-//! Makes the writes that no client has requested: anchors and seals (`upkeep`).
+//! Makes the writes that no client has requested: anchors and seals (`upkeep`), and the deletes of
+//! expired values (`expiry`).
 
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
 
-use super::{PeerTurn, ReplicaTimer, Replication};
+use super::expiry::MAX_TOGETHER;
+use super::{PeerTurn, ReplicaTimer, Replication, Time};
+use crate::proto::base::cow_map::Cursor;
 
 impl Replication {
     /// Whether this replica may make writes that no client has requested.
@@ -51,5 +56,58 @@ impl Replication {
         }
 
         self.upkeep.schedule_compaction(turn.now, &mut self.timers, &self.store);
+    }
+
+    /// Deletes a bounded number of expired values when the timer is due, and sets it for the next
+    /// ones.
+    pub(super) fn delete_expired(&mut self, turn: &mut PeerTurn<'_>) {
+        let transfer_at = self.transfer_progress_at;
+        let can_write = self.may_write_unasked();
+        if self.expiries.begin_step(turn.now, &self.disk, can_write) {
+            let deletes =
+                self.expiries.delete_due(turn, &mut self.store, transfer_at, MAX_TOGETHER);
+            self.push_own(turn, deletes);
+            self.expiries.end_step(self.disk.last_batch());
+        }
+
+        self.expiries.schedule(&mut self.timers, &self.store, self.transfer_progress_at);
+    }
+
+    /// The time since the deadline of the oldest expired value that this replica still has.
+    pub(crate) fn expiry_lag(&self, now: Time) -> Duration {
+        let of_writers = self.store.table.deadlines().values();
+        let first = of_writers.filter_map(|deadlines| deadlines.at(Cursor::default()));
+        first.map(|((deadline, _), _)| now.since(*deadline)).max().unwrap_or_default()
+    }
+
+    /// At the start, gives a deadline to each recovered value that has a time to live but no
+    /// deadline. This crate's own storage keeps deadlines, but that of an embedding program may
+    /// not.
+    pub(super) fn date_recovered(&mut self, turn: &mut PeerTurn<'_>) {
+        if !self.store.table.has_undated() {
+            return;
+        }
+
+        // The loop reads a copy of the table, because it changes the store's.
+        let recovered = self.store.table.clone();
+        let mut changed_keys = Vec::new();
+        for (key, versions) in recovered.iter() {
+            let mut versions = versions.to_vec();
+            let mut has_changed = false;
+            for version in &mut versions {
+                if version.value.ttl().is_some() && version.value.deadline().is_none() {
+                    version.value.import(turn.now);
+                    has_changed = true;
+                }
+            }
+            if has_changed {
+                Arc::make_mut(&mut self.store.table).set(key, versions);
+                changed_keys.push(key.clone());
+            }
+        }
+
+        // The deadlines go to the disk. Otherwise each start would begin the times to live anew.
+        let changes = self.versions_of(changed_keys).collect();
+        self.disk.persist(turn, changes);
     }
 }
