@@ -165,8 +165,7 @@ pub struct Replication {
     config: StoreConfig,
     /// The batches on their way to the disk, and the answers and messages that wait for them.
     pub(crate) disk: DurableQueue,
-    /// The requests that wait, by their token.
-    blocked: SortedMap<u64, blocking::BlockedRequest>,
+    blocked: blocking::Blocked,
     neighbours: NeighbourLimits,
     transfers: SnapshotTransfers,
     counters: StoreCounters,
@@ -212,7 +211,7 @@ impl Replication {
             store,
             config,
             disk: DurableQueue::default(),
-            blocked: SortedMap::new(),
+            blocked: blocking::Blocked::default(),
             neighbours: NeighbourLimits::default(),
             transfers: SnapshotTransfers::default(),
             counters: StoreCounters::default(),

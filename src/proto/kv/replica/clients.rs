@@ -6,8 +6,10 @@
 
 use std::sync::Arc;
 
+use super::blocking::{ClientRequest, has_past};
 use super::{
-    DeferredAction, Limit, PeerTurn, Replication, Seen, Value, Version, VersionVector, Write,
+    DeferredAction, Limit, OpenPaths, PeerTurn, ReplicaTimer, Replication, Seen, Value, Version,
+    VersionVector, Write,
 };
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::kv::condition::Condition;
@@ -29,19 +31,152 @@ impl Replication {
         self.config.max_key
     }
 
+    /// Handles a request from a client that has seen `seen`. The request is served at once if this
+    /// replica has all those writes, and otherwise waits for them. Its answer carries the `token`.
+    pub(crate) fn on_request(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        token: u64,
+        request: Request,
+        seen: Option<Seen>,
+        paths: &OpenPaths,
+    ) {
+        // An invalid request is refused in its turn, after the answers that wait for the disk.
+        if let Err(error) = request.check(self.config.max_key) {
+            let refused = DeferredAction::Answer(token, Err(error));
+            return self.disk.when_durable(turn, refused);
+        }
+        if self.disk.is_stalled() {
+            return turn.stored(token, Err(StoreError::DiskStalled));
+        }
+        if self.check_ready(&request, seen.as_ref()).is_err() {
+            return self.block(turn, ClientRequest { token, request, seen }, paths);
+        }
+
+        // A relayed write comes from a replica of another implementation. Like any write of another
+        // replica, it may be the one for which blocked requests wait.
+        let is_relayed = matches!(request, Request::Relayed(..));
+        self.serve(turn, ClientRequest { token, request, seen });
+        if is_relayed {
+            self.serve_blocked(turn);
+        }
+    }
+
+    /// Makes a request wait for up to `causal_wait`, because this replica lacks writes that the
+    /// client has seen, or serves no clients yet. Refuses it if waiting is turned off, or too many
+    /// requests wait.
+    fn block(&mut self, turn: &mut PeerTurn<'_>, request: ClientRequest, paths: &OpenPaths) {
+        let token = request.token;
+        let is_full = self.blocked.is_full();
+        if is_full {
+            turn.over_limit(Limit::Waiting, None);
+        }
+        if is_full || self.config.causal_wait.is_zero() {
+            return self.refuse_not_ready(turn, token);
+        }
+
+        self.blocked.insert(request);
+        self.timers.set(ReplicaTimer::RequestTimeout(token), turn.now + self.config.causal_wait);
+
+        // Each neighbour finds from this replica's context (its version vector) which writes are
+        // missing here, and sends those that it has.
+        for &conn in &paths.all {
+            self.exchange_contexts(turn, conn);
+        }
+    }
+
+    /// Serves the blocked requests whose writes have arrived. It is called whenever this replica
+    /// gets writes of others, or begins to serve.
+    pub(super) fn serve_blocked(&mut self, turn: &mut PeerTurn<'_>) {
+        if self.is_on_hold {
+            return;
+        }
+        for token in self.blocked.in_order() {
+            if let Some(ready) = self.blocked.take_ready(&self.store, token) {
+                self.timers.cancel(&ReplicaTimer::RequestTimeout(token));
+                self.serve(turn, ready);
+            }
+        }
+    }
+
+    /// Refuses a request that has waited for `causal_wait`, unless it was served meanwhile.
+    pub(super) fn time_out_request(&mut self, turn: &mut PeerTurn<'_>, token: u64) {
+        if self.blocked.remove(token) {
+            turn.timed_out("writes that a client needs");
+            self.refuse_not_ready(turn, token);
+        }
+    }
+
+    /// Answers a request that this replica cannot serve yet, and that does not wait any longer.
+    fn refuse_not_ready(&mut self, turn: &mut PeerTurn<'_>, token: u64) {
+        self.counters.behind += 1;
+        let refusal = DeferredAction::Answer(token, Err(self.not_ready_error()));
+        self.disk.when_durable(turn, refusal);
+    }
+
+    /// Fails if a request would have to wait.
+    pub(crate) fn check_ready(
+        &self,
+        request: &Request,
+        seen: Option<&Seen>,
+    ) -> Result<(), StoreError> {
+        let is_ready = !self.is_on_hold && has_past(&self.store, request, seen);
+        if is_ready { Ok(()) } else { Err(self.not_ready_error()) }
+    }
+
+    /// Why a request cannot be served now.
+    fn not_ready_error(&self) -> StoreError {
+        if self.is_on_hold { StoreError::Joining } else { StoreError::Behind }
+    }
+
+    /// Whether requests fail neither with [`StoreError::Joining`] nor with
+    /// [`StoreError::DiskStalled`].
+    pub(crate) fn serves(&self) -> bool {
+        !self.is_on_hold && !self.disk.is_stalled()
+    }
+
+    /// Whether client requests are blocked because other replicas may have newer writes.
+    pub fn is_on_hold(&self) -> bool {
+        self.is_on_hold
+    }
+
+    /// Makes requests wait from now on, because other replicas may hold newer writes.
+    pub(crate) fn hold_requests(&mut self) {
+        self.is_on_hold = true;
+    }
+
+    /// Serves requests from now on.
+    pub(crate) fn release_requests(&mut self, turn: &mut PeerTurn<'_>) {
+        if !self.is_on_hold {
+            return;
+        }
+        self.is_on_hold = false;
+
+        // A replica on hold makes no writes of its own, so deletes and anchors may be due.
+        self.expiries.resume(turn.now);
+        self.expiries.schedule(&mut self.timers, &self.store, self.transfer_progress_at);
+        self.upkeep.schedule_anchor(turn.now, &mut self.timers, &self.store);
+
+        self.serve_blocked(turn);
+    }
+
+    /// Refuses all writes that still wait, and declines the offers of other replicas from now on.
+    /// Their links are better used for replicas that stay.
+    pub(crate) fn begin_stop(&mut self, turn: &mut PeerTurn<'_>) {
+        self.is_stopping = true;
+        self.blocked.refuse_writes(turn, &mut self.timers);
+    }
+
     /// Serves a client's request, once this replica has everything that the client has seen. The
     /// answer leaves when the disk has all changes so far.
     ///
     /// A `Relayed` request is no client's, but a write that a replica of another implementation
     /// passes on. It depends on its own version vector instead of `seen`, and the caller has
     /// checked that.
-    pub(super) fn serve(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        token: u64,
-        request: Request,
-        seen: Option<&Seen>,
-    ) {
+    fn serve(&mut self, turn: &mut PeerTurn<'_>, ready: ClientRequest) {
+        let ClientRequest { token, request, seen } = ready;
+        let seen = seen.as_ref();
+
         debug_assert!(!self.is_on_hold, "a request is served while requests are held");
         debug_assert!(
             matches!(request, Request::Relayed(..))
