@@ -51,6 +51,7 @@ use crate::proto::message::{Breach, Inspection, StoreSync};
 
 mod backlog;
 mod blocking;
+mod client_view;
 mod clients;
 mod contexts;
 mod continuity;

@@ -7,23 +7,26 @@
 use std::sync::Arc;
 
 use super::blocking::{ClientRequest, has_past};
+use super::client_view::ClientView;
 use super::{
-    DeferredAction, Limit, OpenPaths, PeerTurn, ReplicaTimer, Replication, Seen, Value, Version,
-    VersionVector, Write,
+    DeferredAction, DurableQueue, Limit, OpenPaths, PeerTurn, ReplicaTimer, Replication, Seen,
+    Value, VersionVector, Write,
 };
 use crate::proto::base::sorted::SortedSet;
-use crate::proto::kv::condition::Condition;
 use crate::proto::kv::request::{
     Done, KeyChange, Reply, Request, StoreError, check_write, seen_in,
 };
 use crate::proto::kv::session::WriterKnowledge;
-use crate::proto::kv::store::{EditResult, Listing};
+use crate::proto::kv::store::EditResult;
 use crate::proto::kv::write::{Edit, Edited, exported};
 use crate::proto::machine::event::Severity;
 
 /// Approximate bytes that the disk gets for a write in addition to its key and value, which it gets
 /// twice: in the write and in the key's versions.
 const WRITE_OVERHEAD: usize = 256;
+/// Maximum number of changed keys reported to the application in one turn. A snapshot may change
+/// every key. The excess is only counted, and the application then has to read the store again.
+pub(super) const MAX_CHANGES: usize = 1_024;
 
 impl Replication {
     /// Maximum number of characters in a key that a client of this peer writes.
@@ -193,15 +196,35 @@ impl Replication {
             self.push_own(turn, deletes);
         }
 
-        let reply = match request {
-            Request::Get(key) => self.read(&key, seen),
-            Request::List(listing) => Ok(self.list(&listing, seen)),
-            Request::Edit(edit, condition) => self.edit(turn, edit, &condition, seen),
-            Request::All(edits) => self.edit_all(turn, edits, seen, &[]),
-            Request::AllIf(edits) => self.edit_all_if(turn, edits, seen),
-            Request::Relayed(key, value, clock) => self.relay(turn, key, value, &clock),
-        };
+        let reply = self.perform(turn, request, seen);
         self.answer(turn, token, reply);
+    }
+
+    /// Reads or writes as a client requests. The writes of a batch are all made, or none.
+    fn perform(&mut self, turn: &mut PeerTurn<'_>, request: Request, seen: Option<&Seen>) -> Reply {
+        let view = ClientView { store: &self.store, now: turn.now, seen };
+        match request {
+            Request::Get(key) => view.read(&key),
+            Request::List(listing) => Ok(view.list(&listing)),
+            Request::Edit(edit, condition) => {
+                let knowledge = view.check_one(&edit, &condition)?;
+                let done = self.write(turn, vec![edit], seen, knowledge)?;
+
+                // Outside a batch, the delete of a missing key is an error.
+                let is_absent = done.edited == [Edited::Absent];
+                if is_absent { Err(StoreError::NotFound(done.seen)) } else { Ok(done) }
+            }
+            Request::All(edits) => {
+                let knowledge = view.check_all(edits.iter(), &[])?;
+                self.write(turn, edits, seen, knowledge)
+            }
+            Request::AllIf(edits) => {
+                let knowledge = view.check_all_if(&edits)?;
+                let edits = edits.into_iter().map(|(edit, _)| edit).collect();
+                self.write(turn, edits, seen, knowledge)
+            }
+            Request::Relayed(key, value, clock) => self.relay(turn, key, value, &clock),
+        }
     }
 
     /// Writes values of a backup, all or none. With `adds` they become siblings, and may have the
@@ -214,22 +237,11 @@ impl Replication {
         adds: bool,
     ) {
         self.now = turn.now;
-        let reply = self.write_restored(turn, values, adds);
-        self.answer(turn, token, reply);
-    }
-
-    /// Writes the values of a backup, all or none. With `adds` they become siblings of the present
-    /// values, and otherwise replace them.
-    fn write_restored(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        values: Vec<(Arc<str>, Value)>,
-        adds: bool,
-    ) -> Reply {
-        for (key, value) in &values {
-            check_write(key, value, self.config.max_key)?;
+        let max_key = self.config.max_key;
+        let checked = values.iter().try_for_each(|(key, value)| check_write(key, value, max_key));
+        if let Err(error) = checked.and(self.check_can_write_now()) {
+            return self.answer(turn, token, Err(error));
         }
-        self.check_can_write_now()?;
 
         // A write replaces the versions that its client has seen. Empty metadata means none, and no
         // metadata means all. A value normally also stores which writes its writer had seen.
@@ -240,7 +252,8 @@ impl Replication {
             ..self.store.writer_knowledge(seen.as_ref(), [], [])
         };
         let edits = values.into_iter().map(|(key, value)| Edit { key, value: Some(value) });
-        self.write(turn, edits.collect(), seen.as_ref(), knowledge)
+        let reply = self.write(turn, edits.collect(), seen.as_ref(), knowledge);
+        self.answer(turn, token, reply);
     }
 
     /// Gives up the lost writes of all locks (`write_off`).
@@ -302,120 +315,6 @@ impl Replication {
         true
     }
 
-    /// The versions of a key, possibly none, and the client's metadata after reading them.
-    fn versions_and_seen(&self, key: &str, seen: Option<&Seen>) -> (Vec<Version>, Seen) {
-        (exported(self.store.get(key), self.now), self.store.seen_with(key, seen))
-    }
-
-    /// Reads a key. An answer that the key is missing has new metadata too, because the client has
-    /// then seen its absence.
-    fn read(&self, key: &str, seen: Option<&Seen>) -> Reply {
-        let (versions, seen) = self.versions_and_seen(key, seen);
-        if versions.is_empty() {
-            return Err(StoreError::NotFound(seen));
-        }
-        Ok(Done { versions, seen, ..Done::default() })
-    }
-
-    /// Lists keys. Each value that expires has the time that it has left.
-    fn list(&self, listing: &Listing, seen: Option<&Seen>) -> Done {
-        let mut entries = self.store.list(listing);
-        for version in entries.iter_mut().flat_map(|(_, versions)| versions) {
-            version.value.export(self.now);
-        }
-
-        let seen = self.store.seen_with_listing(listing, &entries, seen);
-        Done { entries, seen, ..Done::default() }
-    }
-
-    /// Checks whether a write can be made, apart from the size of the store.
-    fn check_edit(
-        &self,
-        Edit { key, value }: &Edit,
-        seen: Option<&Seen>,
-        knowledge: &WriterKnowledge,
-    ) -> Result<(), StoreError> {
-        let is_delete = value.is_none();
-
-        // A delete removes only the versions that its client has seen. If it would remove none, the
-        // client is shown them instead.
-        if is_delete && !self.store.get(key).is_empty() && !self.store.has_seen_any(key, knowledge)
-        {
-            let (versions, seen) = self.versions_and_seen(key, seen);
-            return Err(StoreError::Unseen { versions, seen });
-        }
-
-        if !is_delete && !self.store.may_add_sibling(key, knowledge) {
-            return Err(StoreError::TooManySiblings);
-        }
-        Ok(())
-    }
-
-    /// Makes one write if the condition holds for the versions of its key.
-    fn edit(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        edit: Edit,
-        condition: &Condition,
-        seen: Option<&Seen>,
-    ) -> Reply {
-        if !condition.holds(self.store.get(&edit.key)) {
-            let (versions, seen) = self.versions_and_seen(&edit.key, seen);
-            return Err(StoreError::Changed { versions, seen });
-        }
-
-        // A client whose condition names the ETag of the key has seen its versions, whatever its
-        // metadata lists.
-        let matched = condition.names_versions().then_some(&*edit.key);
-        let knowledge = self.store.writer_knowledge(seen, [&*edit.key], matched);
-        self.check_edit(&edit, seen, &knowledge)?;
-
-        // Outside a batch, the delete of a missing key is an error.
-        let done = self.write(turn, vec![edit], seen, knowledge)?;
-        if done.edited == [Edited::Absent] {
-            return Err(StoreError::NotFound(done.seen));
-        }
-        Ok(done)
-    }
-
-    /// Makes all the writes if all conditions hold, otherwise none.
-    fn edit_all_if(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        edits: Vec<(Edit, Condition)>,
-        seen: Option<&Seen>,
-    ) -> Reply {
-        for (Edit { key, .. }, condition) in &edits {
-            if !condition.holds(self.store.get(key)) {
-                let (versions, seen) = self.versions_and_seen(key, seen);
-                return Err(StoreError::Changed { versions, seen }.of(key));
-            }
-        }
-
-        // A client whose condition names the ETag of a key has seen its versions, whatever its
-        // metadata lists.
-        let matched = edits.iter().filter(|(_, condition)| condition.names_versions());
-        let matched: Vec<Arc<str>> = matched.map(|(edit, _)| edit.key.clone()).collect();
-        self.edit_all(turn, edits.into_iter().map(|(edit, _)| edit).collect(), seen, &matched)
-    }
-
-    /// Makes several writes, or none. The client counts as having seen the current versions of the
-    /// `matched` keys.
-    fn edit_all(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        edits: Vec<Edit>,
-        seen: Option<&Seen>,
-        matched: &[Arc<str>],
-    ) -> Reply {
-        let keys = edits.iter().map(|edit| &*edit.key);
-        let knowledge = self.store.writer_knowledge(seen, keys, matched.iter().map(|key| &**key));
-        for edit in &edits {
-            self.check_edit(edit, seen, &knowledge).map_err(|error| error.of(&edit.key))?;
-        }
-        self.write(turn, edits, seen, knowledge)
-    }
-
     /// Makes a client's edits, which the caller has checked, if the version vector, the disk and
     /// the store have room for all of them. `seen` is the client's metadata, and `knowledge`
     /// decides which versions are replaced. The writes are pushed to the neighbours once they are
@@ -431,7 +330,7 @@ impl Replication {
             return Err(StoreError::TooManyReplicas);
         }
         let values = edits.iter_mut().filter_map(|edit| Some((&*edit.key, edit.value.as_mut()?)));
-        self.begin_ttls_and_check_disk(turn, values)?;
+        begin_ttls_and_check_disk(turn, &mut self.disk, values)?;
 
         // The number of versions that each key should have afterwards: 1, or 0 after a delete.
         let own_versions =
@@ -454,28 +353,6 @@ impl Replication {
         Ok(Done { edited, beside, seen, ..Done::default() })
     }
 
-    /// Begins the times to live of values that are about to be written, and checks that the disk
-    /// has room for them. A delete needs none, so clients can always make room.
-    fn begin_ttls_and_check_disk<'a>(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        values: impl Iterator<Item = (&'a str, &'a mut Value)>,
-    ) -> Result<(), StoreError> {
-        let mut bytes = 0;
-        for (key, value) in values {
-            value.begin_ttl(turn.now);
-            // The disk gets the key and the value twice: in the write, and in the versions of the
-            // key.
-            bytes += 2 * (WRITE_OVERHEAD + key.len() + value.text().len());
-        }
-
-        if bytes > 0 && !self.disk.admit_for_client(bytes) {
-            turn.over_limit(Limit::Unwritten, None);
-            return Err(StoreError::DiskFull);
-        }
-        Ok(())
-    }
-
     /// Applies a write that a replica of another program relays. It is accepted even if the store
     /// is full, like any write from another replica, because all replicas have to hold the same
     /// data.
@@ -489,7 +366,8 @@ impl Replication {
         if !self.store.has_room_for(clock) {
             return Err(StoreError::TooManyReplicas);
         }
-        self.begin_ttls_and_check_disk(turn, value.iter_mut().map(|value| (&*key, value)))?;
+        let values = value.iter_mut().map(|value| (&*key, value));
+        begin_ttls_and_check_disk(turn, &mut self.disk, values)?;
 
         // A write that was seen before changes nothing, and is confirmed again.
         if let Some(write) = self.store.apply_relayed(turn.wall(), &key, value, clock) {
@@ -508,13 +386,7 @@ impl Replication {
             self.notify_follower(turn, keys, 0);
         }
     }
-}
 
-/// Maximum number of changed keys reported to the application in one turn. A snapshot may change
-/// every key. The excess is only counted, and the application then has to read the store again.
-pub(super) const MAX_CHANGES: usize = 1_024;
-
-impl Replication {
     /// Reports each change from now on. Those of keys with this prefix count as shown, until
     /// `Shown::unwatch`.
     pub(crate) fn watch(&mut self, prefix: Option<Arc<str>>) {
@@ -553,4 +425,26 @@ impl Replication {
         let report = DeferredAction::NotifyFollower(changes, earlier + missed as u64);
         self.disk.when_durable(turn, report);
     }
+}
+
+/// Begins the times to live of values that are about to be written, and checks that the disk
+/// has room for them. A delete needs none, so clients can always make room.
+fn begin_ttls_and_check_disk<'a>(
+    turn: &mut PeerTurn<'_>,
+    disk: &mut DurableQueue,
+    values: impl Iterator<Item = (&'a str, &'a mut Value)>,
+) -> Result<(), StoreError> {
+    let mut bytes = 0;
+    for (key, value) in values {
+        value.begin_ttl(turn.now);
+        // The disk gets the key and the value twice: in the write, and in the versions of the
+        // key.
+        bytes += 2 * (WRITE_OVERHEAD + key.len() + value.text().len());
+    }
+
+    if bytes > 0 && !disk.admit_for_client(bytes) {
+        turn.over_limit(Limit::Unwritten, None);
+        return Err(StoreError::DiskFull);
+    }
+    Ok(())
 }
