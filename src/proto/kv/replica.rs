@@ -418,52 +418,73 @@ impl Replication {
         message: ReplicaMessage,
         paths: &OpenPaths,
     ) -> Result<(), Breach> {
-        let message = match message {
-            ReplicaMessage::Sync(message) => message,
-            ReplicaMessage::Exchange(step) => return self.on_exchange(turn, flow, conn, &step),
-            ReplicaMessage::Progress(message) if !message.is_sane() => return Err(Breach),
-            ReplicaMessage::Progress(message) => {
-                self.on_progress(turn, &mut flow.sources, conn, message);
-                return Ok(());
-            }
-        };
-
-        match message {
-            StoreSync::Write(write) => self.on_writes(turn, flow, conn, vec![write], paths),
-            StoreSync::Writes(writes) => self.on_writes(turn, flow, conn, writes, paths),
-            StoreSync::Context { context, answer } => {
-                if !context.is_sane() {
-                    return Err(Breach);
-                }
-                self.on_context(turn, flow, conn, &context, answer);
-                Ok(())
-            }
-            StoreSync::SnapshotOffer => {
-                self.on_snapshot_offer(turn, conn);
-                Ok(())
-            }
-            StoreSync::SnapshotAsk { round, seen } => {
-                self.on_snapshot_ask(turn, conn, round, seen, paths)
-            }
-            StoreSync::SnapshotPart {
-                round,
-                part,
-                context,
-                lamport,
-                seals,
-                standing,
-                entries,
-                more,
-            } => {
-                // The part may belong to a fetch that was given up.
-                if !self.transfers.is_fetching(conn, round) {
-                    return Ok(());
-                }
-                let content = Snapshot { context, lamport, seals, standing, versions: entries };
-                let part = fetching::SnapshotPart { number: part, content, more };
-                self.on_snapshot_part(turn, flow, conn, part, paths)
-            }
+        if !has_sane_vectors(&message) {
+            return Err(Breach);
         }
+
+        let sources = &mut flow.sources;
+        match message {
+            // These are the messages that all releases know.
+            ReplicaMessage::Sync(message) => match message {
+                StoreSync::Write(write) => self.on_writes(turn, flow, conn, vec![write], paths)?,
+                StoreSync::Writes(writes) => self.on_writes(turn, flow, conn, writes, paths)?,
+                StoreSync::Context { context, answer } => {
+                    self.on_context(turn, flow, conn, &context, answer)
+                }
+                StoreSync::SnapshotOffer => self.on_snapshot_offer(turn, conn),
+                StoreSync::SnapshotAsk { round, seen } => {
+                    self.on_snapshot_ask(turn, conn, round, seen, paths)
+                }
+                StoreSync::SnapshotPart {
+                    round,
+                    part,
+                    context,
+                    lamport,
+                    seals,
+                    standing,
+                    entries,
+                    more,
+                } if self.transfers.is_fetching(conn, round) => {
+                    let content = Snapshot { context, lamport, seals, standing, versions: entries };
+                    self.on_snapshot_part(turn, conn, part, content, more)?;
+                    // After the last part, the first step of the merge is done at once.
+                    self.continue_merge(turn, flow, paths)?;
+                }
+                // The part belongs to a fetch that was given up.
+                StoreSync::SnapshotPart { .. } => {}
+            },
+
+            // In the exchange by which replicas fetch writes, one side sends `Offer`. The other
+            // answers `Accept` or `Decline`, each with its context. After `Accept` come the writes,
+            // and `End`. This replica may be either side.
+            ReplicaMessage::Exchange(step) => match step {
+                Exchange::Offer(theirs) => self.answer_offer(turn, sources, conn, &theirs),
+                Exchange::Accept(theirs) => self.serve_offer(turn, &flow.uplink, conn, &theirs),
+                Exchange::Decline(theirs) => {
+                    self.feeds.on_declined(turn.now, conn, self.store.is_covered_by(&theirs))
+                }
+                Exchange::End => self.end_offer(turn.now, sources, conn),
+                // The neighbour has declined the snapshot that this replica has requested.
+                Exchange::NoSnapshot(round) => {
+                    if self.transfers.is_fetching(conn, round) {
+                        self.end_fetch(turn.now);
+                    }
+                }
+            },
+
+            // The neighbour reports on its store, or requests the size of this one.
+            ReplicaMessage::Progress(report) => match report {
+                Progress::Heads { context, heads } => self.store.learn_heads(context, heads),
+                Progress::Anchors(chains) => {
+                    self.store.learn_anchors(chains);
+                    self.upkeep.schedule_anchor(turn.now, &mut self.timers, &self.store);
+                }
+                Progress::Size { bytes, writes } => self.on_store_size(turn, conn, bytes, writes),
+                Progress::AskSize => shortage::send_size(turn, &self.store, conn),
+                Progress::Raised(raised) => self.on_announced(turn, sources, conn, raised),
+            },
+        }
+        Ok(())
     }
 
     /// Runs all timers that are due. `is_member` tests whether an address belongs to a member,
@@ -502,60 +523,17 @@ impl Replication {
         // Any of these may have begun a long job, or left one unfinished.
         self.schedule_step(turn.now);
     }
+}
 
-    /// Handles a message of the exchange by which replicas fetch writes. One side sends `Offer`,
-    /// and the other answers `Accept` or `Decline`, each with its context. After `Accept` come the
-    /// writes, and `End`. This replica may be either side. Returns a breach if a context is
-    /// invalid.
-    fn on_exchange(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        flow: &mut Flow,
-        conn: Conn,
-        step: &Exchange,
-    ) -> Result<(), Breach> {
-        if !step.context().is_none_or(VersionVector::is_sane) {
-            return Err(Breach);
-        }
-
-        match step {
-            Exchange::Offer(theirs) => {
-                self.feeds.link_up(conn);
-                self.answer_offer(turn, &mut flow.sources, conn, theirs);
-            }
-            Exchange::End => self.end_offer(turn.now, &mut flow.sources, conn),
-            Exchange::Accept(theirs) => self.serve_offer(turn, &flow.uplink, conn, theirs),
-            Exchange::Decline(theirs) => {
-                self.feeds.on_declined(turn.now, conn, self.store.is_covered_by(theirs))
-            }
-            // The neighbour has declined the snapshot that this replica has requested.
-            Exchange::NoSnapshot(round) => {
-                if self.transfers.is_fetching(conn, *round) {
-                    self.end_fetch(turn.now);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Handles a neighbour's report about its store, or its request for the size of this one.
-    fn on_progress(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        sources: &mut Sources,
-        conn: Conn,
-        message: Progress,
-    ) {
-        match message {
-            Progress::Heads { context, heads } => self.store.learn_heads(context, heads),
-            Progress::Anchors(chains) => {
-                self.store.learn_anchors(chains);
-                self.upkeep.schedule_anchor(turn.now, &mut self.timers, &self.store);
-            }
-            Progress::Size { bytes, writes } => self.on_store_size(turn, conn, bytes, writes),
-            Progress::AskSize => shortage::send_size(turn, &self.store, conn),
-            Progress::Raised(raised) => self.on_announced(turn, sources, conn, raised),
-        }
+/// Whether the version vectors in a message are within their limits. Writes and the parts of a
+/// snapshot are checked by their handlers.
+fn has_sane_vectors(message: &ReplicaMessage) -> bool {
+    match message {
+        ReplicaMessage::Sync(StoreSync::Context { context, .. }) => context.is_sane(),
+        ReplicaMessage::Sync(StoreSync::SnapshotAsk { seen: Some(seen), .. }) => seen.is_sane(),
+        ReplicaMessage::Sync(_) => true,
+        ReplicaMessage::Exchange(step) => step.context().is_none_or(VersionVector::is_sane),
+        ReplicaMessage::Progress(report) => report.is_sane(),
     }
 }
 

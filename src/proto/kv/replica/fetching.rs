@@ -5,18 +5,9 @@ use super::renaming::names_unmade_writes;
 use super::{
     Breach, Conn, OpenPaths, PeerTurn, ReplicaTimer, Replication, Severity, Time, VersionVector,
 };
-use crate::proto::flow::Flow;
 use crate::proto::kv::snapshot::Snapshot;
 use crate::proto::kv::transfers::{FETCH_TIMEOUT, PartOutcome};
 use crate::proto::kv::write::Version;
-
-/// A received part of a snapshot.
-pub(super) struct SnapshotPart {
-    pub number: u64,
-    pub content: Snapshot,
-    /// Whether further parts follow.
-    pub more: bool,
-}
 
 impl Replication {
     /// Handles a snapshot offer, which a neighbour sends if its log no longer has all writes
@@ -42,7 +33,6 @@ impl Replication {
 
     /// Serves a neighbour's request for a part of the snapshot that it has numbered `round`. With
     /// its context `seen` the request begins a new snapshot, and otherwise asks for the next part.
-    /// Returns a breach if that context is invalid.
     pub(super) fn on_snapshot_ask(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -50,11 +40,7 @@ impl Replication {
         round: u64,
         seen: Option<VersionVector>,
         paths: &OpenPaths,
-    ) -> Result<(), Breach> {
-        if !seen.as_ref().is_none_or(VersionVector::is_sane) {
-            return Err(Breach);
-        }
-
+    ) {
         // Anchors are writes without a key to which the metadata of clients refers. A snapshot has
         // only versions, so they are sent before its first part.
         if seen.is_some() {
@@ -65,15 +51,13 @@ impl Replication {
             self.transfers.request_part(&self.store, turn.now, conn, round, seen, &paths.lagging);
         if !is_served {
             self.feeds.decline_snapshot(turn, conn, round);
-            self.timers.invite_offers(turn.now);
-            return Ok(());
+            return self.timers.invite_offers(turn.now);
         }
 
         // A part that takes more than this one step is continued in later turns.
         if let Some(part) = self.transfers.continue_part(&self.store, turn.now, conn) {
             self.disk.send_when_durable(turn, conn, part);
         }
-        Ok(())
     }
 
     /// Handles a part of the snapshot being fetched: its number, its content, and whether more
@@ -82,10 +66,10 @@ impl Replication {
     pub(super) fn on_snapshot_part(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        flow: &mut Flow,
         conn: Conn,
-        SnapshotPart { number, content: mut part, more }: SnapshotPart,
-        paths: &OpenPaths,
+        number: u64,
+        mut part: Snapshot,
+        more: bool,
     ) -> Result<(), Breach> {
         // JSON that only an earlier release accepted is converted, or the check would refuse it.
         // Values that expire get a deadline by this replica's clock.
@@ -121,7 +105,7 @@ impl Replication {
             }
             PartOutcome::Complete(snapshot, entries) => {
                 self.timers.cancel(&ReplicaTimer::FetchTimeout);
-                return self.begin_merge(turn, flow, snapshot, entries, paths);
+                return self.begin_merge(turn, snapshot, entries);
             }
         }
         Ok(())
@@ -135,11 +119,7 @@ impl Replication {
     }
 
     /// Aborts the fetch of an invalid snapshot.
-    pub(super) fn refuse_snapshot(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        reason: &str,
-    ) -> Result<(), Breach> {
+    fn refuse_snapshot(&mut self, turn: &mut PeerTurn<'_>, reason: &str) -> Result<(), Breach> {
         self.transfers.give_up();
         self.timers.cancel(&ReplicaTimer::FetchTimeout);
         turn.note(Severity::Warn, "snapshot refused", vec![("reason", reason.to_owned())]);

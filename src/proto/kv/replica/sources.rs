@@ -73,6 +73,7 @@ impl Replication {
         conn: Conn,
         theirs: &VersionVector,
     ) {
+        self.feeds.link_up(conn);
         if !self.accepts(turn, sources, conn, theirs) {
             return turn.send(conn, Exchange::Decline(self.store.context_for(theirs)));
         }

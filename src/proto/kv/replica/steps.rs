@@ -50,16 +50,13 @@ impl Replication {
         self.schedule_step(turn.now);
     }
 
-    /// Begins to merge a snapshot of which all parts have arrived, with its keys in `entries`. Does
-    /// the first step, and later turns do the rest. Returns a breach if the snapshot proves
-    /// invalid.
+    /// Begins to merge a snapshot of which all parts have arrived, with its keys in `entries`.
+    /// Returns a breach if the snapshot proves invalid.
     pub(super) fn begin_merge(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        flow: &mut Flow,
         snapshot: Snapshot,
         mut entries: VecDeque<SharedEntry>,
-        paths: &OpenPaths,
     ) -> Result<(), Breach> {
         let attempt = Attempt {
             context: snapshot.context.clone(),
@@ -70,18 +67,16 @@ impl Replication {
         // On failure the entries are left. Freeing them at once could block this turn.
         let merge = Merge::begin(&self.store, snapshot, &mut entries);
         self.transfers.garbage.add_entries(entries);
-        let merge = match merge {
-            Ok(merge) => merge,
+        match merge {
+            Ok(merge) => self.merging = Some(Merging::new(merge, attempt)),
             Err(error) => return refuse(turn, attempt.context.len(), &error),
-        };
-
-        self.merging = Some(Merging::new(merge, attempt));
-        self.continue_merge(turn, flow, paths)
+        }
+        Ok(())
     }
 
     /// Does one step of the merge of a snapshot, if one is under way. After the last step the
     /// result replaces the store. Returns a breach if the snapshot is invalid.
-    fn continue_merge(
+    pub(super) fn continue_merge(
         &mut self,
         turn: &mut PeerTurn<'_>,
         flow: &mut Flow,

@@ -78,7 +78,8 @@ impl Mesh {
                     it.on_message(turn, flow, from as Conn, message.into(), paths).unwrap()
                 }
                 Envelope::Progress(message) => {
-                    it.on_progress(turn, &mut flow.sources, from as Conn, message)
+                    let message = ReplicaMessage::Progress(message);
+                    it.dispatch(turn, flow, from as Conn, message, paths).unwrap()
                 }
                 other => panic!("{other:?}"),
             });
