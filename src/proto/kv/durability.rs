@@ -34,8 +34,8 @@ pub(crate) enum DeferredAction {
     PushWrites(Vec<Arc<Write>>),
     /// Send a message that shows the state of this replica, and carries no writes.
     Show(Conn, Envelope),
-    /// Send a message of the store over these links.
-    Send(Vec<Conn>, StoreSync),
+    /// Send a message of the store.
+    Send(Conn, StoreSync),
     /// Signal that the writes of an accepted offer have been sent.
     EndOffer(Conn),
     Close(Conn),
@@ -212,16 +212,14 @@ impl DurableQueue {
     /// Whether writes for this link wait for the disk.
     pub fn has_writes_for(&self, link: Conn) -> bool {
         self.deferred.iter().any(|Deferred { action, .. }| {
-            matches!(action, DeferredAction::Send(conns, StoreSync::Writes(_)) if *conns == [link])
+            matches!(action, DeferredAction::Send(conn, StoreSync::Writes(_)) if *conn == link)
         })
     }
 
     /// Whether any message for this link waits for the disk.
     pub fn has_messages_for(&self, link: Conn) -> bool {
-        self.deferred.iter().any(|deferred| match &deferred.action {
-            DeferredAction::Send(conns, _) => *conns == [link],
-            _ => false,
-        })
+        let mut actions = self.deferred.iter().map(|deferred| &deferred.action);
+        actions.any(|action| matches!(action, DeferredAction::Send(conn, _) if *conn == link))
     }
 
     pub fn room(&self) -> Option<DiskRoom> {
@@ -280,7 +278,7 @@ impl DurableQueue {
 
     /// Sends a message over a link once all batches given to the disk so far are durable.
     pub fn send_when_durable(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, message: StoreSync) {
-        self.when_durable(turn, DeferredAction::Send(vec![conn], message));
+        self.when_durable(turn, DeferredAction::Send(conn, message));
     }
 
     /// Sends a message now, and counts its writes or versions.
@@ -302,7 +300,7 @@ impl DurableQueue {
         match action {
             DeferredAction::PushWrites(writes) => return Some(writes),
             DeferredAction::Show(conn, answer) => turn.send(conn, answer),
-            DeferredAction::Send(conns, message) => self.send(turn, conns, message),
+            DeferredAction::Send(conn, message) => self.send(turn, vec![conn], message),
             DeferredAction::EndOffer(conn) => self.sent.send_end(turn, conn),
             DeferredAction::Close(conn) => turn.close(conn),
             DeferredAction::Answer(token, reply) => {

@@ -1,18 +1,27 @@
 //! How replicas keep each other up to date, and serve their clients (docs/design/store.md).
 //!
-//! This file has the state, passes messages and timers to their handlers, and gives changes to the
-//! disk. The other jobs have a file each:
+//! `Replication` holds the store and the parts below. A part owns its state, and gets anything else
+//! that it reads or changes as an argument:
 //!
-//! - Clients: `blocking` decides when a request is served, and `clients` serves it. `pasts` names
-//!   the writes that they may depend on.
-//! - Incoming writes: `sources` chooses a neighbour, `receiving` applies its writes, and `backlog`
-//!   keeps them for a later turn. `shortage` pauses all that while the disk is full.
-//! - Outgoing writes: `feeds` pushes and offers them. `progress` and `contexts` show the neighbours
-//!   what is here, and `repairs` sends what they lack.
-//! - Snapshots: `fetching` has their messages, and `steps` merges them and does the other long
+//! - `blocking` has the requests that wait for writes. `client_view` reads and checks for a client.
+//! - `backlog` keeps received writes for a later turn. `shortage` pauses all fetches while the disk
+//!   is full.
+//! - `feeds` pushes and offers writes. `progress` has the announcements of new ones.
+//! - `merging` merges a snapshot, and `key_lists` sends all keys to another peer.
+//! - `expiry` deletes expired values, and `upkeep` decides when an anchor or a seal is due.
+//! - `continuity` knows whether the disk has served every run at this address.
+//!
+//! The methods of `Replication` are the steps that span several parts. This file passes messages
+//! and timers to their handlers, and gives changes to the disk. The other steps are in these files:
+//!
+//! - Clients: `clients` serves them, and `pasts` names the writes that they may depend on.
+//! - Incoming writes: `sources` chooses a neighbour, and `receiving` applies its writes.
+//! - Outgoing writes: `contexts` shows the neighbours what is here, and `repairs` sends what they
+//!   lack.
+//! - Snapshots: `fetching` has their messages, and `steps` drives their merge and the other long
 //!   jobs.
-//! - Writes without a client: `expiry` and `upkeep`.
-//! - The name of this replica: `renaming` and `continuity`.
+//! - Writes without a client: `unasked`.
+//! - The name of this replica: `renaming`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -321,8 +330,8 @@ impl Replication {
         let keys = applied.iter().filter(|write| write.has_key()).map(|write| write.key.clone());
         let keys: SortedSet<Arc<str>> = keys.collect();
         let writes = applied.iter().cloned().map(StoreChange::Write);
-        let changes = writes.chain(self.versions_of(keys.iter().cloned())).collect();
-        self.disk.persist(turn, changes);
+        let versions = keys.iter().map(|key| versions_of(&self.store, key));
+        self.disk.persist(turn, writes.chain(versions).collect());
 
         // A snapshot's merge works on a copy of the store, which needs these writes too. They may
         // also have values that expire.
@@ -344,17 +353,6 @@ impl Replication {
     pub(super) fn push_keyless(&mut self, turn: &mut PeerTurn<'_>, write: Arc<Write>) {
         self.persist_applied(turn, std::slice::from_ref(&write));
         self.disk.when_durable(turn, DeferredAction::PushWrites(vec![write]));
-    }
-
-    /// The changes that store the present versions of these keys.
-    pub(super) fn versions_of(
-        &self,
-        keys: impl IntoIterator<Item = Arc<str>>,
-    ) -> impl Iterator<Item = StoreChange> {
-        keys.into_iter().map(|key| {
-            let versions = self.store.get(&key).to_vec();
-            StoreChange::Versions(key, versions)
-        })
     }
 
     /// Forgets the neighbour of a link that has ended. If this replica was fetching writes or a
@@ -504,7 +502,9 @@ impl Replication {
                     self.end_fetch(turn.now);
                 }
                 ReplicaTimer::Repair(conn) => self.repair_deferred(turn, &flow.uplink, conn),
-                ReplicaTimer::CompactClocks => self.compact_clocks(turn, &is_member),
+                ReplicaTimer::CompactClocks => {
+                    self.compact_clocks(turn, self.store.ended_lives(&is_member))
+                }
                 ReplicaTimer::Anchor => self.make_anchor(turn),
                 ReplicaTimer::Expire => self.delete_expired(turn),
                 ReplicaTimer::Step => self.step(turn, flow, paths),
@@ -535,6 +535,11 @@ fn has_sane_vectors(message: &ReplicaMessage) -> bool {
         ReplicaMessage::Exchange(step) => step.context().is_none_or(VersionVector::is_sane),
         ReplicaMessage::Progress(report) => report.is_sane(),
     }
+}
+
+/// The change that stores the present versions of a key.
+fn versions_of(store: &StoreState, key: &Arc<str>) -> StoreChange {
+    StoreChange::Versions(key.clone(), store.get(key).to_vec())
 }
 
 #[cfg(test)]

@@ -146,7 +146,13 @@ impl PeerMachine {
         let now = self.cx.now();
         let is_quiet = self.pings.is_quiet(now, link.conn, took);
         self.flow.downlink.ping_answered(now, link.conn, took);
-        self.replica.ping_answered(&mut self.cx.turn(), &mut self.flow.sources, link.conn, took);
+
+        // The replica may have declined an offer of writes for want of a prompt answer. Its context
+        // makes the neighbour repeat that offer.
+        let is_awaited_prompt_answer = self.flow.sources.ping_answered(now, link.conn, took);
+        if is_awaited_prompt_answer {
+            self.replica.send_context(&mut self.cx.turn(), link.conn, false);
+        }
 
         // If the link's round trip has become longer, the neighbour is sent the new value. The
         // neighbour may never be quiet enough to find that out itself.

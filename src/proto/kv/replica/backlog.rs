@@ -6,11 +6,10 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::{Breach, Conn, Limit, PeerTurn, StoreSync, Time, Write};
+use super::{
+    Breach, Conn, Exchange, Limit, PeerTurn, ReplicaMessage, SortedSet, StoreSync, Time, Write,
+};
 use crate::proto::base::bound::Bound;
-use crate::proto::base::sorted::SortedSet;
-use crate::proto::kv::message::ReplicaMessage;
-use crate::proto::message::signal::Exchange;
 
 /// Maximum number of received writes that one turn applies or buffers. In a large store each takes
 /// some microseconds.

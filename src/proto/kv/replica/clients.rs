@@ -9,17 +9,13 @@ use std::sync::Arc;
 use super::blocking::{ClientRequest, has_past};
 use super::client_view::ClientView;
 use super::{
-    DeferredAction, DurableQueue, Limit, OpenPaths, PeerTurn, ReplicaTimer, Replication, Seen,
-    Value, VersionVector, Write,
+    DeferredAction, DurableQueue, KeyChange, Limit, OpenPaths, PeerTurn, ReplicaTimer, Replication,
+    Request, Seen, Severity, SortedSet, StoreError, Value, VersionVector, Write,
 };
-use crate::proto::base::sorted::SortedSet;
-use crate::proto::kv::request::{
-    Done, KeyChange, Reply, Request, StoreError, check_write, seen_in,
-};
+use crate::proto::kv::request::{Done, Reply, check_write, seen_in};
 use crate::proto::kv::session::WriterKnowledge;
 use crate::proto::kv::store::EditResult;
 use crate::proto::kv::write::{Edit, Edited, exported};
-use crate::proto::machine::event::Severity;
 
 /// Approximate bytes that the disk gets for a write in addition to its key and value, which it gets
 /// twice: in the write and in the key's versions.

@@ -5,9 +5,8 @@
 
 use super::{
     ANNOUNCE_DELAY, Conn, DeferredAction, OpenPaths, PeerTurn, Progress, ReplicaTimer, Replication,
-    StoreSync, VersionVector,
+    Sources, StoreSync, VersionVector,
 };
-use crate::proto::flow::sources::Sources;
 
 impl Replication {
     /// Begins a round of comparison with a neighbour.

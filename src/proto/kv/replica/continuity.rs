@@ -7,8 +7,9 @@
 //! the last one of this address. If the two differ, the disk may be new or a backup. A further
 //! restart would hide that, so the stored name records it.
 
+use super::Replica;
 use crate::proto::base::address::Incarnation;
-use crate::proto::base::replica_name::{Replica, format_name, run_of};
+use crate::proto::base::replica_name::{format_name, run_of};
 
 /// The incarnation in the stored name of a disk that may have missed a run. No write has it,
 /// because each start takes a new name.

@@ -18,10 +18,9 @@ use std::time::Duration;
 
 use super::{
     Dot, DurableQueue, PeerTurn, Replica, ReplicaTimer, ReplicaTimers, Request, STEP_PAUSE, Seen,
-    StoreState, Time, Value, Write,
+    SortedMap, StoreState, Time, Value, Write,
 };
 use crate::proto::base::cow_map::Cursor;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::kv::clock_compaction::spread_of;
 use crate::proto::kv::write::Edit;
 

@@ -15,15 +15,12 @@ use std::time::Duration;
 
 use super::repairs::Repaired;
 use super::{
-    ANNOUNCE_DELAY, Conn, DurableQueue, FRAME, OpenPaths, PeerTurn, StoreSync, Time, VersionVector,
-    Write,
+    ANNOUNCE_DELAY, Conn, DurableQueue, Exchange, FRAME, OpenPaths, PeerTurn, SortedMap, SortedSet,
+    StoreSync, Time, Uplink, VersionVector, Write,
 };
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::flow::outflow::Traffic;
 use crate::proto::flow::scheduler::Candidate;
-use crate::proto::flow::uplink::Uplink;
 use crate::proto::flow::{LARGE, STREAM_BYTES};
-use crate::proto::message::signal::Exchange;
 
 /// Pause before the next offer to a neighbour that has declined one.
 const DECLINED_PAUSE: Duration = Duration::from_millis(20);

@@ -3,11 +3,10 @@
 
 use super::renaming::names_unmade_writes;
 use super::{
-    Breach, Conn, OpenPaths, PeerTurn, ReplicaTimer, Replication, Severity, Time, VersionVector,
+    Breach, Conn, FETCH_TIMEOUT, OpenPaths, PeerTurn, ReplicaTimer, Replication, Severity,
+    Snapshot, Time, Version, VersionVector,
 };
-use crate::proto::kv::snapshot::Snapshot;
-use crate::proto::kv::transfers::{FETCH_TIMEOUT, PartOutcome};
-use crate::proto::kv::write::Version;
+use crate::proto::kv::transfers::PartOutcome;
 
 impl Replication {
     /// Handles a snapshot offer, which a neighbour sends if its log no longer has all writes

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use super::{
-    ANNOUNCE_DELAY, Conn, ReplicaTimer, ReplicaTimers, StoreState, Time, VersionVector, Write,
+    ANNOUNCE_DELAY, Conn, ReplicaTimer, ReplicaTimers, SortedMap, StoreState, Time, VersionVector,
+    Write,
 };
-use crate::proto::base::sorted::SortedMap;
 
 /// The writes that one neighbour has announced, and that were missing here.
 #[derive(Debug, Default)]

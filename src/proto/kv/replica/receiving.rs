@@ -6,10 +6,9 @@
 use std::sync::Arc;
 
 use super::{
-    Breach, Conn, Dot, Limit, OpenPaths, PeerTurn, Replication, Severity, Write, WriteError,
+    Breach, Conn, Dot, Flow, Limit, OpenPaths, PeerTurn, Replication, Severity, Write, WriteError,
     backlog, expiry,
 };
-use crate::proto::flow::Flow;
 use crate::proto::kv::store::ReceiveResult;
 
 /// Maximum characters of a key that the log shows for a refused write.
@@ -54,11 +53,21 @@ impl Replication {
             return Ok(());
         }
 
-        // `forward` persists the applied writes, and passes them on. That is needed even if a later
-        // write of the message was invalid.
+        // The applied writes are persisted and passed on, even if a later write of the message was
+        // invalid.
         let received = self.receive_all(turn, conn, writes);
         if !received.applied.is_empty() {
-            self.forward(turn, flow, conn, received.applied, paths);
+            self.counters.received += received.applied.len() as u64;
+            let keys = self.persist_applied(turn, &received.applied);
+            self.notify_follower(turn, keys, 0);
+            flow.sources.mark_applied(turn.now, conn);
+
+            // The replica that made the writes has them on disk, so they can be forwarded at once.
+            // Repaired writes are forwarded as well, because neighbours further down the tree may
+            // lack them. A neighbour that has them drops them.
+            let onward = expiry::exported(received.applied, turn.now);
+            self.feeds.push(turn, &mut self.disk, &flow.uplink, Some(conn), onward, paths);
+
             self.serve_blocked(turn);
         }
         if received.has_invalid {
@@ -93,7 +102,11 @@ impl Replication {
             if write.value.is_some() && !self.store.has(&write.dot) {
                 received.disk_bytes += disk_bytes_of(&write);
                 if !self.disk.has_room_for_replica(received.disk_bytes) {
-                    self.note_no_room(turn, &write, writes.as_slice());
+                    let wanted =
+                        [(write.dot.replica.clone(), write.dot.count)].into_iter().collect();
+                    let wasted = write.size() + writes.map(|later| later.size()).sum::<usize>();
+                    let wasted = wasted as u64;
+                    self.room.note_shortage(turn, &mut self.timers, wanted, 2 * wasted, wasted);
                     return received;
                 }
 
@@ -118,7 +131,7 @@ impl Replication {
     /// Gives one write from another replica to the store, and adds the result to `received`.
     /// Buffered writes that have waited for this one are applied with it, as far as the turn's
     /// limit and the disk allow. The others go to `released`, which the caller queues for later
-    /// turns.
+    /// turns. Applied and buffered writes count against the turn's limit.
     fn receive_one(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -150,7 +163,26 @@ impl Replication {
         let dot = write.dot.clone();
         let key = write.key.clone();
         match self.store.receive_some(write, most, &mut received.released) {
-            Ok(result) => self.count_received(turn, result, received),
+            Ok(ReceiveResult::Applied(writes)) => {
+                self.backlog.count(turn.now, writes.len());
+                // The first one is the received write, whose bytes the caller has added already.
+                // The others were buffered until it arrived, and now go to the disk too.
+                let released = writes.iter().skip(1);
+                received.disk_bytes += released.map(|write| disk_bytes_of(write)).sum::<usize>();
+                received.applied.extend(writes);
+            }
+            Ok(ReceiveResult::Known) => self.counters.duplicates += 1,
+            // The write is buffered, because a write that it depends on is missing.
+            Ok(ReceiveResult::Held) => {
+                self.backlog.count(turn.now, 1);
+                received.has_gap = true;
+            }
+            // The write waits too, and has evicted an older one from the full buffer.
+            Ok(ReceiveResult::Dropped) => {
+                self.backlog.count(turn.now, 1);
+                turn.over_limit(Limit::Held, None);
+                received.has_gap = true;
+            }
             // The local version vector is full, but an honest sender's may not be. So this is
             // not a protocol violation, and later writes in the message may still fit.
             Err(WriteError::Replica) => {
@@ -163,67 +195,6 @@ impl Replication {
                 received.has_invalid = true;
             }
         }
-    }
-
-    /// Adds the store's result for one valid write to `received`. Applied and buffered writes count
-    /// against the number that one turn may handle.
-    fn count_received(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        result: ReceiveResult,
-        received: &mut ReceivedWrites,
-    ) {
-        match result {
-            ReceiveResult::Applied(writes) => {
-                self.backlog.count(turn.now, writes.len());
-                // The first one is the received write, whose bytes the caller has added already.
-                // The others were buffered until it arrived, and now go to the disk too.
-                let released = writes.iter().skip(1);
-                received.disk_bytes += released.map(|write| disk_bytes_of(write)).sum::<usize>();
-                received.applied.extend(writes);
-            }
-            ReceiveResult::Known => self.counters.duplicates += 1,
-            // The write is buffered, because a write that it depends on is missing.
-            ReceiveResult::Held => {
-                self.backlog.count(turn.now, 1);
-                received.has_gap = true;
-            }
-            // The write waits too, and has evicted an older one from the full buffer.
-            ReceiveResult::Dropped => {
-                self.backlog.count(turn.now, 1);
-                turn.over_limit(Limit::Held, None);
-                received.has_gap = true;
-            }
-        }
-    }
-
-    /// Notes that the disk has no room for `write`, which is dropped with the `later` writes of its
-    /// message.
-    fn note_no_room(&mut self, turn: &mut PeerTurn<'_>, write: &Write, later: &[Arc<Write>]) {
-        let wanted = [(write.dot.replica.clone(), write.dot.count)].into_iter().collect();
-        let wasted = write.size() + later.iter().map(|write| write.size()).sum::<usize>();
-        self.room.note_shortage(turn, &mut self.timers, wanted, 2 * wasted as u64, wasted as u64);
-    }
-
-    /// Persists writes that arrived over a link and were applied, and forwards them.
-    fn forward(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        flow: &mut Flow,
-        conn: Conn,
-        applied: Vec<Arc<Write>>,
-        paths: &OpenPaths,
-    ) {
-        self.counters.received += applied.len() as u64;
-        let keys = self.persist_applied(turn, &applied);
-        self.notify_follower(turn, keys, 0);
-        flow.sources.mark_applied(turn.now, conn);
-
-        // The replica that made the writes has them on disk, so they can be forwarded at once.
-        // Repaired writes are forwarded as well, because neighbours further down the tree may lack
-        // them. A neighbour that has them drops them.
-        let writes = expiry::exported(applied, turn.now);
-        self.feeds.push(turn, &mut self.disk, &flow.uplink, Some(conn), writes, paths);
     }
 }
 

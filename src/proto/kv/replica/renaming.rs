@@ -3,8 +3,9 @@
 
 use super::continuity::Runs;
 use super::pasts::last_own_runs;
-use super::{PeerTurn, Replication, Severity, StoreChange, StoreState, VersionVector, Write};
-use crate::proto::base::replica_name::Replica;
+use super::{
+    PeerTurn, Replica, Replication, Severity, StoreChange, StoreState, VersionVector, Write,
+};
 use crate::proto::kv::seal;
 
 /// Maximum number of new names that a replica takes in a minute. Among honest replicas one is

@@ -4,13 +4,11 @@
 //! A neighbour that understands offers gets them only once it has accepted one (`feeds`).
 
 use super::{
-    Conn, DeferredAction, FRAME, PeerTurn, ReplicaTimer, Replication, StoreSync, Time,
-    VersionVector, expiry, shortage,
+    Conn, DeferredAction, FRAME, Flow, PeerTurn, ReplicaTimer, Replication, StoreSync, Time,
+    Uplink, VersionVector, expiry, shortage,
 };
 use crate::proto::base::bound::Bound;
 use crate::proto::base::frames::frames;
-use crate::proto::flow::Flow;
-use crate::proto::flow::uplink::Uplink;
 use crate::proto::kv::neighbour_limits::DeferredRepair;
 
 /// Maximum number of writes in one repair, because they are encoded in one turn. The neighbour then
@@ -32,28 +30,6 @@ pub(super) enum Repaired {
 }
 
 impl Replication {
-    /// Sends a neighbour the writes that it lacks, but not more often than the limits allow.
-    /// Otherwise a few bytes from the neighbour could fill this process's memory with queued
-    /// messages.
-    fn repair(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        uplink: &Uplink,
-        conn: Conn,
-        theirs: &VersionVector,
-    ) {
-        // A neighbour that understands offers gets the writes only once it has accepted one.
-        let gets_offer = self.feeds.owe(conn);
-        if gets_offer {
-            return self.send_ended_counts(turn, conn, theirs);
-        }
-
-        match self.neighbours.defer_repair(turn.now, conn, theirs, self.store.context()) {
-            Some(at) => self.timers.set(ReplicaTimer::Repair(conn), at),
-            None => self.repair_now(turn, uplink, conn, theirs, None),
-        }
-    }
-
     /// Sends a neighbour the writes beyond its context `theirs` (a *repair*), without offering them
     /// first, because its earlier release knows no offers. For a delayed repair, `had` is this
     /// replica's context at the time of the request. Later writes were forwarded already.
@@ -168,7 +144,18 @@ impl Replication {
         self.transfers.end_needless(&self.store, conn, theirs);
 
         if !self.store.is_covered_by(theirs) {
-            self.repair(turn, &flow.uplink, conn, theirs);
+            // A neighbour that understands offers gets the writes only once it has accepted one.
+            // For any other, repairs are rate-limited. Otherwise a few bytes from the neighbour
+            // could fill this process's memory with queued messages.
+            let ours = self.store.context();
+            let gets_offer = self.feeds.owe(conn);
+            if gets_offer {
+                self.send_ended_counts(turn, conn, theirs);
+            } else if let Some(at) = self.neighbours.defer_repair(turn.now, conn, theirs, ours) {
+                self.timers.set(ReplicaTimer::Repair(conn), at);
+            } else {
+                self.repair_now(turn, &flow.uplink, conn, theirs, None);
+            }
         }
 
         let may_ask = answer || !self.neighbours.was_just_asked(turn.now, conn);

@@ -9,12 +9,11 @@
 
 use std::time::Duration;
 
-use super::{Conn, FETCH_TIMEOUT, PeerTurn, ReplicaTimer, Replication, Time, VersionVector};
-use crate::proto::base::version_vector::Dot;
-use crate::proto::flow::sources::Sources;
-use crate::proto::kv::store::StoreState;
+use super::{
+    Conn, Dot, Exchange, FETCH_TIMEOUT, PeerTurn, ReplicaTimer, Replication, Sources, StoreState,
+    Time, VersionVector,
+};
 use crate::proto::message::Message;
-use crate::proto::message::signal::Exchange;
 
 /// The declined offers of one neighbour.
 #[derive(Debug, Default)]
@@ -118,21 +117,6 @@ impl Replication {
             sources.set_asked(conn, Some(turn.now));
         }
         self.send_context(turn, conn, false);
-    }
-
-    /// Handles the answer to a ping, which has taken this long.
-    pub(crate) fn ping_answered(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        sources: &mut Sources,
-        conn: Conn,
-        took: Duration,
-    ) {
-        let is_awaited_prompt_answer = sources.ping_answered(turn.now, conn, took);
-        if is_awaited_prompt_answer {
-            // The neighbour then repeats its offer.
-            self.send_context(turn, conn, false);
-        }
     }
 
     /// Decides whether this replica fetches the writes that a neighbour offers with its context

@@ -10,10 +10,9 @@ use super::backlog::Waiting;
 use super::merging::{Merging, Stepped};
 use super::shortage::Attempt;
 use super::{
-    Breach, Conn, Limit, OpenPaths, PeerTurn, ReplicaMessage, ReplicaTimer, Replication,
+    Breach, Conn, Flow, Limit, OpenPaths, PeerTurn, ReplicaMessage, ReplicaTimer, Replication,
     STEP_PAUSE, Severity, Snapshot, StoreSync, Time, WriteError, backlog,
 };
-use crate::proto::flow::Flow;
 use crate::proto::kv::merge::Merge;
 use crate::proto::kv::table::SharedEntry;
 use crate::proto::kv::write::size_of;

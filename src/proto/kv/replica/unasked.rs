@@ -1,12 +1,11 @@
 //! Makes the writes that no client has requested: anchors and seals (`upkeep`), and the deletes of
 //! expired values (`expiry`).
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::expiry::MAX_TOGETHER;
-use super::{PeerTurn, ReplicaTimer, Replication, Time};
+use super::{PeerTurn, ReplicaTimer, Replication, Time, VersionVector};
 use crate::proto::base::cow_map::Cursor;
 
 impl Replication {
@@ -37,17 +36,14 @@ impl Replication {
         }
     }
 
-    /// Shortens the version vectors, on a timer. If at least `seal_from` replicas seem to have
-    /// stopped for good, makes a *seal*: one write that takes the place of all their entries.
-    pub(super) fn compact_clocks(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        is_member: &impl Fn(SocketAddr) -> bool,
-    ) {
+    /// Shortens the version vectors, on a timer. If at least `seal_from` of the `ended` replicas
+    /// seem to have stopped for good, makes a *seal*: one write that takes the place of all their
+    /// entries.
+    pub(super) fn compact_clocks(&mut self, turn: &mut PeerTurn<'_>, ended: VersionVector) {
         // A seal is a write that no client has requested. A replica makes none while it holds
         // requests back or is stopping, or if it has no name or its version vector has no room for
         // it.
-        if let Some(last) = self.upkeep.sealable(self.store.ended_lives(is_member))
+        if let Some(last) = self.upkeep.sealable(ended)
             && self.may_write_unasked()
             && let Some(write) = self.store.seal(turn.now, &last)
         {
@@ -90,7 +86,7 @@ impl Replication {
 
         // The loop reads a copy of the table, because it changes the store's.
         let recovered = self.store.table.clone();
-        let mut changed_keys = Vec::new();
+        let mut changes = Vec::new();
         for (key, versions) in recovered.iter() {
             let mut versions = versions.to_vec();
             let mut has_changed = false;
@@ -102,12 +98,11 @@ impl Replication {
             }
             if has_changed {
                 Arc::make_mut(&mut self.store.table).set(key, versions);
-                changed_keys.push(key.clone());
+                changes.push(super::versions_of(&self.store, key));
             }
         }
 
         // The deadlines go to the disk. Otherwise each start would begin the times to live anew.
-        let changes = self.versions_of(changed_keys).collect();
         self.disk.persist(turn, changes);
     }
 }

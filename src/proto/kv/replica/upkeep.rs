@@ -5,9 +5,7 @@
 
 use std::time::Duration;
 
-use super::{ReplicaTimer, ReplicaTimers, StoreState};
-use crate::proto::base::time::Time;
-use crate::proto::base::version_vector::VersionVector;
+use super::{ReplicaTimer, ReplicaTimers, StoreState, Time, VersionVector};
 use crate::proto::kv::clock_compaction::spread_of;
 
 /// Number of the oldest members that make anchors.
