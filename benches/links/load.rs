@@ -6,15 +6,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use harness::figures::median;
+use harness::router::Router;
+use harness::spaces::{ROUTER, Space, Traffic, traffic};
 use tokio::time::{sleep, sleep_until, timeout};
 
 use super::ledger::{Inbox, payload};
-use super::router::Router;
 use super::scenarios::{
     CLAIM_TIME, COPIES, CROSSINGS, DELIVERED, DIRECT_TIMES, GRANTED, Load, OTHERS_COPIES,
     OWN_REGION, P99, READY, SLOW_TIME, Scenario, TIME,
 };
-use super::spaces::{ROUTER, Space, Traffic, traffic};
 
 /// Interval at which a run checks for progress.
 pub const POLL: Duration = Duration::from_millis(20);

@@ -18,9 +18,7 @@ mod ledger;
 mod load;
 mod ours;
 mod rounds;
-mod router;
 mod scenarios;
-mod spaces;
 
 fn main() -> std::process::ExitCode {
     let args: Vec<String> = std::env::args().skip(1).filter(|arg| arg != "--bench").collect();

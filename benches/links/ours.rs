@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use harness::spaces::Space;
 use rumormill::logging::Sink;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::claims::{ClaimRequest, DEFAULT_LEASE};
@@ -19,7 +20,6 @@ use super::ledger::{DIGITS, Inbox};
 use super::load::{self, Figures, Library, Node, POLL};
 use super::rounds::{Contestant, block_on};
 use super::scenarios::{CLOCK_WARNINGS, Load, QUEUE_FULL, SUSPICIONS};
-use super::spaces::Space;
 
 pub const CONTESTANT: Contestant = Contestant {
     name: "rumormill",

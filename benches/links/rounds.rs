@@ -3,10 +3,11 @@
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
+use harness::router::Router;
+use harness::spaces::{self, BUCKET, ROUTER};
+
 use super::load::Figures;
-use super::router::Router;
 use super::scenarios::{Distance, Scenario};
-use super::spaces::{self, BUCKET, ROUTER};
 
 /// The default number of rounds: one for each publisher.
 const ROUNDS: usize = 3;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::router::Path;
+use harness::router::Path;
 
 // The names of the figures that have goals.
 pub const DELIVERED: &str = "delivered, % of accepted";

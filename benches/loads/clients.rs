@@ -1,21 +1,18 @@
 //! The HTTP clients at one peer: its publisher, its writer, and a subscriber whose stream breaks and resumes.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use harness::client::{Client, value};
+use harness::client::{Client, resume_stream, value};
+use harness::spaces::HTTP;
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
+use tokio::io::AsyncBufReadExt;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::drawn_load::{Load, Publisher, Subscriber, Writer};
 
-/// The address of each peer's API in its own namespace.
-pub const HTTP: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8000);
 /// Maximum number of payloads in one request, and their bytes.
 const LIST: usize = 500;
 const LIST_BYTES: usize = 900_000;
@@ -98,12 +95,7 @@ async fn subscribe(shared: Arc<Shared>) -> Report {
 
 /// Reads the messages after `last_id` until all have come.
 async fn read_stream(shared: &Shared, report: &mut Report, last_id: &mut String) {
-    let mut stream = BufReader::with_capacity(1 << 18, TcpStream::connect(HTTP).await.unwrap());
-    // The answer to this version has no chunks.
-    let request = format!(
-        "GET /gossip?watch=true&old=true HTTP/1.0\r\nHost: localhost\r\nLast-Event-ID: {last_id}\r\n\r\n"
-    );
-    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut stream = resume_stream(HTTP, "/gossip?watch=true&old=true", last_id).await.unwrap();
     let (mut line, mut id, all) = (String::new(), String::new(), shared.load.messages());
     while report.subscriber.received < all {
         line.clear();

@@ -9,12 +9,6 @@
 mod clients;
 #[path = "../../tests/support/drawn_load.rs"]
 mod drawn_load;
-#[allow(dead_code, reason = "shared with the benchmark `links`")]
-#[path = "../links/router.rs"]
-mod router;
-#[allow(dead_code, reason = "shared with the benchmark `links`")]
-#[path = "../links/spaces.rs"]
-mod spaces;
 
 use std::net::SocketAddr;
 use std::process::{Command, ExitCode, Stdio};
@@ -22,6 +16,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use harness::client::{Client, try_get, wait_for_answer};
+use harness::router::{Path, Router};
+use harness::spaces::{HTTP, ROUTER, Space, make_bridge};
 use harness::usage::processor_time;
 use harness::{Cluster, Launch};
 use nix::sys::signal::{Signal, kill};
@@ -29,10 +25,8 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use self::clients::{HTTP, Shared};
+use self::clients::Shared;
 use self::drawn_load::Load;
-use self::router::{Path, Router};
-use self::spaces::{ROUTER, Space, make_bridge};
 
 const DRAWS: u64 = 50;
 const SECOND: Duration = Duration::from_secs(1);
@@ -102,24 +96,14 @@ async fn start(load: &Load) -> (Cluster, Vec<Space>) {
     let (of_seeds, mut spaces) = (Space::new(100).await, Vec::new());
     let seeds = [5000, 5001, 5002].map(|port| SocketAddr::new(of_seeds.ip, port));
     let mut cluster = Cluster::prepare(&launch.with_key(), &seeds);
-    cluster = of_seeds
-        .host
-        .run(async move {
-            cluster.start_seeds();
-            cluster
-        })
-        .await;
+    of_seeds.enter(|| cluster.start_seeds());
     for peer in 0..load.peers() {
         let space = Space::new(1 + peer as u8).await;
         let history = load.history_of(peer).map(|time| format!("--history={}s", time.as_secs()));
         let (addr, http) = (SocketAddr::new(space.ip, 6000), format!("--http={HTTP}"));
-        let started = async move {
-            let options = [&http, "--gossip-count=0"].into_iter().chain(history.as_deref());
-            cluster.add_peer(addr, &options.collect::<Vec<_>>());
-            wait_for_answer(HTTP, "/ready").await;
-            cluster
-        };
-        cluster = space.host.run(started).await;
+        let options = [&http, "--gossip-count=0"].into_iter().chain(history.as_deref());
+        space.enter(|| cluster.add_peer(addr, &options.collect::<Vec<_>>()));
+        space.host.run(wait_for_answer(HTTP, "/ready")).await;
         if let Some(mbit) = load.mbit {
             space.limit(mbit).await;
         }

@@ -1,11 +1,12 @@
 //! An HTTP client of the store that uses little processor time, since it shares the machine with
 //! the measured processes.
 
+use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 /// Time in which a process has to start. It allows for callgrind.
@@ -90,6 +91,23 @@ impl Client {
         let mut body: Value = serde_json::from_slice(&body).unwrap();
         body["causal-metadata"].take()
     }
+}
+
+/// Requests a stream of events from the one after `last_id`. An empty id begins a new stream. The
+/// lines of the answer's head come first.
+pub async fn resume_stream(
+    addr: SocketAddr,
+    path: &str,
+    last_id: &str,
+) -> io::Result<BufReader<TcpStream>> {
+    let mut stream = TcpStream::connect(addr).await?;
+
+    // The answer to this version has no chunks.
+    let request =
+        format!("GET {path} HTTP/1.0\r\nHost: localhost\r\nLast-Event-ID: {last_id}\r\n\r\n");
+    stream.write_all(request.as_bytes()).await?;
+
+    Ok(BufReader::with_capacity(1 << 18, stream))
 }
 
 /// The body of the answer to a GET, if the process listens and answers with 200.

@@ -11,7 +11,9 @@ pub mod figures;
 pub mod host;
 pub mod load;
 mod process;
+pub mod router;
 mod servers;
+pub mod spaces;
 pub mod subscribers;
 pub mod usage;
 

@@ -25,9 +25,7 @@ mod links {
     pub mod load;
     pub mod ours;
     pub mod rounds;
-    pub mod router;
     pub mod scenarios;
-    pub mod spaces;
 }
 #[allow(dead_code, reason = "the table of benches/dissemination is not printed here")]
 #[path = "../../dissemination/load.rs"]

@@ -2,24 +2,27 @@
 //!
 //! The namespaces have no names. The kernel removes them when the process ends, however it ends.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io::{self, Write};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use harness::host::Host;
-use nix::sched::{CloneFlags, unshare};
+use nix::sched::{CloneFlags, setns, unshare};
 use tappers::{Interface, Tun};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::router::Router;
+use crate::host::Host;
+use crate::router::Router;
 
 /// The router of this process. Without one, namespaces are on the bridge.
 pub static ROUTER: OnceLock<Router> = OnceLock::new();
+
+/// The address of a peer's API in its own namespace. The requests of its clients use no link.
+pub const HTTP: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8000);
 
 /// The token bucket of each direction of a link, without its rate.
 pub const BUCKET: &str = "burst 16k latency 50ms";
@@ -68,8 +71,8 @@ pub struct Space {
     pub number: u8,
     /// The bridge's end of the link.
     device: String,
-    /// The file with the interface counters of the namespace.
-    counters: PathBuf,
+    /// The folder of the namespace's thread in `/proc`.
+    thread: PathBuf,
 }
 
 impl Space {
@@ -90,11 +93,20 @@ impl Space {
             batch("ip", &format!("addr add {ip}/24 dev eth0\nlink set eth0 up\nlink set lo up"))?;
             fs::read_link("/proc/thread-self")
         };
-        let counters = Path::new("/proc").join(host.run(enter).await.unwrap()).join("net/dev");
+        let thread = Path::new("/proc").join(host.run(enter).await.unwrap());
         if ROUTER.get().is_none() {
             batch("ip", &format!("link set {device} master bridge up")).unwrap();
         }
-        Self { host, ip, number, device, counters }
+        Self { host, ip, number, device, thread }
+    }
+
+    /// Calls a function in this namespace. The processes that the function starts stay there.
+    pub fn enter(&self, function: impl FnOnce()) {
+        let outside = File::open("/proc/thread-self/ns/net").unwrap();
+        let inside = File::open(self.thread.join("ns/net")).unwrap();
+        setns(inside, CloneFlags::CLONE_NEWNET).unwrap();
+        function();
+        setns(outside, CloneFlags::CLONE_NEWNET).unwrap();
     }
 
     /// Limits both directions of the link to this rate in Mbit/s. At a router only the uplink has a limit.
@@ -121,7 +133,7 @@ impl Space {
 /// The interface counters of these namespaces.
 pub fn traffic(spaces: &[Space]) -> Vec<Traffic> {
     let of = |space: &Space| {
-        let devices = fs::read_to_string(&space.counters).unwrap();
+        let devices = fs::read_to_string(space.thread.join("net/dev")).unwrap();
         let line = devices.lines().find_map(|line| line.trim().strip_prefix("eth0:")).unwrap();
         let column = |place| line.split_whitespace().nth(place).unwrap().parse().unwrap();
         Traffic { received: column(0), sent: column(8) }
