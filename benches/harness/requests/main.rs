@@ -1,6 +1,6 @@
 //! The cost of each kind of request, in one build and against another. `benches/compare` runs it.
 //!
-//! `cargo bench -p harness -- FOLDER [FOLDER] [ROUNDS] [KIND...]`: each FOLDER is a full path, with a `seed` and a `peer`.
+//! `cargo bench -p harness --bench requests -- FOLDER [FOLDER] [ROUNDS] [KIND...]`: each FOLDER is a full path, with a `seed` and a `peer`.
 //! The builds take turns, each time with a new network of three seeds and three durable peers with a key. The costs are those of all six
 //! processes. The kind `instructions` runs them under callgrind.
 

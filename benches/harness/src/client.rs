@@ -22,21 +22,35 @@ pub struct Client {
 
 impl Client {
     pub async fn connect(addr: SocketAddr) -> Self {
-        let stream = TcpStream::connect(addr).await.unwrap();
-        stream.set_nodelay(true).unwrap();
-        Self { stream, buffer: Vec::new(), bytes: 0 }
+        Self::try_connect(addr).await.unwrap()
+    }
+
+    pub async fn try_connect(addr: SocketAddr) -> io::Result<Self> {
+        let stream = TcpStream::connect(addr).await?;
+        stream.set_nodelay(true)?;
+        Ok(Self { stream, buffer: Vec::new(), bytes: 0 })
     }
 
     /// Sends a request and returns status and body.
     pub async fn ask(&mut self, method: &str, path: &str, body: &str) -> (u16, Vec<u8>) {
+        self.try_ask(method, path, body).await.unwrap()
+    }
+
+    /// The same as [`Self::ask`], for a server that may end.
+    pub async fn try_ask(
+        &mut self,
+        method: &str,
+        path: &str,
+        body: &str,
+    ) -> io::Result<(u16, Vec<u8>)> {
         let length = body.len();
         let request = format!(
             "{method} {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n{body}"
         );
-        self.stream.write_all(request.as_bytes()).await.unwrap();
+        self.stream.write_all(request.as_bytes()).await?;
         self.buffer.clear();
         loop {
-            assert!(self.stream.read_buf(&mut self.buffer).await.unwrap() > 0, "it hung up");
+            self.read_more().await?;
             let Some(end) = self.buffer.windows(4).position(|four| four == b"\r\n\r\n") else {
                 continue;
             };
@@ -48,10 +62,17 @@ impl Client {
             });
             let all = end + 4 + length.unwrap_or(0_usize);
             while self.buffer.len() < all {
-                assert!(self.stream.read_buf(&mut self.buffer).await.unwrap() > 0, "it hung up");
+                self.read_more().await?;
             }
             self.bytes += (request.len() + all) as u64;
-            return (status, self.buffer[end + 4..all].to_vec());
+            return Ok((status, self.buffer[end + 4..all].to_vec()));
+        }
+    }
+
+    async fn read_more(&mut self) -> io::Result<()> {
+        match self.stream.read_buf(&mut self.buffer).await? {
+            0 => Err(io::ErrorKind::UnexpectedEof.into()),
+            _ => Ok(()),
         }
     }
 

@@ -61,6 +61,11 @@ impl Process {
         self.signal(Signal::SIGSTOP);
     }
 
+    /// Lets the process run again after [`Self::hang`].
+    pub fn resume(&mut self) {
+        self.signal(Signal::SIGCONT);
+    }
+
     /// Lets the process end in order, and waits for that.
     pub fn stop(&mut self) {
         self.signal(Signal::SIGTERM);
