@@ -19,7 +19,7 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::flow::outflow::Mode;
 use crate::proto::flow::uplink::Uplink;
-use crate::proto::flow::{Flow, GOSSIP_BYTES, LARGE, MAX_DELAY};
+use crate::proto::flow::{Flow, GOSSIP_BYTES, LARGE};
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::signal::Signal;
@@ -185,14 +185,8 @@ impl Plumtree {
             return Vec::new();
         }
 
-        // A prompt neighbour is asked first. Small differences are noise, and leave the order of
-        // the announcements.
-        let slowness = |conn| {
-            let round_trip = flow.downlink.link(conn).and_then(|link| link.round_trip);
-            round_trip.unwrap_or_default().as_millis() / MAX_DELAY.as_millis()
-        };
         let under_way = self.missing.under_way(now, flow, &tag, None);
-        self.missing.take_requests(now, tag, under_way, delay, slowness)
+        self.missing.take_requests(now, tag, under_way, delay)
     }
 
     /// Handles a neighbour's request for messages. Those that this peer holds are sent at once, or

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use crate::proto::base::runs::{RunSet, without};
-use crate::proto::base::sorted::{SortedMap, sort_by_key};
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::flow::Flow;
 use crate::proto::machine::Conn;
@@ -143,8 +143,7 @@ impl Missing {
     /// Chooses the missing messages of an origin that are requested now, and the link for each.
     /// They count as requested from now on, and the caller sends the requests.
     ///
-    /// Messages that are `under_way` or requested already are left out. Of several neighbours that
-    /// have a message, the one with the least `slowness` is asked first. `delay` is a few round
+    /// Messages that are `under_way` or requested already are left out. `delay` is a few round
     /// trips, and sets the time for an answer.
     pub fn take_requests(
         &mut self,
@@ -152,7 +151,6 @@ impl Missing {
         tag: Tag,
         mut under_way: Runs,
         delay: Duration,
-        slowness: impl Fn(Conn) -> u128,
     ) -> Vec<(Conn, Runs)> {
         under_way.extend(self.requested(&tag).flat_map(|(_, runs)| runs));
         under_way.sort_unstable();
@@ -162,7 +160,6 @@ impl Missing {
             // A *source* is a neighbour with missing messages that it can be asked for from `due`
             // on. Each message is requested from one source. The others stay, in case that request
             // fails.
-            sort_by_key(sources, |source| slowness(source.conn));
             for source in
                 sources.iter_mut().filter(|source| !source.is_requested && source.due <= now)
             {
@@ -269,20 +266,11 @@ mod tests {
         for conn in 1..10 {
             missing.update(now, tag, &RunSet::default(), |_| Some(false));
             assert_eq!(
-                missing.take_requests(now, tag, Runs::new(), Duration::from_secs(1), |_| 0),
+                missing.take_requests(now, tag, Runs::new(), Duration::from_secs(1)),
                 [(conn, vec![(1, 1)])]
             );
             now = now + MAX_ANSWER_TIME;
         }
-    }
-
-    #[test]
-    fn a_prompt_neighbour_is_asked_before_a_slow_one_that_has_announced_earlier() {
-        let (mut missing, tag, now) = (Missing::default(), [1; 8], Time::default());
-        assert!(missing.add(1, tag, vec![(1, 2)], now) && missing.add(2, tag, vec![(1, 1)], now));
-        let requests =
-            missing.take_requests(now, tag, Runs::new(), RECHECK, |conn| (conn == 1).into());
-        assert_eq!(requests, [(2, vec![(1, 1)]), (1, vec![(2, 1)])]);
     }
 
     #[test]
