@@ -57,8 +57,6 @@ pub(crate) struct Inflow {
     answers: u64,
     /// Time at which a part of a message last arrived.
     arriving: Time,
-    /// Whether the replica was fetching writes over this link then.
-    carries_writes: bool,
     /// Time at which the last fetch has ended.
     ended: Time,
     /// Bytes a second of the last fetch.
@@ -102,14 +100,6 @@ impl Inflow {
             self.last_fast = now;
         }
         Some(fetch)
-    }
-
-    /// Whether a long message is arriving that may answer a request, because no offer explains it.
-    pub fn is_answering(&self, now: Time) -> bool {
-        self.fetches.is_empty()
-            && !self.carries_writes
-            && self.ended < self.arriving
-            && self.is_arriving(now)
     }
 
     /// Whether a part of a long message has arrived lately.
@@ -220,10 +210,9 @@ impl Downlink {
     }
 
     /// Notes that a part of a message has arrived over a link.
-    pub fn part_arrived(&mut self, now: Time, conn: Conn, carries_writes: bool) {
+    pub fn part_arrived(&mut self, now: Time, conn: Conn) {
         if let Some(link) = self.links.get_mut(&conn) {
             link.arriving = now;
-            link.carries_writes = carries_writes;
         }
     }
 
@@ -347,6 +336,15 @@ impl Flow {
         let fetches =
             links.flat_map(|(conn, link)| link.fetches.iter().map(|fetch| (*conn, fetch)));
         fetches.filter(move |(_, fetch)| fetch.tag == *tag)
+    }
+
+    /// The numbers of an origin that are on their way, over any link but `except`. The runs ascend,
+    /// and may overlap.
+    pub fn under_way(&self, now: Time, tag: &Tag, except: Option<Conn>) -> Runs {
+        let fetches = self.fetches_of(now, tag).filter(|(conn, _)| Some(*conn) != except);
+        let mut runs: Runs = fetches.flat_map(|(_, fetch)| &fetch.runs).copied().collect();
+        runs.sort_unstable();
+        runs
     }
 
     /// Whether the fetches over a link are slow by any measure, and the other links show that the

@@ -154,7 +154,7 @@ impl Plumtree {
         let is_own = *tag == self.author.tag();
         let lacking =
             if is_own { Runs::new() } else { self.list.seen(tag).lacking(runs).collect() };
-        let needed = without(&lacking, &self.missing.under_way(now, flow, tag, Some(conn)));
+        let needed = without(&lacking, &flow.under_way(now, tag, Some(conn)));
         let first_needed = needed.first().map(|(first, _)| *first);
 
         // If this peer lacks messages that the neighbour has dropped, they are reported as missed

@@ -174,8 +174,7 @@ impl Plumtree {
         tag: Tag,
         delay: Duration,
     ) -> Vec<(Conn, Runs)> {
-        let is_answering = |conn| flow.downlink.link(conn).map(|link| link.is_answering(now));
-        self.missing.update(now, tag, self.list.seen(&tag), is_answering);
+        self.missing.update(now, tag, self.list.seen(&tag), |conn| self.links.get(conn).is_some());
 
         // `lowest` is the first missing message that is announced or on its way. Without one there
         // is nothing to request. Nor is anything requested while there is no room for it, because
@@ -185,7 +184,7 @@ impl Plumtree {
             return Vec::new();
         }
 
-        let under_way = self.missing.under_way(now, flow, &tag, None);
+        let under_way = flow.under_way(now, &tag, None);
         self.missing.take_requests(now, tag, under_way, delay)
     }
 
@@ -245,11 +244,9 @@ impl Plumtree {
         let Some(link) = link else { return Ok(()) };
         positions.retain(|position| !link.sent.get(*position));
 
-        // Many small messages fill the uplink as a large one does. So they too are offered when it
-        // has room, if the neighbour's release accepts so many in one offer.
-        let is_bulk = link.takes_long_offers
-            && positions.len() > 1
-            && length_on_link(&self.list, &positions) >= LARGE;
+        // A long answer is offered when the uplink has room, if the neighbour's release accepts so
+        // many messages in one offer. The neighbour then knows that they are on their way.
+        let is_bulk = link.takes_long_offers && length_on_link(&self.list, &positions) >= LARGE;
         if has_to_wait || is_bulk || uplink.mode(turn.now, conn) == Mode::BackedUp {
             self.owe_lacking(turn.now, conn, &positions, Debt::Offer);
         } else {
@@ -301,7 +298,7 @@ impl Plumtree {
             return true;
         }
 
-        let under_way = self.missing.under_way(now, flow, &tag, None);
+        let under_way = flow.under_way(now, &tag, None);
         under_way.iter().any(|(first, many)| (*first..first + many).contains(&number))
     }
 

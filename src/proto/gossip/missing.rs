@@ -92,28 +92,16 @@ impl Missing {
         self.sources(tag).map(|source| &source.runs)
     }
 
-    /// The open requests for the messages of an origin.
-    fn requested(&self, tag: &Tag) -> impl Iterator<Item = (Conn, &Runs)> {
-        self.sources(tag)
-            .filter(|source| source.is_requested)
-            .map(|source| (source.conn, &source.runs))
-    }
-
     /// Forgets the missing messages of an origin that have arrived (`seen`), the requests that have
     /// failed, and the sources whose links have ended. A *source* is a neighbour with runs of
-    /// missing numbers that it has. `is_arriving` gives whether a link carries a part of a message,
-    /// and None if it has ended.
-    pub fn update(
-        &mut self,
-        now: Time,
-        tag: Tag,
-        seen: &RunSet,
-        is_arriving: impl Fn(Conn) -> Option<bool>,
-    ) {
+    /// missing numbers that it has.
+    pub fn update(&mut self, now: Time, tag: Tag, seen: &RunSet, is_up: impl Fn(Conn) -> bool) {
         self.change(tag, |Gaps { sources, failures }| {
             let mut spare = MAX_RUNS_OF_LINK;
             sources.retain_mut(|source| {
-                let Some(is_arriving) = is_arriving(source.conn) else { return false };
+                if !is_up(source.conn) {
+                    return false;
+                }
 
                 // Messages that have arrived may split a run into many. So all sources share a
                 // budget of further runs.
@@ -130,8 +118,7 @@ impl Missing {
                     return true;
                 }
 
-                // A request fails when its time is over, unless the answer may just be arriving.
-                let has_failed = source.due <= now && !is_arriving;
+                let has_failed = source.due <= now;
                 if has_failed {
                     *failures = failures.saturating_add(1);
                 }
@@ -152,7 +139,9 @@ impl Missing {
         mut under_way: Runs,
         delay: Duration,
     ) -> Vec<(Conn, Runs)> {
-        under_way.extend(self.requested(&tag).flat_map(|(_, runs)| runs));
+        under_way.extend(
+            self.sources(&tag).filter(|source| source.is_requested).flat_map(|source| &source.runs),
+        );
         under_way.sort_unstable();
 
         let mut requests = Vec::new();
@@ -229,29 +218,10 @@ impl Missing {
 
     /// The lowest missing number of an origin that is announced or on its way.
     pub fn lowest_expected(&self, now: Time, flow: &Flow, tag: &Tag, seen: &RunSet) -> Option<u64> {
-        let under_way = self.under_way(now, flow, tag, None);
+        let under_way = flow.under_way(now, tag, None);
         let runs = self.named(tag).flatten().chain(&under_way);
         let first_gaps = runs.filter_map(|(first, many)| seen.gaps(*first, *many).next());
         first_gaps.map(|(first, _)| first).min()
-    }
-
-    /// The numbers of an origin that are on their way, over any link but `except`. The runs ascend,
-    /// and may overlap.
-    pub fn under_way(&self, now: Time, flow: &Flow, tag: &Tag, except: Option<Conn>) -> Runs {
-        // A request after an announcement counts only while its answer seems to arrive.
-        let requested = self.requested(tag).filter(|(conn, _)| {
-            flow.downlink.link(*conn).is_some_and(|link| link.is_answering(now))
-        });
-        let fetched = flow.fetches_of(now, tag).map(|(conn, fetch)| (conn, &fetch.runs));
-
-        let mut runs: Runs = fetched
-            .chain(requested)
-            .filter(|(conn, _)| Some(*conn) != except)
-            .flat_map(|(_, runs)| runs)
-            .copied()
-            .collect();
-        runs.sort_unstable();
-        runs
     }
 }
 
@@ -264,7 +234,7 @@ mod tests {
         let (mut missing, tag, mut now) = (Missing::default(), [1; 8], Time::default());
         (1..10).for_each(|conn| assert!(missing.add(conn, tag, vec![(1, 1)], now)));
         for conn in 1..10 {
-            missing.update(now, tag, &RunSet::default(), |_| Some(false));
+            missing.update(now, tag, &RunSet::default(), |_| true);
             assert_eq!(
                 missing.take_requests(now, tag, Runs::new(), Duration::from_secs(1)),
                 [(conn, vec![(1, 1)])]
@@ -281,7 +251,7 @@ mod tests {
             assert!(missing.add(1, tag, vec![(1, 1_000)], now));
         }
         (1..500).for_each(|half| seen.insert(2 * half));
-        missing.update(now, tag, &seen, |_| Some(false));
+        missing.update(now, tag, &seen, |_| true);
         assert_eq!(missing.named(&tag).flatten().count(), MAX_RUNS_OF_LINK);
         assert!(
             !missing.add(1, tag, vec![(2_000, 1)], now)

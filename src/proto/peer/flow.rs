@@ -380,7 +380,7 @@ impl PeerMachine {
             Some(Session::Neighbour(peer)) => {
                 self.overlay.mark_received(&mut self.cx, &peer);
                 self.silence.reset(now);
-                self.flow.downlink.part_arrived(now, conn, self.flow.sources.is_source(conn));
+                self.flow.downlink.part_arrived(now, conn);
                 self.replica.arriving(now, &mut self.flow.sources, conn, bytes);
                 self.pings.part_arrived(&mut self.cx, conn);
             }
