@@ -69,8 +69,6 @@ pub(crate) const SILENCE: Duration = Duration::from_secs(1);
 pub(crate) const LEAST_RATE: u64 = 125_000;
 /// Bytes of a stream between two marks. Their receipts keep the stream going.
 pub(crate) const STREAM_BYTES: usize = 256 << 10;
-/// Time for which the tree may take longer than another far link.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
 /// Number of payloads without a receipt at which a link gets no further push or offer. A neighbour
 /// has room for so many messages after it has asked for offers (`gossip::room`).
 pub(crate) const MAX_UNCONFIRMED: usize = 4_096;

@@ -228,11 +228,6 @@ impl Sources {
         self.active.contains_key(&conn)
     }
 
-    /// Whether a fetch has shown the rate of a neighbour.
-    pub fn knows_rate(&self, conn: Conn) -> bool {
-        self.suppliers.get(&conn).is_some_and(|supplier| supplier.rate.is_some())
-    }
-
     /// Notes that a neighbour has begun its stop.
     pub fn neighbour_stops(&mut self, conn: Conn) {
         self.suppliers.entry(conn).and_modify(|supplier| supplier.is_stopping = true);

@@ -9,12 +9,14 @@ use std::time::Duration;
 use super::link::{Awaited, Link, Links};
 use super::tree::Tree;
 use crate::proto::base::time::Time;
-use crate::proto::flow::{Flow, PATIENCE};
+use crate::proto::flow::Flow;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::signal::Signal;
 use crate::proto::message::{Runs, Tag};
 
+/// Time for which the tree may take longer than another far link.
+const PATIENCE: Duration = Duration::from_secs(1);
 /// Number of round trips that are added to `PATIENCE`. TCP needs seven for a first megabyte, and
 /// the tree may cross twice.
 const PATIENCE_ROUND_TRIPS: u32 = 16;

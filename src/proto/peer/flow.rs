@@ -12,9 +12,9 @@ use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::earliest;
 use crate::proto::base::version_vector::VersionVector;
+use crate::proto::flow::OpenPaths;
 use crate::proto::flow::outflow::{Mode, Traffic};
 use crate::proto::flow::scheduler::NextOffer;
-use crate::proto::flow::{OpenPaths, PATIENCE};
 use crate::proto::gossip::anti_entropy::ReceivedDigest;
 use crate::proto::kv::message::ReplicaMessage;
 use crate::proto::machine::{Conn, Remote};
@@ -274,7 +274,7 @@ impl PeerMachine {
             ReplicaMessage::Exchange(Exchange::Decline(_)) => {
                 self.flow.uplink.end_offer(self.cx.now(), conn)
             }
-            ReplicaMessage::Exchange(Exchange::Offer(_)) => self.rate_source_of_writes(link),
+            ReplicaMessage::Exchange(Exchange::Offer(_)) => self.rate_source_of_writes(conn),
             // The neighbour announces the writes on its disk: all of them, or those that are new.
             ReplicaMessage::Sync(StoreSync::Context { context, .. }) if context.is_sane() => {
                 self.writes_announced(link, context, true);
@@ -300,12 +300,8 @@ impl PeerMachine {
 
     /// Decides, when a neighbour's offer of writes arrives, how long the replica waits for a better
     /// source.
-    fn rate_source_of_writes(&mut self, Remote { conn, addr: peer }: Remote) {
-        // A new replica that knows no rates yet would fetch a whole snapshot from a slow member.
-        let is_avoided =
-            self.cx.is_starting && self.cx.is_slow(&peer) && !self.flow.sources.knows_rate(conn);
-        let patience =
-            self.gossip.links.patience(&self.flow, conn).or(is_avoided.then_some(PATIENCE));
+    fn rate_source_of_writes(&mut self, conn: Conn) {
+        let patience = self.gossip.links.patience(&self.flow, conn);
         self.flow.sources.offer_arrived(conn, patience, self.flow.uplink.round_trips(conn));
     }
 
