@@ -1,37 +1,43 @@
-//! The receiving sides of all links: the messages that are on their way to this peer, the rate at
-//! which they arrive, and the answers to its pings.
+//! The receiving sides of all links: the rate of each, its round trip, and the messages that are on
+//! their way over it. They decide whether a neighbour outruns a transfer (`transfer`).
 //!
 //! A *fetch* is the transfer of the messages that one answer to an offer has requested. It is under
-//! way until the sender's mark arrives, or its link falls silent. A neighbour *limps* if it works,
-//! but far more slowly than the others.
+//! way until the sender's mark arrives, or it is silent or outrun.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::{Flow, LARGE, LEAST_RATE, LONG_TRANSFER, MAX_DELAY, SLOW_FACTOR, duration_of, rate_of};
+use super::transfer::{THIN_RATE, Terms, Transfer};
+use super::{FIRST_RATE, MAX_DELAY, ROUND_TRIPS, SILENCE, rate_of};
+use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
-use crate::proto::message::{Runs, Tag};
+use crate::proto::machine::turn::PeerTurn;
+use crate::proto::message::{Message, Runs, Tag};
 
-/// Silence of a link after which its fetches are given up, in addition to half the time for which
-/// they have made progress. TCP pauses for a while after it has lost several packets.
-const FETCH_SILENCE: Duration = Duration::from_secs(1);
-/// Maximum duration of a fetch. It allows for the largest message at 70 kbit/s.
-const MAX_FETCH: Duration = Duration::from_secs(120);
-/// Time of fetching over which the rate is averaged.
+/// Time of fetching over which the rate of the whole downlink is averaged.
 const RATE_SPAN: Duration = Duration::from_secs(2);
-/// Least time by which the fetched bytes are divided.
+/// Least time by which fetched bytes are divided.
 const MIN_RATE_SPAN: Duration = Duration::from_millis(5);
 /// Number of links with long fetches at which offers are deferred. Many transfers over a slow
 /// downlink would lose most of their packets. One alone may be limited by its sender.
 const MAX_LONG_FETCHES: usize = 2;
 /// Maximum number of fetches under way over one link.
 const MAX_FETCHES_OF_LINK: usize = 16;
+/// Time beyond the round trips within which the answer to a ping shows that no queue has formed
+/// before this peer. Two packets take as long at 1 Mbit/s.
+const PROMPT_ANSWER: Duration = Duration::from_millis(25);
 
-/// Bytes a second of a fetch that has taken this long.
-pub(super) fn fetch_rate(bytes: u64, time: Duration) -> u64 {
-    rate_of(bytes, time.max(MIN_RATE_SPAN))
+/// The result of [`Downlink::challenge`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Challenge {
+    /// The rival outruns the transfer.
+    Won,
+    /// The transfer is fast enough until this time, or longer if more of it arrives.
+    NotBefore(Time),
+    /// The transfer is slow, but the rival has not answered a ping promptly.
+    Unproven,
 }
 
 /// The requested messages of one offer.
@@ -53,25 +59,26 @@ pub(crate) struct Fetch {
 #[derive(Debug, Default)]
 pub(crate) struct Inflow {
     fetches: VecDeque<Fetch>,
+    /// Whether the oldest fetch is outrun. The others wait behind it.
+    is_outrun: bool,
     /// Number of answers that were sent.
     answers: u64,
-    /// Time at which a part of a message last arrived.
+    /// Time at which a part of a frame last arrived.
     arriving: Time,
-    /// Time at which the last fetch has ended.
-    ended: Time,
-    /// Bytes a second of the last fetch.
-    last_rate: Option<u64>,
-    /// The end of the last long fetch that was much faster than `LEAST_RATE`.
-    last_fast: Time,
+    /// Bytes a second of the last transfer of any kind. None before the first one.
+    rate: Option<u64>,
     /// Whether this peer has requested a stream.
     pub is_stream: bool,
     /// Time at which a whole message last arrived.
     pub last_message: Time,
-    /// The smoothed time between a ping and its answer, with all queues.
-    pub round_trip: Option<Duration>,
+    pub round_trip: RoundTrip,
     /// Time of the last answer to a ping, and of that ping.
     pub answered: Time,
     pub answered_ping: Time,
+    /// When the neighbour was last pinged as a rival.
+    challenged: Time,
+    /// Whether it has answered that ping promptly.
+    is_prompt: bool,
 }
 
 impl Inflow {
@@ -80,77 +87,39 @@ impl Inflow {
         self.fetches.front().is_some_and(|fetch| fetch.is_bulk && fetch.tag == *tag)
     }
 
-    /// Takes the oldest fetch if the sender has served it, and measures its rate. `served` is the
-    /// serial of the last answer that the sender has served.
-    fn end_fetch(&mut self, now: Time, served: u64) -> Option<Fetch> {
-        if self.fetches.front()?.serial > served {
-            return None;
-        }
-        let fetch = self.fetches.pop_front()?;
-        self.ended = now;
-
-        // If the sender had no room for any message, the fetch has no bytes, and shows no rate.
-        if self.last_message < fetch.since {
-            return Some(Fetch { bytes: 0, ..fetch });
-        }
-
-        let rate = fetch_rate(fetch.bytes as u64, now.since(fetch.since));
-        self.last_rate = Some(rate);
-        if fetch.bytes as u64 >= LONG_TRANSFER && rate >= LEAST_RATE * u64::from(SLOW_FACTOR) {
-            self.last_fast = now;
-        }
-        Some(fetch)
+    /// The time that every wait for this neighbour has to allow for its distance.
+    fn round_trips(&self) -> Duration {
+        self.round_trip.least().unwrap_or_default().saturating_mul(ROUND_TRIPS)
     }
 
-    /// Whether a part of a long message has arrived lately.
-    fn is_arriving(&self, now: Time) -> bool {
-        now < self.arriving + FETCH_SILENCE
+    /// The time within which the neighbour answers a request, unless it is silent. Behind a thin
+    /// link, all neighbours would seem silent without the time of their pings.
+    fn answer_time(&self) -> Duration {
+        SILENCE + 2 * self.answered.since(self.answered_ping)
     }
 
-    /// Whether this link is so much slower than another one that its sender must be the limit.
-    fn is_much_slower_than(&self, now: Time, other: &Self) -> bool {
-        let was_slower = match (self.last_rate, other.last_rate) {
-            (Some(own_rate), Some(other_rate)) => own_rate < other_rate / u64::from(SLOW_FACTOR),
-            _ => false,
-        };
-        was_slower || self.is_behind(now, other)
+    /// The oldest fetch, unless it is silent. It is credited with all its bytes.
+    fn transfer(&self, now: Time) -> Option<Transfer> {
+        let &Fetch { since, bytes, .. } = self.fetches.front()?;
+        let progress = self.arriving.max(self.last_message).max(since);
+        let transfer = Transfer { since, progress, bytes: bytes as u64, partial: 0 };
+        (now < transfer.silent_at(self.answer_time())).then_some(transfer)
     }
 
-    /// Whether the oldest fetch is much slower than a recent one over another link. An earlier one
-    /// would not show whether this peer's own link has become slow since.
-    fn is_behind(&self, now: Time, other: &Self) -> bool {
-        let Some(fetch) = self.fetches.front() else { return false };
-        let Some(other_rate) = other.last_rate else { return false };
+    /// Takes the rate from a transfer of this many bytes.
+    fn measure(&mut self, bytes: u64, took: Duration) {
+        let rate = rate_of(bytes, took.max(MIN_RATE_SPAN));
 
-        let is_other_recent = fetch.since <= other.ended + RATE_SPAN;
-        let best_possible_rate = fetch_rate(fetch.bytes as u64, now.since(fetch.since));
-        is_other_recent && best_possible_rate < other_rate / u64::from(SLOW_FACTOR)
-    }
-
-    /// Whether the oldest fetch is slow by any measure.
-    fn is_overdue(&self, now: Time) -> bool {
-        let Some(fetch) = self.fetches.front() else { return false };
-        let slow_rate = LEAST_RATE / u64::from(SLOW_FACTOR);
-        now > fetch.since + FETCH_SILENCE + duration_of(fetch.bytes as u64, slow_rate)
+        // A short transfer shows only that the link works, and is at least that fast.
+        self.rate =
+            if took > MAX_DELAY { Some(rate) } else { self.rate.max(Some(rate.max(THIN_RATE))) };
     }
 
     /// Whether offered or streamed payloads are on their way. Those of a stream may be if large
     /// ones have arrived lately.
     pub fn is_receiving(&self, now: Time) -> bool {
-        let round_trip = self.round_trip.unwrap_or_default();
-        let is_streaming = self.is_stream && now < self.arriving + FETCH_SILENCE + round_trip;
-        is_streaming || self.is_fetching(now)
-    }
-
-    /// Whether the fetches are under way.
-    fn is_fetching(&self, now: Time) -> bool {
-        let Some(&Fetch { since, .. }) = self.fetches.front() else { return false };
-
-        // The longer a fetch has made progress, the longer it may be silent.
-        let progress = self.arriving.max(self.last_message).max(since);
-        let round_trip = self.round_trip.unwrap_or_default();
-        let silence = FETCH_SILENCE + round_trip.saturating_mul(2) + progress.since(since) / 2;
-        now < (progress + silence).min(since + MAX_FETCH)
+        let is_streaming = self.is_stream && now < self.arriving + self.answer_time();
+        is_streaming || self.transfer(now).is_some()
     }
 }
 
@@ -180,7 +149,7 @@ impl DownlinkRate {
 
     /// Bytes a second. None before the first fetch.
     fn get(&self) -> Option<u64> {
-        (self.bytes > 0).then(|| fetch_rate(self.bytes, self.time))
+        (self.bytes > 0).then(|| rate_of(self.bytes, self.time.max(MIN_RATE_SPAN)))
     }
 }
 
@@ -229,21 +198,97 @@ impl Downlink {
         }
     }
 
-    /// Notes the answer to a ping, which has taken this long.
-    pub fn ping_answered(&mut self, now: Time, conn: Conn, took: Duration) {
+    /// Notes the answer to a ping, which has taken this long. Returns true if it is a rival's
+    /// prompt answer, with which that may now win its challenge.
+    pub fn ping_answered(&mut self, now: Time, conn: Conn, took: Duration) -> bool {
+        let Some(link) = self.links.get_mut(&conn) else { return false };
+        link.answered = now;
+        link.answered_ping = now.saturating_sub(took);
+
+        let is_proof =
+            link.answered_ping == link.challenged && took <= PROMPT_ANSWER + link.round_trips();
+        link.is_prompt |= is_proof;
+        is_proof
+    }
+
+    /// The time within which a neighbour answers a request, unless it is silent.
+    pub fn answer_time(&self, conn: Conn) -> Duration {
+        self.links.get(&conn).map_or(SILENCE, Inflow::answer_time)
+    }
+
+    /// Whether offered or streamed payloads are on their way.
+    pub fn is_receiving(&self, now: Time) -> bool {
+        self.links.values().any(|link| link.is_receiving(now))
+    }
+
+    /// The usual time of an answer over the slowest link, as far as this `distance` or a queue at
+    /// this peer explains it. A queue on all links is this peer's own. A long one on a single link
+    /// shows only that one neighbour is slow.
+    pub fn healthy_round_trip(&self, distance: Duration) -> Option<Duration> {
+        let usual = || self.links.values().filter_map(|link| link.round_trip.smoothed());
+        let explained = usual().min()?.max(distance) + MAX_DELAY;
+        Some(usual().max()?.min(explained))
+    }
+
+    /// Takes the rate of a link from a transfer of the store that has ended or is given up.
+    pub fn measure(&mut self, now: Time, conn: Conn, transfer: &Transfer) {
         if let Some(link) = self.links.get_mut(&conn) {
-            let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-            link.answered = now;
-            link.answered_ping = Time::from_micros(now.micros().saturating_sub(micros));
+            link.measure(transfer.bytes + transfer.partial, now.since(transfer.since));
         }
     }
 
+    /// Decides whether the neighbour at `rival` *outruns* a transfer over the link `source`. That
+    /// needs two things.
+    ///
+    /// The transfer has to be much slower than the rival's last one. A rival without any counts as
+    /// fast, because only a transfer can show its rate.
+    ///
+    /// And the rival has to answer a ping promptly, which this function sends. A late answer shows
+    /// a queue before this peer. Its own link is then the limit, and a second transfer would only
+    /// fill that further.
+    pub fn challenge(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        rival: Conn,
+        source: Conn,
+        transfer: &Transfer,
+        terms: Terms,
+    ) -> Challenge {
+        let now = turn.now;
+        let source_round_trips =
+            self.links.get(&source).map_or(Duration::ZERO, Inflow::round_trips);
+        let Some(link) = self.links.get_mut(&rival).filter(|_| rival != source) else {
+            return Challenge::Unproven;
+        };
+
+        // A source that has always been slow seems far. So it gets no more time for its distance
+        // than the rival would need.
+        let distance = source_round_trips.min(link.round_trips());
+        let slow_at = transfer.slow_at(terms, link.rate.unwrap_or(FIRST_RATE)) + distance;
+        if now < slow_at {
+            return Challenge::NotBefore(slow_at);
+        }
+
+        // A ping counts until the transfer is twice as old. So a long transfer costs few pings, and
+        // gives few chances to one that is prompt by luck.
+        if 2 * link.challenged.since(transfer.since) <= now.since(transfer.since) {
+            link.challenged = now;
+            link.is_prompt = false;
+            turn.send(rival, Message::Ping(turn.wall().micros()));
+        }
+        if link.is_prompt { Challenge::Won } else { Challenge::Unproven }
+    }
+}
+
+/// The fetches of messages.
+impl Downlink {
     /// The serial for the answer to an offer, by which the neighbour signals that it has served it.
     /// Earlier fetches over the link are given up if they have fallen silent.
     pub fn begin_answer(&mut self, now: Time, conn: Conn) -> Option<u64> {
         let link = self.links.get_mut(&conn)?;
-        if !link.is_fetching(now) {
+        if link.transfer(now).is_none() {
             link.fetches.clear();
+            link.is_outrun = false;
         }
         link.answers += 1;
         Some(link.answers)
@@ -255,52 +300,8 @@ impl Downlink {
         }
     }
 
-    /// Whether offered or streamed payloads are on their way.
-    pub fn is_receiving(&self, now: Time) -> bool {
-        self.links.values().any(|link| link.is_receiving(now))
-    }
-
-    /// The last time at which messages have shown that a link is fast.
-    pub fn last_fast(&self, conn: Conn) -> Time {
-        self.links.get(&conn).map_or(Time::default(), |link| link.last_fast)
-    }
-
-    pub fn slowest_round_trip(&self) -> Option<Duration> {
-        self.links.values().filter_map(|link| link.round_trip).max()
-    }
-
-    /// The longest round trip that a distance or a queue at this peer explains. A queue on all
-    /// links is this peer's own. A long one on a single link shows a neighbour that limps.
-    pub fn healthy_round_trip(&self, distance: Duration) -> Duration {
-        let quickest = self.links.values().filter_map(|link| link.round_trip).min();
-        quickest.unwrap_or_default().max(distance) + MAX_DELAY
-    }
-
-    /// Whether the fetches over a link are small, and another link has answered a later ping
-    /// promptly. A second copy of them costs little. So that ping is proof enough, however far this
-    /// link seems.
-    fn is_small_and_outrun(&self, conn: Conn, link: &Inflow) -> bool {
-        let fetches = &link.fetches;
-        let Some(oldest) = fetches.front() else { return false };
-        let is_small = fetches.iter().map(|fetch| fetch.bytes).sum::<usize>() < LARGE;
-
-        let mut others = self.links.iter().filter(|(other, _)| **other != conn);
-        is_small
-            && others.any(|(_, other)| {
-                let is_later = oldest.since < other.answered_ping;
-                is_later && other.answered.since(other.answered_ping) <= MAX_DELAY
-            })
-    }
-}
-
-/// The methods that also need the distance of a link, which the uplink has.
-impl Flow {
-    /// Ends the fetches that a neighbour has served, and calls `on_ended` with each. Their
-    /// durations update the rate of the downlink.
-    ///
-    /// A neighbour offers messages, and this peer requests those that it wants in a numbered
-    /// answer. Their transfer is a *fetch*. `served` is the number of the last answer whose
-    /// messages the neighbour has sent.
+    /// Ends the fetches over a link up to the answer with the serial `served`, and calls `on_ended`
+    /// with each. Their durations update the rates.
     pub fn end_fetches(
         &mut self,
         now: Time,
@@ -310,29 +311,46 @@ impl Flow {
     ) {
         // All links share the downlink, so it has been busy since the oldest fetch over any of them
         // began.
-        let Downlink { links, rate, .. } = &mut self.downlink;
-        let fetching = links.values().filter(|link| link.is_fetching(now));
-        let busy_since = fetching.filter_map(|link| Some(link.fetches.front()?.since)).min();
+        let busy_since = self.transfers(now).map(|(_, transfer)| transfer.since).min();
 
-        let Some(link) = links.get_mut(&conn) else { return };
-        while let Some(fetch) = link.end_fetch(now, served) {
+        let Some(link) = self.links.get_mut(&conn) else { return };
+        while link.fetches.front().is_some_and(|fetch| fetch.serial <= served)
+            && let Some(fetch) = link.fetches.pop_front()
+        {
+            link.is_outrun = false;
             on_ended(&fetch);
 
-            // The time of a fetch from another region shows the distance, and not the downlink.
-            if fetch.bytes > 0 && !self.uplink.is_far(conn) {
-                rate.add(now, busy_since.unwrap_or(now).min(fetch.since), fetch.bytes);
+            // If the sender had no room for any message, the fetch shows no rate.
+            if link.last_message >= fetch.since {
+                link.measure(fetch.bytes as u64, now.since(fetch.since));
+                self.rate.add(now, busy_since.unwrap_or(now).min(fetch.since), fetch.bytes);
             }
         }
     }
 
-    /// The fetches of an origin's messages that are under way, each with its link. Those from a
-    /// neighbour that limps do not count, so the messages are also requested from the next one that
-    /// has them.
-    pub fn fetches_of(&self, now: Time, tag: &Tag) -> impl Iterator<Item = (Conn, &Fetch)> {
-        let links =
-            self.downlink.links.iter().filter(move |(conn, link)| {
-                link.is_fetching(now) && !self.limps(now, **conn, link)
+    /// The oldest fetch of each link, unless it is silent.
+    fn transfers(&self, now: Time) -> impl Iterator<Item = (Conn, Transfer)> {
+        self.links.iter().filter_map(move |(conn, link)| Some((*conn, link.transfer(now)?)))
+    }
+
+    /// Lets each neighbour challenge the fetches from the others. The messages of those that are
+    /// outrun can then be requested again.
+    pub fn challenge_fetches(&mut self, turn: &mut PeerTurn<'_>) {
+        for (source, transfer) in self.transfers(turn.now).collect::<Vec<_>>() {
+            let rivals: Vec<Conn> = self.links.keys().copied().collect();
+            let is_outrun = rivals.into_iter().any(|rival| {
+                self.challenge(turn, rival, source, &transfer, Terms::COPY) == Challenge::Won
             });
+            self.links.entry(source).and_modify(|link| link.is_outrun |= is_outrun);
+        }
+    }
+
+    /// The fetches of an origin's messages that are under way, each with its link.
+    pub fn fetches_of(&self, now: Time, tag: &Tag) -> impl Iterator<Item = (Conn, &Fetch)> {
+        let links = self
+            .links
+            .iter()
+            .filter(move |(_, link)| !link.is_outrun && link.transfer(now).is_some());
         let fetches =
             links.flat_map(|(conn, link)| link.fetches.iter().map(|fetch| (*conn, fetch)));
         fetches.filter(move |(_, fetch)| fetch.tag == *tag)
@@ -347,38 +365,26 @@ impl Flow {
         runs
     }
 
-    /// Whether the fetches over a link are slow by any measure, and the other links show that the
-    /// cause is not here.
-    fn limps(&self, now: Time, conn: Conn, link: &Inflow) -> bool {
-        if link.is_overdue(now) && self.downlink.is_small_and_outrun(conn, link) {
-            return true;
-        }
-
-        // A large fetch gets the time for its distance too.
-        let now = now.saturating_sub(self.uplink.round_trips(conn));
-        if !link.is_overdue(now) {
+    /// Whether a further fetch over this link would not slow down those that are under way.
+    pub fn has_room(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) -> bool {
+        let now = turn.now;
+        if self.links.get(&conn).is_none_or(|link| link.fetches.len() >= MAX_FETCHES_OF_LINK) {
             return false;
         }
 
-        // Either nothing arrives, and this link's pings wait in a queue that the other links do not
-        // have. Or another link has just been much faster.
-        let is_request_queued = !link.is_arriving(now)
-            && link.round_trip > Some(self.downlink.healthy_round_trip(self.uplink.distance(conn)));
-        let mut others = self.downlink.links.iter().filter(|(other, _)| **other != conn);
-        is_request_queued || others.any(|(_, other)| link.is_behind(now, other))
-    }
-
-    /// Whether a further fetch over this link would only slow down those that are under way.
-    pub fn is_downlink_busy(&self, now: Time, conn: Conn) -> bool {
-        let Some(offering) = self.downlink.links.get(&conn) else { return true };
-
-        // A fetch counts if it takes long, unless its sender is the limit: it is much slower than
-        // the offering neighbour.
-        let long = self.downlink.links.iter().filter(|(other, link)| {
-            let limit = MAX_DELAY + self.uplink.round_trips(**other);
-            let is_long = link.fetches.front().is_some_and(|fetch| now.since(fetch.since) > limit);
-            is_long && link.is_fetching(now) && !link.is_much_slower_than(now, offering)
+        let long = self.links.iter().filter_map(|(source, link)| {
+            let transfer = link.transfer(now)?;
+            let is_long = now.since(transfer.since) > MAX_DELAY + link.round_trips();
+            is_long.then_some((*source, transfer))
         });
-        offering.fetches.len() >= MAX_FETCHES_OF_LINK || long.count() >= MAX_LONG_FETCHES
+        let mut long: Vec<_> = long.collect();
+
+        // A fetch that this neighbour outruns is limited by its sender, and not by the downlink.
+        if long.len() >= MAX_LONG_FETCHES {
+            long.retain(|(source, transfer)| {
+                self.challenge(turn, conn, *source, transfer, Terms::BESIDE) != Challenge::Won
+            });
+        }
+        long.len() < MAX_LONG_FETCHES
     }
 }

@@ -34,14 +34,13 @@ pub(crate) mod outflow;
 pub(crate) mod payloads;
 mod receipts;
 pub(crate) mod scheduler;
-pub(crate) mod sources;
+pub(crate) mod transfer;
 pub(crate) mod uplink;
 mod window;
 
 use std::time::Duration;
 
 use self::downlink::{Downlink, Inflow};
-use self::sources::Sources;
 use self::uplink::Uplink;
 use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::time::Time;
@@ -64,9 +63,10 @@ const SLOW_FACTOR: u32 = 4;
 /// Time without a receipt or an answer after which a neighbour is slow, in addition to
 /// `SLOW_FACTOR` times the duration of its transfer.
 pub(crate) const SILENCE: Duration = Duration::from_secs(1);
-/// Bytes a second that a neighbour is assumed to reach unless a fetch from it has taken long: 1
-/// Mbit/s.
-pub(crate) const LEAST_RATE: u64 = 125_000;
+/// Number of round trips that are added to each wait.
+const ROUND_TRIPS: u32 = 4;
+/// Bytes a second that a link is expected to carry before it is measured: 100 Mbit/s.
+const FIRST_RATE: u64 = 12_500_000;
 /// Bytes of a stream between two marks. Their receipts keep the stream going.
 pub(crate) const STREAM_BYTES: usize = 256 << 10;
 /// Number of payloads without a receipt at which a link gets no further push or offer. A neighbour
@@ -90,9 +90,6 @@ pub(crate) struct OpenPaths {
     pub eager: Vec<Conn>,
     /// Links to all neighbours.
     pub all: Vec<Conn>,
-    /// Links to neighbours that lag. They are listed only beside a request for a new snapshot,
-    /// which alone depends on them.
-    pub lagging: Vec<Conn>,
 }
 
 /// All that a peer measures of its links, in both directions.
@@ -100,7 +97,6 @@ pub(crate) struct OpenPaths {
 pub(crate) struct Flow {
     pub uplink: Uplink,
     pub downlink: Downlink,
-    pub sources: Sources,
 }
 
 impl Flow {
@@ -116,7 +112,6 @@ impl Flow {
     pub fn link_down(&mut self, conn: Conn) {
         self.uplink.remove(conn);
         self.downlink.links.remove(&conn);
-        self.sources.link_down(conn);
     }
 
     pub fn set_round_trip(&mut self, conn: Conn, round_trip: RoundTrip) {
@@ -126,7 +121,7 @@ impl Flow {
             link.window.set_round_trip(least);
         }
         if let Some(link) = self.downlink.links.get_mut(&conn) {
-            link.round_trip = round_trip.smoothed();
+            link.round_trip = round_trip;
         }
     }
 

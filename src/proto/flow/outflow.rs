@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use super::window::{FrameSize, MAX_CWND, MeasuredRate, Window};
 use super::{
-    LARGE, LONG_TRANSFER, MAX_DELAY, MAX_UNCONFIRMED, SILENCE, SLOW_FACTOR, WINDOW, duration_of,
+    LARGE, LONG_TRANSFER, MAX_DELAY, MAX_UNCONFIRMED, ROUND_TRIPS, SILENCE, SLOW_FACTOR, WINDOW,
+    duration_of,
 };
 use crate::proto::base::bound::Bound;
 use crate::proto::base::round_trip::LOCAL;
@@ -23,8 +24,6 @@ pub(super) const SHARED_WINDOW: usize = LARGE;
 /// only once it has carried them in a moment (`FrameSize`), because no unordered message can pass
 /// what is in a socket.
 const PUSH_WINDOW: usize = 256 << 10;
-/// Number of round trips that are added to each wait.
-const ROUND_TRIPS: u32 = 4;
 /// Time for which an unanswered offer keeps its share of the window.
 const OFFER_HOLD: Duration = Duration::from_millis(50);
 /// Time without an offer after which a link counts as *passed over*. It then comes before those

@@ -135,11 +135,6 @@ impl Uplink {
         !self.is_congested(conn) && !self.held_back.contains(&conn)
     }
 
-    /// The time that every wait for this neighbour has to allow for its distance.
-    pub fn round_trips(&self, conn: Conn) -> Duration {
-        self.links.get(&conn).map_or(Duration::ZERO, Outflow::round_trips)
-    }
-
     pub fn set_congested(&mut self, conn: Conn, is_congested: bool) {
         self.congested.retain(|other| *other != conn);
         if is_congested {
@@ -180,11 +175,6 @@ impl Uplink {
             link.passed += bytes;
         }
         has_room
-    }
-
-    /// The round trip of a link without its queues.
-    pub fn distance(&self, conn: Conn) -> Duration {
-        self.links.get(&conn).map_or(Duration::ZERO, |link| link.window.round_trip())
     }
 
     pub fn longest_round_trip(&self) -> Duration {

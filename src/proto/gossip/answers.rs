@@ -108,7 +108,7 @@ impl Plumtree {
 
     /// Ends the fetches over a link that the neighbour has served: those up to the serial `served`.
     fn end_fetches(&mut self, now: Time, flow: &mut Flow, conn: Conn, served: u64) {
-        flow.end_fetches(now, conn, served, |fetch| {
+        flow.downlink.end_fetches(now, conn, served, |fetch| {
             // The queues of the other links were paused, so that this batch of small messages is
             // passed on in one offer. It is whole now, so those pauses end `now`.
             if fetch.is_bulk {
@@ -154,7 +154,7 @@ impl Plumtree {
         let is_own = *tag == self.author.tag();
         let lacking =
             if is_own { Runs::new() } else { self.list.seen(tag).lacking(runs).collect() };
-        let needed = without(&lacking, &flow.under_way(now, tag, Some(conn)));
+        let needed = without(&lacking, &flow.downlink.under_way(now, tag, Some(conn)));
         let first_needed = needed.first().map(|(first, _)| *first);
 
         // If this peer lacks messages that the neighbour has dropped, they are reported as missed
@@ -166,7 +166,7 @@ impl Plumtree {
         // The offer names only the sum of its bytes, so each message is assumed to have the average
         // cost.
         let cost = (offer.bytes / count_of(runs).max(1)).min(cost_of(MAX_PAYLOAD) as u64) as usize;
-        let wanted = self.choose_wanted(now, flow, conn, *tag, &needed, cost);
+        let wanted = self.choose_wanted(turn, flow, conn, *tag, &needed, cost);
 
         // If the messages that are on their way from others fail to arrive, they can be requested
         // from this neighbour.
@@ -197,13 +197,15 @@ impl Plumtree {
     /// bytes. None are if the tree is likely to bring them, or if the downlink is busy.
     fn choose_wanted(
         &mut self,
-        now: Time,
-        flow: &Flow,
+        turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
         conn: Conn,
         tag: Tag,
         needed: &Runs,
         cost: usize,
     ) -> Runs {
+        let now = turn.now;
+
         // An offer from another region is put off for a limited time, because the broadcast tree
         // may bring its messages anyway. `leaves_to_tree` starts and ends that wait. It is called
         // even if nothing is needed: the wait is then over, and has to be cleared.
@@ -213,7 +215,7 @@ impl Plumtree {
         let Some((first, _)) = needed.first() else { return Runs::new() };
         self.list.note_offered(now, &tag, *first);
 
-        if is_left_to_tree || flow.is_downlink_busy(now, conn) {
+        if is_left_to_tree || !flow.downlink.has_room(turn, conn) {
             return Runs::new();
         }
         self.fetchable(now, flow, &tag, needed, cost)
@@ -229,7 +231,7 @@ impl Plumtree {
         // The fetches under way will take their part of the room and of the rate.
         let mut reserved = 0;
         let mut within_rate = self.list.within_rate(now, tag);
-        for (_, fetch) in flow.fetches_of(now, tag) {
+        for (_, fetch) in flow.downlink.fetches_of(now, tag) {
             let count = count_of(&fetch.runs);
             reserved += fetch.bytes.max(count as usize * least_cost);
             within_rate = within_rate.saturating_sub(count);

@@ -17,6 +17,7 @@ use crate::proto::base::limits::Limit;
 use crate::proto::base::runs::{count_of, is_sane, lowest, without};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
+use crate::proto::flow::downlink::Downlink;
 use crate::proto::flow::outflow::Mode;
 use crate::proto::flow::uplink::Uplink;
 use crate::proto::flow::{Flow, GOSSIP_BYTES, LARGE};
@@ -61,7 +62,7 @@ impl Plumtree {
         // which messages are pushed. Other links do not count: they bring no push, and one that has
         // always been overloaded would look far away.
         let is_source = |link: &&Link| link.conn == conn || link.edge.wants_push || link.edge.eager;
-        let wait_for_push = graft_delay(flow, self.links.iter().filter(is_source));
+        let wait_for_push = graft_delay(&flow.downlink, self.links.iter().filter(is_source));
 
         // A few bytes can name thousands of messages, so the lookups for one frame are limited.
         let mut unscanned = MAX_SCANNED;
@@ -144,7 +145,10 @@ impl Plumtree {
         tags: Vec<Tag>,
     ) {
         let now = turn.now;
-        let delay = graft_delay(flow, self.links.iter());
+        let delay = graft_delay(&flow.downlink, self.links.iter());
+
+        // A missing message may be on its way from a neighbour that is much slower than the others.
+        flow.downlink.challenge_fetches(turn);
 
         // The requests of all origins are grouped by link, so that they share frames.
         let mut wants: SortedMap<Conn, Vec<(Tag, Runs)>> = SortedMap::new();
@@ -184,7 +188,7 @@ impl Plumtree {
             return Vec::new();
         }
 
-        let under_way = flow.under_way(now, &tag, None);
+        let under_way = flow.downlink.under_way(now, &tag, None);
         self.missing.take_requests(now, tag, under_way, delay)
     }
 
@@ -298,7 +302,7 @@ impl Plumtree {
             return true;
         }
 
-        let under_way = flow.under_way(now, &tag, None);
+        let under_way = flow.downlink.under_way(now, &tag, None);
         under_way.iter().any(|(first, many)| (*first..first + many).contains(&number))
     }
 
@@ -331,11 +335,11 @@ fn length_on_link(list: &MessageList, positions: &[u64]) -> usize {
 /// The wait for a message that is expected over one of these links. It is a few round trips of the
 /// slowest link of all. But a round trip counts only as far as the distance of these links explains
 /// it, so that a neighbour that limps does not lengthen the wait.
-fn graft_delay<'a>(flow: &Flow, links: impl Iterator<Item = &'a Link>) -> Duration {
-    let distance = links.map(|link| flow.uplink.distance(link.conn)).max().unwrap_or_default();
+fn graft_delay<'a>(downlink: &Downlink, links: impl Iterator<Item = &'a Link>) -> Duration {
+    let inflows = links.filter_map(|link| downlink.link(link.conn));
+    let distance = inflows.filter_map(|link| link.round_trip.least()).max().unwrap_or_default();
 
-    let slowest = flow.downlink.slowest_round_trip().unwrap_or(FIRST_ROUND_TRIP);
-    let slowest = slowest.min(flow.downlink.healthy_round_trip(distance));
+    let slowest = downlink.healthy_round_trip(distance).unwrap_or(FIRST_ROUND_TRIP);
     let delay = slowest.saturating_mul(GRAFT_ROUND_TRIPS);
     delay.clamp(MIN_GRAFT_DELAY, MAX_GRAFT_DELAY)
 }

@@ -218,7 +218,7 @@ impl Missing {
 
     /// The lowest missing number of an origin that is announced or on its way.
     pub fn lowest_expected(&self, now: Time, flow: &Flow, tag: &Tag, seen: &RunSet) -> Option<u64> {
-        let under_way = flow.under_way(now, tag, None);
+        let under_way = flow.downlink.under_way(now, tag, None);
         let runs = self.named(tag).flatten().chain(&under_way);
         let first_gaps = runs.filter_map(|(first, many)| seen.gaps(*first, *many).next());
         first_gaps.map(|(first, _)| first).min()

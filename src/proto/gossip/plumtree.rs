@@ -276,7 +276,6 @@ impl Plumtree {
         OpenPaths {
             eager: eager.map(|link| link.conn).collect(),
             all: self.links.neighbours().map(|link| link.conn).collect(),
-            lagging: Vec::new(),
         }
     }
 

@@ -156,7 +156,7 @@ impl Tree {
     ) -> Option<Conn> {
         let conn = self.parent?;
         let link = downlink.link(conn)?;
-        let round_trip = link.round_trip.unwrap_or_default();
+        let round_trip = link.round_trip.smoothed().unwrap_or_default();
 
         // The answer to the ping may wait behind a large message. So a parent whose payloads are
         // arriving counts as having answered.

@@ -46,7 +46,7 @@ use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
-use crate::proto::flow::sources::{ANNOUNCE_DELAY, Sources};
+use crate::proto::flow::downlink::Downlink;
 use crate::proto::flow::uplink::Uplink;
 use crate::proto::flow::{Flow, OpenPaths};
 use crate::proto::machine::Conn;
@@ -80,6 +80,9 @@ mod steps;
 mod unasked;
 pub(crate) mod upkeep;
 
+/// Delay between a write and its announcement to all neighbours. The announcement lets a neighbour
+/// request a write whose push was lost in a tree change.
+const ANNOUNCE_DELAY: Duration = Duration::from_millis(100);
 /// Pause between two steps of a long job. Any pause ends the turn, so other inputs come first.
 const STEP_PAUSE: Duration = Duration::from_millis(1);
 
@@ -185,7 +188,7 @@ pub struct Replication {
     key_lists: key_lists::KeyLists,
     backlog: backlog::Backlog,
     pub(crate) feeds: feeds::Feeds,
-    declined: SortedMap<Conn, sources::Declined>,
+    pub(crate) sources: sources::Sources,
     pub(crate) room: shortage::Room,
     announcements: progress::Announcements,
     /// Changes go through `update_runs`.
@@ -230,7 +233,7 @@ impl Replication {
             key_lists: key_lists::KeyLists::default(),
             backlog: backlog::Backlog::default(),
             feeds: feeds::Feeds::default(),
-            declined: SortedMap::new(),
+            sources: sources::Sources::default(),
             room: shortage::Room::default(),
             announcements: progress::Announcements::default(),
             now: Time::default(),
@@ -358,10 +361,10 @@ impl Replication {
     /// Forgets the neighbour of a link that has ended. If this replica was fetching writes or a
     /// snapshot from it, the other neighbours are invited to offer theirs. So this comes before
     /// `Flow::link_down`.
-    pub(crate) fn link_down(&mut self, sources: &Sources, conn: Conn) {
+    pub(crate) fn link_down(&mut self, conn: Conn) {
         self.feeds.link_down(conn);
-        self.declined.remove(&conn);
-        if sources.is_source(conn) {
+        let was_source = self.sources.link_down(conn);
+        if was_source {
             self.timers.invite_offers(self.now);
         }
 
@@ -391,13 +394,6 @@ impl Replication {
     ) -> Result<(), Breach> {
         self.now = turn.now;
 
-        // If this replica is fetching a snapshot slowly, it may abandon that and fetch from a
-        // neighbour whose link has proved fast meanwhile. It decides that when the neighbour offers
-        // its writes, so the link's speed is noted before the offer is handled.
-        if matches!(message, ReplicaMessage::Exchange(Exchange::Offer(_))) {
-            self.transfers.note_fast(conn, flow.downlink.last_fast(conn));
-        }
-
         let result = match self.backlog.defer(turn, conn, message)? {
             Some(message) => self.dispatch(turn, flow, conn, message, paths),
             None => Ok(()),
@@ -420,7 +416,7 @@ impl Replication {
             return Err(Breach);
         }
 
-        let sources = &mut flow.sources;
+        let downlink = &mut flow.downlink;
         match message {
             // These are the messages that all releases know.
             ReplicaMessage::Sync(message) => match message {
@@ -429,9 +425,9 @@ impl Replication {
                 StoreSync::Context { context, answer } => {
                     self.on_context(turn, flow, conn, &context, answer)
                 }
-                StoreSync::SnapshotOffer => self.on_snapshot_offer(turn, conn),
+                StoreSync::SnapshotOffer => self.on_snapshot_offer(turn, downlink, conn),
                 StoreSync::SnapshotAsk { round, seen } => {
-                    self.on_snapshot_ask(turn, conn, round, seen, paths)
+                    self.on_snapshot_ask(turn, conn, round, seen)
                 }
                 StoreSync::SnapshotPart {
                     round,
@@ -456,12 +452,12 @@ impl Replication {
             // answers `Accept` or `Decline`, each with its context. After `Accept` come the writes,
             // and `End`. This replica may be either side.
             ReplicaMessage::Exchange(step) => match step {
-                Exchange::Offer(theirs) => self.answer_offer(turn, sources, conn, &theirs),
+                Exchange::Offer(theirs) => self.answer_offer(turn, downlink, conn, &theirs),
                 Exchange::Accept(theirs) => self.serve_offer(turn, &flow.uplink, conn, &theirs),
                 Exchange::Decline(theirs) => {
                     self.feeds.on_declined(turn.now, conn, self.store.is_covered_by(&theirs))
                 }
-                Exchange::End => self.end_offer(turn.now, sources, conn),
+                Exchange::End => self.end_source(turn.now, downlink, conn),
                 // The neighbour has declined the snapshot that this replica has requested.
                 Exchange::NoSnapshot(round) => {
                     if self.transfers.is_fetching(conn, round) {
@@ -479,7 +475,7 @@ impl Replication {
                 }
                 Progress::Size { bytes, writes } => self.on_store_size(turn, conn, bytes, writes),
                 Progress::AskSize => shortage::send_size(turn, &self.store, conn),
-                Progress::Raised(raised) => self.on_announced(turn, sources, conn, raised),
+                Progress::Raised(raised) => self.on_announced(turn, downlink, conn, raised),
             },
         }
         Ok(())
@@ -511,11 +507,11 @@ impl Replication {
                 ReplicaTimer::Room => {
                     self.room.check(turn, &mut self.timers, &self.store, &self.disk, paths)
                 }
-                ReplicaTimer::SourceSilent => self.check_sources(turn, &mut flow.sources),
+                ReplicaTimer::SourceSilent => self.check_sources(turn, &mut flow.downlink),
                 ReplicaTimer::Progress => self.announce_progress(turn, paths),
-                ReplicaTimer::Missing(conn) => self.request_missing(turn, &mut flow.sources, conn),
+                ReplicaTimer::Missing(conn) => self.request_missing(turn, &flow.downlink, conn),
                 ReplicaTimer::Announce | ReplicaTimer::SourceOutrun => {
-                    self.announce_to_all(turn, &flow.sources, paths)
+                    self.announce_to_all(turn, paths)
                 }
             }
         }

@@ -20,8 +20,10 @@ use crate::proto::base::replica_name::Replica;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
-use crate::proto::flow::{LEAST_RATE, duration_of};
+use crate::proto::flow::downlink::{Challenge, Downlink};
+use crate::proto::flow::transfer::{Terms, Transfer};
 use crate::proto::machine::Conn;
+use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::StoreSync;
 
 /// Approximate bytes of a run of numbers in a frame.
@@ -31,8 +33,7 @@ pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum time between the beginnings of two snapshots over one link, because making one visits
 /// all keys.
 const MIN_SERVE_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum number of snapshots served at the same time. Transfers to neighbours that lag may double
-/// it. Each one keeps a point-in-time copy of the store in memory.
+/// Maximum number of snapshots served at the same time. Slow transfers may double it. Each one keeps a point-in-time copy of the store in memory.
 const MAX_SERVED: usize = 2;
 /// Maximum bytes of one snapshot. A replica holds its whole store in memory, so no store is larger.
 const MAX_FETCHED: u64 = 8 << 30;
@@ -42,14 +43,6 @@ const FREE_PARTS: u64 = 16;
 /// Number of further parts for each `FRAME` bytes received. An honest sender needs fewer, because
 /// any two consecutive parts exceed `FRAME` bytes.
 const PARTS_PER_FRAME: u64 = 4;
-/// Time from the start of a snapshot transfer after which `MIN_PACE` applies.
-const MIN_PACE_AFTER: Duration = Duration::from_secs(30);
-/// Minimum bytes per second of a snapshot transfer. A slower transfer may be dropped in favour of
-/// another neighbour, so a deliberately slow peer cannot block the others.
-const MIN_PACE: u64 = 64 << 10;
-/// Bytes up to which a slow snapshot gives way to one over a fast link. That link brings them again
-/// in a moment.
-const FIRST_BYTES: u64 = 4 * FRAME as u64;
 
 /// The snapshot that this replica is fetching.
 #[derive(Debug)]
@@ -62,20 +55,15 @@ struct SnapshotFetch {
     /// The parts so far. Their keys are in `entries`, in the form in which the store keeps them.
     snapshot: Snapshot,
     entries: VecDeque<SharedEntry>,
-    began: Time,
+    transfer: Transfer,
     /// The context of this replica when the transfer began.
     seen: VersionVector,
-    /// Bytes and number of versions in the parts so far.
-    bytes: u64,
+    /// Number of versions in the parts so far.
     versions: u64,
     /// Number of writes beyond `seen` that the sender claims to have seen.
     writes: u64,
-    /// Number of slow fetches in a row that gave way. Each halves the pace that the next one needs,
-    /// because the slow link may be this replica's own.
+    /// Number of fetches in a row that have given way to another.
     restarts: u32,
-    /// Another link that has been fast since the transfer began. A ping would not show that: an
-    /// idle thin link answers promptly too.
-    fast_link: Option<Conn>,
 }
 
 /// A part that is being made. That takes several steps if the receiver lacks few of many keys.
@@ -107,9 +95,8 @@ struct SnapshotServe {
     next_version: usize,
     /// The part that was requested, as far as it is made.
     requested: Option<PartDraft>,
-    began: Time,
-    /// Time of the last request for a part.
-    asked: Time,
+    /// The parts that have arrived, as the requests for further ones show.
+    transfer: Transfer,
 }
 
 /// The snapshots being fetched and served.
@@ -151,7 +138,7 @@ impl SnapshotTransfers {
         self.begun.remove(&conn);
         self.finished.remove(&conn);
 
-        let was_fetching = self.is_fetching_from(conn);
+        let was_fetching = self.fetch_from(conn).is_some();
         if was_fetching {
             self.give_up();
         }
@@ -169,25 +156,18 @@ impl SnapshotTransfers {
         self.fetching.is_some()
     }
 
-    pub fn is_fetching_from(&self, conn: Conn) -> bool {
-        self.fetching.as_ref().is_some_and(|fetching| fetching.from == conn)
+    /// The snapshot that is being fetched over this link.
+    pub fn fetch_from(&mut self, conn: Conn) -> Option<&mut Transfer> {
+        let fetch = self.fetching.as_mut().filter(|fetch| fetch.from == conn)?;
+        Some(&mut fetch.transfer)
     }
 
-    /// Whether a snapshot is being fetched that would not give way to one over `conn`.
-    pub fn is_fetching_well(&self, now: Time, conn: Conn) -> bool {
-        self.fetching
-            .as_ref()
-            .is_some_and(|fetch| !fetch.is_slow(now) && !fetch.is_outrun(now, conn))
-    }
-
-    /// Notes when a link has last been fast.
-    pub fn note_fast(&mut self, conn: Conn, at: Time) {
-        if let Some(fetch) = &mut self.fetching
-            && fetch.from != conn
-            && fetch.began < at
-        {
-            fetch.fast_link = Some(conn);
-        }
+    /// Whether no snapshot is being fetched, or the neighbour at `rival` outruns it.
+    pub fn gives_way(&self, turn: &mut PeerTurn<'_>, downlink: &mut Downlink, rival: Conn) -> bool {
+        self.fetching.as_ref().is_none_or(|fetch| {
+            let terms = Terms::restart(fetch.restarts);
+            downlink.challenge(turn, rival, fetch.from, &fetch.transfer, terms) == Challenge::Won
+        })
     }
 
     /// Stops serving the snapshots for which `ends` holds. Their copies of the store are freed in
@@ -255,20 +235,14 @@ impl SnapshotTransfers {
 
     /// Whether a new snapshot may be served over this link. Timed-out transfers do not count
     /// towards `MAX_SERVED`. Each link may start one snapshot per `MIN_SERVE_INTERVAL`.
-    fn allow_snapshot(&mut self, now: Time, conn: Conn, lagging: &[Conn]) -> bool {
-        self.end_serving(|_, serving| now.since(serving.asked) >= FETCH_TIMEOUT);
+    fn allow_snapshot(&mut self, now: Time, conn: Conn) -> bool {
+        self.end_serving(|_, serving| now.since(serving.transfer.progress) >= FETCH_TIMEOUT);
         self.begun.retain(|_, at| now.since(*at) < MIN_SERVE_INTERVAL);
 
-        // Slow transfers give way once all places are taken.
-        if self.serving.len() >= MAX_SERVED {
-            self.end_serving(|_, serving| serving.is_slow(now));
-        }
-
-        // Transfers to neighbours that lag count only against other neighbours that lag, up to
-        // twice the limit in all.
-        let lags = lagging.contains(&conn);
-        let ahead = self.serving.keys().filter(|other| lags || !lagging.contains(other));
-        let has_place = ahead.count() < MAX_SERVED && self.serving.len() < 2 * MAX_SERVED;
+        // A transfer that a fast neighbour would outrun may take long, and keeps no other waiting.
+        let is_fast = |transfer: &Transfer| now < transfer.slow_at(Terms::restart(0), u64::MAX);
+        let fast = self.serving.values().filter(|serving| is_fast(&serving.transfer));
+        let has_place = fast.count() < MAX_SERVED && self.serving.len() < 2 * MAX_SERVED;
         let replaces_own = self.serving.contains_key(&conn);
         let has_just_begun = self.begun.contains_key(&conn);
         (has_place || replaces_own) && !has_just_begun
@@ -292,22 +266,10 @@ pub(super) enum PartOutcome {
 }
 
 impl SnapshotTransfers {
-    /// Begins to fetch a snapshot that the replica at `conn` has offered. Returns the request, with
-    /// this replica's context `seen`. None if a fetch is under way over the same link, or is fast
-    /// enough over another one.
-    pub fn begin_fetch(
-        &mut self,
-        now: Time,
-        conn: Conn,
-        seen: &VersionVector,
-    ) -> Option<StoreSync> {
-        if self.is_fetching_from(conn) || self.is_fetching_well(now, conn) {
-            return None;
-        }
-
-        // Any fetch that is still under way is too slow, and is replaced. Each such restart halves
-        // the pace that the next fetch needs, because the slow link may be this replica's own.
-        let restarts = self.fetching.as_ref().map_or(0, |slow| slow.restarts + 1);
+    /// Begins to fetch a snapshot that the replica at `conn` has offered, in place of any other
+    /// one. Returns the request, with this replica's context `seen`.
+    pub fn begin_fetch(&mut self, now: Time, conn: Conn, seen: &VersionVector) -> StoreSync {
+        let restarts = self.fetching.as_ref().map_or(0, |outrun| outrun.restarts + 1);
         self.give_up();
 
         self.rounds += 1;
@@ -318,23 +280,18 @@ impl SnapshotTransfers {
             parts: 0,
             snapshot: Snapshot::default(),
             entries: VecDeque::new(),
-            began: now,
+            transfer: Transfer::new(now),
             seen: seen.clone(),
-            bytes: 0,
             versions: 0,
             writes: 0,
             restarts,
-            fast_link: None,
         });
-        Some(StoreSync::SnapshotAsk { round, seen: Some(seen.clone()) })
+        StoreSync::SnapshotAsk { round, seen: Some(seen.clone()) }
     }
 
     /// Accepts a neighbour's request for a part of the snapshot that it has numbered `round`. With
     /// its context `seen` the request begins a new snapshot, and otherwise asks for the next part.
     /// Returns false if no new one may begin now, or if this one is not being served.
-    ///
-    /// `lagging` are the links to neighbours that lag. Their transfers may take long, and keep no
-    /// other neighbour waiting.
     pub fn request_part(
         &mut self,
         store: &StoreState,
@@ -342,11 +299,13 @@ impl SnapshotTransfers {
         conn: Conn,
         round: u64,
         seen: Option<VersionVector>,
-        lagging: &[Conn],
     ) -> bool {
+        // A request for a further part shows that one has arrived.
+        let arrived = if seen.is_some() { 0 } else { FRAME as u64 };
+
         // A new snapshot replaces the one that is being served over this link.
         if let Some(seen) = seen {
-            if !self.allow_snapshot(now, conn, lagging) {
+            if !self.allow_snapshot(now, conn) {
                 return false;
             }
             self.end_serving(|link, _| link == conn);
@@ -359,8 +318,9 @@ impl SnapshotTransfers {
         let serving = self.serving.get_mut(&conn).filter(|serving| serving.round == round);
         let Some(serving) = serving else { return self.finished.get(&conn) == Some(&round) };
 
+        serving.transfer.frame_arrived(now, arrived);
+
         // An empty draft marks the part as requested, and `continue_part` fills it in steps.
-        serving.asked = now;
         serving.requested.get_or_insert_default();
         true
     }
@@ -384,6 +344,7 @@ impl SnapshotTransfers {
     /// last one.
     pub fn receive_part(
         &mut self,
+        now: Time,
         store: &StoreState,
         number: u64,
         part: Snapshot,
@@ -399,7 +360,7 @@ impl SnapshotTransfers {
             self.give_up();
             return PartOutcome::Ended;
         }
-        if let Some(reason) = fetching.check_part(&part, self.limit) {
+        if let Some(reason) = fetching.check_part(now, &part, self.limit) {
             return PartOutcome::Invalid(reason);
         }
 
@@ -414,25 +375,8 @@ impl SnapshotTransfers {
 }
 
 impl SnapshotFetch {
-    /// Whether the sender is so slow that this replica may fetch from another neighbour instead.
-    fn is_slow(&self, now: Time) -> bool {
-        // Each restart halves the required pace, because the slow link may be this replica's own.
-        let credited = self.bytes.saturating_mul(2_u64.saturating_pow(self.restarts));
-        is_slow(now.since(self.began), credited)
-    }
-
-    /// Whether the first parts arrive slowly, and the link `conn` is fast. Only the first of
-    /// several fetches in a row gives way like that, because a rate limiter may let each idle link
-    /// seem fast.
-    fn is_outrun(&self, now: Time, conn: Conn) -> bool {
-        self.fast_link == Some(conn)
-            && self.restarts == 0
-            && self.bytes < FIRST_BYTES
-            && now > self.began + duration_of(self.bytes + FRAME as u64, LEAST_RATE)
-    }
-
     /// Adds a received part to the totals of this fetch. Returns the reason if the part is invalid.
-    fn check_part(&mut self, part: &Snapshot, limit: u64) -> Option<&'static str> {
+    fn check_part(&mut self, now: Time, part: &Snapshot, limit: u64) -> Option<&'static str> {
         // All parts carry the same context. It shows how many writes the sender has beyond those of
         // this replica.
         if self.parts == 0 {
@@ -448,16 +392,16 @@ impl SnapshotFetch {
 
         let versions = part.versions.iter().map(|(_, versions)| versions.len() as u64);
         self.versions = versions.fold(self.versions, u64::saturating_add);
-        self.bytes = self.bytes.saturating_add(size(part));
+        self.transfer.frame_arrived(now, size(part));
         self.parts += 1;
 
         // Each version needs a write of its own. Without these limits, a sender could keep this
         // replica fetching for ever.
         if self.versions > self.writes {
             Some("it has more versions than it names writes")
-        } else if self.parts > FREE_PARTS + PARTS_PER_FRAME * (self.bytes / FRAME as u64) {
+        } else if self.parts > FREE_PARTS + PARTS_PER_FRAME * (self.transfer.bytes / FRAME as u64) {
             Some("it has too many small parts")
-        } else if self.bytes > limit {
+        } else if self.transfer.bytes > limit {
             Some("it is larger than any store may be")
         } else {
             None
@@ -512,11 +456,6 @@ fn size(part: &Snapshot) -> u64 {
     all.fold(0, |sum: u64, size: usize| sum.saturating_add(size as u64))
 }
 
-/// Whether transferring `bytes` in the time `since` falls below `MIN_PACE`.
-fn is_slow(since: Duration, bytes: u64) -> bool {
-    since >= MIN_PACE_AFTER && bytes < since.as_secs().saturating_mul(MIN_PACE)
-}
-
 impl SnapshotServe {
     /// Begins a snapshot of the present state, for a receiver with the context `seen`.
     fn new(store: &StoreState, now: Time, round: u64, seen: &VersionVector) -> Self {
@@ -534,20 +473,13 @@ impl SnapshotServe {
             next_key: Cursor::default(),
             next_version: 0,
             requested: None,
-            began: now,
-            asked: now,
+            transfer: Transfer::new(now),
         }
     }
 
     /// Whether the receiver has seen this write.
     fn is_known(&self, replica: &str, count: u64) -> bool {
         self.known.get(replica).is_some_and(|known| count <= *known)
-    }
-
-    /// Whether the receiver requests parts so slowly that this transfer may be dropped to serve
-    /// another replica.
-    fn is_slow(&self, now: Time) -> bool {
-        is_slow(now.since(self.began), self.parts.saturating_mul(FRAME as u64))
     }
 
     /// Whether all parts have been made.

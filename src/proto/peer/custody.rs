@@ -231,7 +231,7 @@ impl PeerMachine {
     pub(super) fn neighbour_stops(&mut self, link: Remote) {
         self.states.mark_stopping(link.conn);
         self.data.neighbour_stops(&link.addr);
-        self.flow.sources.neighbour_stops(link.conn);
+        self.replica.sources.supplier(link.conn).is_stopping = true;
 
         // The writes that it has reported so far are now at a replica that stops.
         if let Some(writes) = self.copies.at(&link.addr).cloned() {

@@ -129,7 +129,7 @@ impl PeerMachine {
         // Only some builds with protocol version 10 understand offers. A neighbour's first signal
         // shows that it does, so the replica can offer it writes from now on.
         if !had_signals && self.flow.uplink.has(conn) {
-            self.replica.offer_to(turn, &mut self.flow.sources, conn);
+            self.replica.offer_to(turn, conn);
         }
         result
     }
@@ -145,13 +145,9 @@ impl PeerMachine {
     pub(super) fn round_trip_measured(&mut self, link: Remote, took: Duration) {
         let now = self.cx.now();
         let is_quiet = self.pings.is_quiet(now, link.conn, took);
-        self.flow.downlink.ping_answered(now, link.conn, took);
-
-        // The replica may have declined an offer of writes for want of a prompt answer. Its context
-        // makes the neighbour repeat that offer.
-        let is_awaited_prompt_answer = self.flow.sources.ping_answered(now, link.conn, took);
-        if is_awaited_prompt_answer {
-            self.replica.send_context(&mut self.cx.turn(), link.conn, false);
+        let is_prompt_rival = self.flow.downlink.ping_answered(now, link.conn, took);
+        if is_prompt_rival {
+            self.replica.rival_answered(&mut self.cx.turn(), link.conn);
         }
 
         // If the link's round trip has become longer, the neighbour is sent the new value. The
@@ -274,7 +270,11 @@ impl PeerMachine {
             ReplicaMessage::Exchange(Exchange::Decline(_)) => {
                 self.flow.uplink.end_offer(self.cx.now(), conn)
             }
-            ReplicaMessage::Exchange(Exchange::Offer(_)) => self.rate_source_of_writes(conn),
+            ReplicaMessage::Exchange(Exchange::Offer(_)) => {
+                // The writes of a distant neighbour may be left to the tree, which gossip knows.
+                self.replica.sources.supplier(conn).patience =
+                    self.gossip.links.patience(&self.flow, conn);
+            }
             // The neighbour announces the writes on its disk: all of them, or those that are new.
             ReplicaMessage::Sync(StoreSync::Context { context, .. }) if context.is_sane() => {
                 self.writes_announced(link, context, true);
@@ -285,24 +285,8 @@ impl PeerMachine {
             _ => {}
         }
 
-        // The replica sends only a few snapshots at a time. Transfers to neighbours that *lag*
-        // (have reported that they are behind the others) may take long, and must not keep other
-        // neighbours waiting. So a request for a new snapshot needs the list of those neighbours.
-        // Such a request has the context `seen`, which a request for the next part lacks.
-        let mut paths = self.paths();
-        if matches!(message, ReplicaMessage::Sync(StoreSync::SnapshotAsk { seen: Some(_), .. })) {
-            let lagging = self.cx.neighbours.iter().filter(|(peer, _)| self.cx.lags(peer));
-            paths.lagging = lagging.map(|(_, link)| link.conn).collect();
-        }
-
+        let paths = self.paths();
         self.replica.on_message(&mut self.cx.turn(), &mut self.flow, conn, message, &paths)
-    }
-
-    /// Decides, when a neighbour's offer of writes arrives, how long the replica waits for a better
-    /// source.
-    fn rate_source_of_writes(&mut self, conn: Conn) {
-        let patience = self.gossip.links.patience(&self.flow, conn);
-        self.flow.sources.offer_arrived(conn, patience, self.flow.uplink.round_trips(conn));
     }
 
     /// Ends a turn: counts the payloads that it has sent, and uses the room that is left on the
@@ -377,7 +361,7 @@ impl PeerMachine {
                 self.overlay.mark_received(&mut self.cx, &peer);
                 self.silence.reset(now);
                 self.flow.downlink.part_arrived(now, conn);
-                self.replica.arriving(now, &mut self.flow.sources, conn, bytes);
+                self.replica.arriving(now, conn, bytes);
                 self.pings.part_arrived(&mut self.cx, conn);
             }
             Some(Session::Seed(seed)) => self.mark_seed_reachable(seed),

@@ -261,7 +261,7 @@ impl PeerMachine {
         // Offers of writes, new messages and tags can flow from now on.
         let cx = &mut self.cx;
         if version.has(Ability::TakesOffers) {
-            self.replica.offer_to(&mut cx.turn(), &mut self.flow.sources, conn);
+            self.replica.offer_to(&mut cx.turn(), conn);
         }
         self.order.request_new_first(cx, vec![conn]);
         self.tags.link_up(cx, conn);
@@ -317,7 +317,7 @@ impl PeerMachine {
         self.needs.link_down(&mut self.cx, conn);
         self.copies.link_down(conn);
         self.gossip.link_down(conn);
-        self.replica.link_down(&self.flow.sources, conn);
+        self.replica.link_down(conn);
         self.flow.link_down(conn);
         self.tree.link_down(conn);
         self.pings.link_down(conn);

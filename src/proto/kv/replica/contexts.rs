@@ -4,8 +4,8 @@
 //! In between, the neighbours announce their new writes to each other (`progress`).
 
 use super::{
-    ANNOUNCE_DELAY, Conn, DeferredAction, OpenPaths, PeerTurn, Progress, ReplicaTimer, Replication,
-    Sources, StoreSync, VersionVector,
+    ANNOUNCE_DELAY, Conn, DeferredAction, Downlink, OpenPaths, PeerTurn, Progress, ReplicaTimer,
+    Replication, StoreSync, VersionVector,
 };
 
 impl Replication {
@@ -25,14 +25,9 @@ impl Replication {
 
     /// Sends the context to all neighbours, so that they offer the writes that it lacks. Neighbours
     /// whose offer may be on its way are left out.
-    pub(super) fn announce_to_all(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        sources: &Sources,
-        paths: &OpenPaths,
-    ) {
+    pub(super) fn announce_to_all(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) {
         for &conn in &paths.all {
-            if !sources.awaits_offer(turn.now, conn) {
+            if !self.sources.awaits_offer(turn.now, conn) {
                 self.send_context(turn, conn, false);
             }
         }
@@ -59,9 +54,8 @@ impl Replication {
     }
 
     /// Notes that a neighbour understands offers. It gets this replica's context, unless it has it.
-    pub(crate) fn offer_to(&mut self, turn: &mut PeerTurn<'_>, sources: &mut Sources, conn: Conn) {
+    pub(crate) fn offer_to(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
         self.feeds.link_up(conn);
-        sources.link_up(conn);
         if !self.neighbours.was_ever_asked(conn) {
             self.begin_sync(turn, conn);
         }
@@ -105,7 +99,7 @@ impl Replication {
     pub(super) fn on_announced(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        sources: &mut Sources,
+        downlink: &Downlink,
         conn: Conn,
         announced: VersionVector,
     ) {
@@ -124,10 +118,10 @@ impl Replication {
 
         // While pushes arrive, these writes are probably on their way too. And a neighbour that was
         // just asked is not asked again at once.
-        if sources.is_pushed(turn.now) || self.neighbours.was_just_asked(turn.now, conn) {
+        if self.sources.is_pushed(turn.now) || self.neighbours.was_just_asked(turn.now, conn) {
             self.timers.set(ReplicaTimer::Missing(conn), turn.now + ANNOUNCE_DELAY);
         } else {
-            self.request_missing(turn, sources, conn);
+            self.request_missing(turn, downlink, conn);
         }
     }
 
@@ -135,12 +129,12 @@ impl Replication {
     pub(super) fn request_missing(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        sources: &mut Sources,
+        downlink: &Downlink,
         conn: Conn,
     ) {
         let due = self.announcements.take_due(turn.now, &mut self.timers, &self.store, conn);
         if due.is_some_and(|due| !self.store.covers(&due)) {
-            self.ask_for_writes(turn, sources, conn);
+            self.ask_for_writes(turn, downlink, conn);
         }
     }
 }

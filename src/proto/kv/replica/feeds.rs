@@ -111,9 +111,13 @@ impl Feeds {
         self.streams.remove(&conn);
     }
 
+    pub(super) fn takes_offers(&self, conn: Conn) -> bool {
+        self.links.contains_key(&conn)
+    }
+
     /// Notes that a link needs an offer of writes. Returns false if the neighbour knows no offers.
     pub(super) fn owe(&mut self, conn: Conn) -> bool {
-        let knows_offers = self.links.contains_key(&conn);
+        let knows_offers = self.takes_offers(conn);
         if knows_offers {
             self.owing.insert(conn);
         }

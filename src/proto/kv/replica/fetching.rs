@@ -3,8 +3,8 @@
 
 use super::renaming::names_unmade_writes;
 use super::{
-    Breach, Conn, FETCH_TIMEOUT, OpenPaths, PeerTurn, ReplicaTimer, Replication, Severity,
-    Snapshot, Time, Version, VersionVector,
+    Breach, Conn, Downlink, FETCH_TIMEOUT, PeerTurn, ReplicaTimer, Replication, Severity, Snapshot,
+    Time, Version, VersionVector,
 };
 use crate::proto::kv::transfers::PartOutcome;
 
@@ -12,22 +12,25 @@ impl Replication {
     /// Handles a snapshot offer, which a neighbour sends if its log no longer has all writes
     /// missing here. An offer is accepted only in reply to this replica's context. Unsolicited
     /// offers are ignored, because a snapshot can remove versions.
-    pub(super) fn on_snapshot_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
+    pub(super) fn on_snapshot_offer(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        downlink: &mut Downlink,
+        conn: Conn,
+    ) {
         let is_solicited = self.neighbours.accepts_offer(turn.now, conn);
-        if is_solicited && self.merging.is_none() && !self.room.is_awaited(turn.now, &self.disk) {
+        let is_busy = self.merging.is_some() || self.room.is_awaited(turn.now, &self.disk);
+        if is_solicited && !is_busy && self.transfers.gives_way(turn, downlink, conn) {
             self.fetch_snapshot(turn, conn);
         }
     }
 
-    /// Requests a snapshot from a neighbour, unless another fetch is under way that does not give
-    /// way to it.
+    /// Requests a snapshot from a neighbour, in place of any other one.
     fn fetch_snapshot(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
         // No need to wait until the context is durable: the request does not change the other
         // side's store.
-        if let Some(request) = self.transfers.begin_fetch(turn.now, conn, self.store.context()) {
-            self.timers.set(ReplicaTimer::FetchTimeout, turn.now + FETCH_TIMEOUT);
-            turn.send(conn, request);
-        }
+        turn.send(conn, self.transfers.begin_fetch(turn.now, conn, self.store.context()));
+        self.timers.set(ReplicaTimer::FetchTimeout, turn.now + FETCH_TIMEOUT);
     }
 
     /// Serves a neighbour's request for a part of the snapshot that it has numbered `round`. With
@@ -38,7 +41,6 @@ impl Replication {
         conn: Conn,
         round: u64,
         seen: Option<VersionVector>,
-        paths: &OpenPaths,
     ) {
         // Anchors are writes without a key to which the metadata of clients refers. A snapshot has
         // only versions, so they are sent before its first part.
@@ -46,8 +48,7 @@ impl Replication {
             self.send_anchors(turn, conn);
         }
 
-        let is_served =
-            self.transfers.request_part(&self.store, turn.now, conn, round, seen, &paths.lagging);
+        let is_served = self.transfers.request_part(&self.store, turn.now, conn, round, seen);
         if !is_served {
             self.feeds.decline_snapshot(turn, conn, round);
             return self.timers.invite_offers(turn.now);
@@ -94,7 +95,7 @@ impl Replication {
             return self.refuse_snapshot(turn, "it names writes that this replica has not made");
         }
 
-        match self.transfers.receive_part(&self.store, number, part, more) {
+        match self.transfers.receive_part(turn.now, &self.store, number, part, more) {
             PartOutcome::Ignored => {}
             PartOutcome::Ended => self.end_fetch(turn.now),
             PartOutcome::Invalid(reason) => return self.refuse_snapshot(turn, reason),

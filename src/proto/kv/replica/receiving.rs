@@ -45,7 +45,7 @@ impl Replication {
         // Even if the writes are dropped below, they show that another replica is deleting expired
         // values, and that a fetch makes progress.
         self.expiries.note_deletes(turn.now, &self.store, &writes);
-        flow.sources.count_received(conn, writes.iter().map(|write| write.size()));
+        self.sources.count_received(turn.now, conn, writes.iter().map(|write| write.size()).sum());
 
         // Too much waits for the disk. The writes are dropped, and anti-entropy brings them again.
         if self.disk.is_far_behind() {
@@ -60,7 +60,7 @@ impl Replication {
             self.counters.received += received.applied.len() as u64;
             let keys = self.persist_applied(turn, &received.applied);
             self.notify_follower(turn, keys, 0);
-            flow.sources.mark_applied(turn.now, conn);
+            self.sources.mark_applied(turn.now, conn);
 
             // The replica that made the writes has them on disk, so they can be forwarded at once.
             // Repaired writes are forwarded as well, because neighbours further down the tree may

@@ -160,7 +160,7 @@ impl Replication {
 
         let may_ask = answer || !self.neighbours.was_just_asked(turn.now, conn);
         if may_ask && !self.store.covers(theirs) {
-            self.ask_for_writes(turn, &mut flow.sources, conn);
+            self.ask_for_writes(turn, &flow.downlink, conn);
         }
     }
 

@@ -1,41 +1,94 @@
 //! Answers the offers of writes (`feeds`), so that no write is on its way to this replica twice.
 //!
-//! A replica accepts one offer at a time, and that neighbour is its *source*. A neighbour that
-//! stops cannot wait for its turn, so its offer is accepted beside others if it has further writes.
-//! Nor does a neighbour wait for a source that is much slower than itself. The cause may be this
-//! replica's own link, over which a second fetch would only bring the same writes again. So that
-//! neighbour first has to answer a ping promptly (docs/design/slow-links.md). `flow::sources` has
-//! the measurements behind that.
+//! A replica accepts one offer at a time, and that neighbour is its *source*. A second one is
+//! accepted beside it if its neighbour outruns the source (`flow::transfer`), or is stopping and
+//! has further writes (docs/design/slow-links.md).
 
 use std::time::Duration;
 
 use super::{
-    Conn, Dot, Exchange, FETCH_TIMEOUT, PeerTurn, ReplicaTimer, Replication, Sources, StoreState,
-    Time, VersionVector,
+    ANNOUNCE_DELAY, Conn, Dot, Downlink, Exchange, FETCH_TIMEOUT, PeerTurn, ReplicaTimer,
+    Replication, SortedMap, StoreState, Time, VersionVector,
 };
-use crate::proto::message::Message;
+use crate::proto::flow::downlink::Challenge;
+use crate::proto::flow::transfer::{Terms, Transfer};
 
-/// The declined offers of one neighbour.
+/// The neighbours that offer writes to this replica, and the fetches from them.
 #[derive(Debug, Default)]
-pub(super) struct Declined {
+pub(crate) struct Sources {
+    suppliers: SortedMap<Conn, Supplier>,
+    /// The neighbours whose offers are accepted, and whose writes have not all arrived.
+    active: SortedMap<Conn, Source>,
+    /// Time at which a pushed write was last applied.
+    last_push: Time,
+}
+
+/// A neighbour from which this replica fetches writes.
+#[derive(Debug)]
+struct Source {
+    /// The context of its offer.
+    offered: VersionVector,
+    transfer: Transfer,
+}
+
+/// A neighbour that offers writes.
+#[derive(Debug, Default)]
+pub(crate) struct Supplier {
+    /// How long its offers are declined in favour of the tree, as of its last offer.
+    pub patience: Option<Duration>,
+    pub is_stopping: bool,
+    /// The time until which its offer may follow this replica's last request for writes.
+    offer_due: Time,
     /// The context of its last offer, if that was declined because pushes were arriving.
     expected: Option<VersionVector>,
     /// The writes that are left to the tree.
     awaited: Option<Awaited>,
 }
 
-impl Declined {
+impl Sources {
+    pub fn supplier(&mut self, conn: Conn) -> &mut Supplier {
+        self.suppliers.entry(conn).or_default()
+    }
+
+    /// Forgets a link. Returns whether it was a source.
+    pub(super) fn link_down(&mut self, conn: Conn) -> bool {
+        self.suppliers.remove(&conn);
+        self.active.remove(&conn).is_some()
+    }
+
+    /// Whether pushed writes have arrived a moment ago.
+    pub(super) fn is_pushed(&self, now: Time) -> bool {
+        now.since(self.last_push) < ANNOUNCE_DELAY
+    }
+
+    /// Whether a request for writes may still be on its way to a neighbour. The offer will name all
+    /// that the neighbour has by then, so further requests would only fill a thin link.
+    pub(super) fn awaits_offer(&self, now: Time, conn: Conn) -> bool {
+        self.suppliers.get(&conn).is_some_and(|supplier| now < supplier.offer_due)
+    }
+
+    /// Counts a frame of writes that has arrived over a link.
+    pub(super) fn count_received(&mut self, now: Time, conn: Conn, bytes: usize) {
+        if let Some(source) = self.active.get_mut(&conn) {
+            source.transfer.frame_arrived(now, bytes as u64);
+        }
+    }
+
+    /// Notes that writes from a link have been applied. Unless that link is a source, they were
+    /// pushed.
+    pub(super) fn mark_applied(&mut self, now: Time, conn: Conn) {
+        if !self.active.contains_key(&conn) {
+            self.last_push = now;
+        }
+    }
+}
+
+impl Supplier {
     /// Whether an offer with the context `theirs` is declined, because the tree should bring its
-    /// writes. That holds until none of the awaited writes has arrived for the time `patience`.
+    /// writes. That holds until none of the awaited writes has arrived for the time of `patience`.
     /// Begins the wait if there is none.
-    fn is_left_to_tree(
-        &mut self,
-        now: Time,
-        patience: Option<Duration>,
-        store: &StoreState,
-        theirs: &VersionVector,
-    ) -> bool {
-        let Some(patience) = patience else { return false };
+    fn is_left_to_tree(&mut self, now: Time, store: &StoreState, theirs: &VersionVector) -> bool {
+        let Some(patience) = self.patience else { return false };
         let awaited = self.awaited.get_or_insert_with(|| Awaited {
             context: theirs.clone(),
             missing: MissingCount { count: u64::MAX, since: now },
@@ -68,17 +121,18 @@ impl Replication {
     pub(super) fn answer_offer(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        sources: &mut Sources,
+        downlink: &mut Downlink,
         conn: Conn,
         theirs: &VersionVector,
     ) {
-        self.feeds.link_up(conn);
-        if !self.accepts(turn, sources, conn, theirs) {
+        if !self.accepts(turn, downlink, conn, theirs) {
             return turn.send(conn, Exchange::Decline(self.store.context_for(theirs)));
         }
 
-        let end = sources.begin_source(turn.now, conn, theirs);
-        self.timers.set_earlier(ReplicaTimer::SourceSilent, end);
+        let transfer = Transfer::new(turn.now);
+        self.sources.active.insert(conn, Source { offered: theirs.clone(), transfer });
+        let silent_at = transfer.silent_at(downlink.answer_time(conn));
+        self.timers.set_earlier(ReplicaTimer::SourceSilent, silent_at);
 
         // A neighbour whose log lacks the writes offers a snapshot instead, which is accepted only
         // in reply to a context.
@@ -86,14 +140,12 @@ impl Replication {
         turn.send(conn, Exchange::Accept(self.store.context_for(theirs)));
     }
 
-    /// Handles the end of the writes of an accepted offer.
-    pub(super) fn end_offer(&mut self, now: Time, sources: &mut Sources, conn: Conn) {
-        let was_source = sources.end_source(now, conn);
-        if !was_source {
-            return;
-        }
+    /// Ends the fetch over a link, because its writes have arrived or it is silent.
+    pub(super) fn end_source(&mut self, now: Time, downlink: &mut Downlink, conn: Conn) {
+        let Some(source) = self.sources.active.remove(&conn) else { return };
+        downlink.measure(now, conn, &source.transfer);
 
-        if sources.active().is_empty() {
+        if self.sources.active.is_empty() {
             self.timers.cancel(&ReplicaTimer::SourceSilent);
             self.timers.cancel(&ReplicaTimer::SourceOutrun);
         }
@@ -104,19 +156,28 @@ impl Replication {
     pub(super) fn ask_for_writes(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        sources: &mut Sources,
+        downlink: &Downlink,
         conn: Conn,
     ) {
         self.neighbours.record_asked(turn.now, conn);
-        if sources.awaits_offer(turn.now, conn) {
+        if self.sources.awaits_offer(turn.now, conn) {
             return;
         }
 
-        // While there is a backlog, `send_context` sends nothing, so no offer is awaited.
-        if self.backlog.is_empty() {
-            sources.set_asked(conn, Some(turn.now));
+        // No offer is awaited from a release that makes none. Nor is one while there is a backlog,
+        // because `send_context` then sends nothing.
+        if self.feeds.takes_offers(conn) && self.backlog.is_empty() {
+            self.sources.supplier(conn).offer_due = turn.now + downlink.answer_time(conn);
         }
         self.send_context(turn, conn, false);
+    }
+
+    /// Handles a neighbour's prompt answer to a ping, with which it may outrun a transfer. The
+    /// context makes it repeat its offer.
+    pub(crate) fn rival_answered(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
+        if !self.sources.active.is_empty() || self.transfers.is_fetching_any() {
+            self.send_context(turn, conn, false);
+        }
     }
 
     /// Decides whether this replica fetches the writes that a neighbour offers with its context
@@ -125,23 +186,17 @@ impl Replication {
     fn accepts(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        sources: &mut Sources,
+        downlink: &mut Downlink,
         conn: Conn,
         theirs: &VersionVector,
     ) -> bool {
-        let now = turn.now;
-        // `outrun_at` is the time from which this neighbour counts as much faster than the fetches
-        // under way. If its speed is unknown and it has several missing writes, that time may come
-        // earlier, so that a fetch measures the speed.
-        let has_several = self.store.count_missing(theirs) > 1;
-        let outrun_at = sources.outrun_at(conn, has_several);
-
         // This offer answers any request for writes. `expected` and `awaited` are earlier offers
         // that were declined below, in the hope that their writes would arrive in another way.
-        sources.set_asked(conn, None);
-        let declined = self.declined.entry(conn).or_default();
-        let expected = declined.expected.take();
-        declined.awaited.take_if(|awaited| self.store.covers(&awaited.context));
+        let now = turn.now;
+        let supplier = self.sources.supplier(conn);
+        supplier.offer_due = now;
+        let expected = supplier.expected.take();
+        supplier.awaited.take_if(|awaited| self.store.covers(&awaited.context));
 
         // A peer that holds no replica has no name. Room is awaited while the disk is full.
         let takes_no_writes = self.store.name().is_empty()
@@ -151,35 +206,29 @@ impl Replication {
             return false;
         }
 
-        // A replica fetches from one neighbour at a time. A much faster neighbour may get its turn
-        // earlier.
-        if self.has_to_wait_for_source(now, sources, conn, theirs, outrun_at) {
-            if let Some(at) = outrun_at {
-                self.prepare_second_source(turn, sources, conn, at);
-            }
-            return false;
-        }
-        // A snapshot that arrives fast enough, or is being merged, is finished first.
-        if self.transfers.is_fetching_well(now, conn) || self.merging.is_some() {
+        // A snapshot that is being merged, and the transfers under way, are finished first.
+        if self.merging.is_some()
+            || !self.may_send_beside_sources(turn, downlink, conn, theirs)
+            || !self.transfers.gives_way(turn, downlink, conn)
+        {
             return false;
         }
 
         // Neighbours also push writes unasked, along the broadcast tree. While pushes are arriving,
         // any neighbour's offer is declined, unless they have failed to bring all of its last offer
         // (`expected`). A blocked client does not wait for pushes.
-        let is_left_to_pushes = sources.is_pushed(now)
+        let is_left_to_pushes = self.sources.is_pushed(now)
             && self.blocked.is_empty()
             && expected.is_none_or(|expected| self.store.covers(&expected));
-        let declined = self.declined.entry(conn).or_default();
+        let supplier = self.sources.supplier(conn);
         if is_left_to_pushes {
-            declined.expected = Some(theirs.clone());
+            supplier.expected = Some(theirs.clone());
         }
 
-        // A poor source, such as a distant neighbour, has a `patience`. Its offers are declined
+        // A distant neighbour outside the tree has a `patience`. Its offers are declined
         // even without recent pushes, until none of the offered writes has arrived from elsewhere
         // for that long. `is_left_to_tree` records those writes in `awaited`.
-        let is_left_to_tree =
-            declined.is_left_to_tree(now, sources.patience(conn), &self.store, theirs);
+        let is_left_to_tree = supplier.is_left_to_tree(now, &self.store, theirs);
 
         // These reasons, and a long queue for the disk, pass. So the neighbours are invited to
         // repeat their offers after a short delay.
@@ -190,84 +239,58 @@ impl Replication {
         true
     }
 
-    /// Whether to decline the offer of the neighbour at `conn`, with its context `theirs`, because
-    /// a fetch from another neighbour is under way and may bring the same writes. The writes are
-    /// compared only for a neighbour that is stopping. From `outrun_at` on, all such fetches count
-    /// as much slower than this neighbour.
-    fn has_to_wait_for_source(
-        &self,
-        now: Time,
-        sources: &Sources,
-        conn: Conn,
-        theirs: &VersionVector,
-        outrun_at: Option<Time>,
-    ) -> bool {
-        let mut others = sources.active().iter().filter(|(other, _)| **other != conn).peekable();
-        if others.peek().is_none() {
-            return false;
-        }
-
-        // A much faster neighbour does not wait, if it has answered a ping promptly during those
-        // fetches. A late answer would mean that this replica's own link is what slows them.
-        let is_outrun = outrun_at.is_some_and(|at| at <= now);
-        if is_outrun && sources.is_prompt(conn) {
-            return false;
-        }
-
-        // A neighbour that is shutting down cannot wait for its turn. It is declined only if the
-        // other fetches bring all of its writes.
-        if !sources.is_stopping(conn) {
-            return true;
-        }
-        let mut expected = self.store.context().clone();
-        for (_, source) in others {
-            expected.merge(&source.offered);
-        }
-        self.store.is_as_far(&expected, theirs)
-    }
-
-    /// Takes the next step towards fetching from the neighbour at `conn` beside the present
-    /// sources, which are much slower from `outrun_at` on. Until then a timer waits to invite its
-    /// offer. From then on the neighbour is pinged, since it first has to answer promptly.
-    fn prepare_second_source(
+    /// Whether the neighbour at `conn`, with its context `theirs`, may send writes although the
+    /// fetches from other neighbours may bring the same ones.
+    fn may_send_beside_sources(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        sources: &mut Sources,
+        downlink: &mut Downlink,
         conn: Conn,
-        outrun_at: Time,
-    ) {
-        if turn.now < outrun_at {
-            return self.timers.set_earlier(ReplicaTimer::SourceOutrun, outrun_at);
+        theirs: &VersionVector,
+    ) -> bool {
+        let is_stopping = self.sources.supplier(conn).is_stopping;
+        let others = || self.sources.active.iter().filter(|(other, _)| **other != conn);
+
+        let outruns_all = others().all(|(other, source)| {
+            let challenge = downlink.challenge(turn, conn, *other, &source.transfer, Terms::BESIDE);
+            if let Challenge::NotBefore(at) = challenge {
+                self.timers.set_earlier(ReplicaTimer::SourceOutrun, at);
+            }
+            challenge == Challenge::Won
+        });
+        if outruns_all || !is_stopping {
+            return outruns_all;
         }
 
-        let is_due = sources.begin_ping(turn.now, conn);
-        if is_due {
-            turn.send(conn, Message::Ping(turn.wall().micros()));
+        // A neighbour that is stopping cannot wait for its turn. It is declined only if the other
+        // fetches bring all of its writes.
+        let mut expected = self.store.context().clone();
+        for (_, source) in others() {
+            expected.merge(&source.offered);
         }
+        !self.store.is_as_far(&expected, theirs)
     }
 
-    /// Gives up the sources that have fallen silent, invites other offers in their place, and sets
-    /// the timer for the next check.
-    pub(super) fn check_sources(&mut self, turn: &mut PeerTurn<'_>, sources: &mut Sources) {
-        let now = turn.now;
-        let silent = sources.end_silent(now);
-        for _ in 0..silent {
-            turn.timed_out("offered writes");
-        }
-
-        if silent > 0 || sources.active().is_empty() {
-            self.timers.invite_offers(now);
-        }
-        if let Some(end) = sources.next_end() {
-            self.timers.set(ReplicaTimer::SourceSilent, end);
+    /// Gives up the sources that have fallen silent, and sets the timer for the next check.
+    pub(super) fn check_sources(&mut self, turn: &mut PeerTurn<'_>, downlink: &mut Downlink) {
+        let sources = self.sources.active.iter().map(|(conn, source)| (*conn, source.transfer));
+        for (conn, transfer) in sources.collect::<Vec<_>>() {
+            let silent_at = transfer.silent_at(downlink.answer_time(conn));
+            if turn.now < silent_at {
+                self.timers.set_earlier(ReplicaTimer::SourceSilent, silent_at);
+            } else {
+                turn.timed_out("offered writes");
+                self.end_source(turn.now, downlink, conn);
+            }
         }
     }
 
     /// Whether a transfer under way may bring one of these writes. An accepted offer counts once
     /// bytes have arrived, because a replica with a stalled disk also offers writes that only a
     /// snapshot could carry.
-    pub(crate) fn is_fetching(&self, sources: &Sources, writes: &VersionVector) -> bool {
-        let mut sending = sources.active().values().filter(|source| source.since < source.progress);
+    pub(crate) fn is_fetching(&self, writes: &VersionVector) -> bool {
+        let sources = self.sources.active.values();
+        let mut sending = sources.filter(|source| source.transfer.since < source.transfer.progress);
         self.transfers.is_fetching_any()
             || self.merging.is_some()
             || sending.any(|source| self.store.lacks_common(writes, &source.offered))
@@ -275,18 +298,18 @@ impl Replication {
 
     /// The next missing writes of the transfers that have lasted for `time`, and have made progress
     /// within that time.
-    pub(crate) fn slow_fetches(&self, now: Time, sources: &Sources, time: Duration) -> Vec<Dot> {
+    pub(crate) fn slow_fetches(&self, now: Time, time: Duration) -> Vec<Dot> {
         let mut dots = Vec::new();
-        for source in sources.active().values() {
-            let has_lasted = now.since(source.since) >= time;
-            let makes_progress = now.since(source.progress) < time;
+        for Source { offered, transfer } in self.sources.active.values() {
+            let has_lasted = now.since(transfer.since) >= time;
+            let makes_progress = now.since(transfer.progress) < time;
             if !has_lasted || !makes_progress {
                 continue;
             }
 
-            for (replica, offered) in source.offered.iter() {
+            for (replica, last) in offered.iter() {
                 let count = self.store.count(replica) + 1;
-                if count <= offered {
+                if count <= last {
                     dots.push(Dot { replica: replica.clone(), count });
                 }
             }
@@ -296,12 +319,13 @@ impl Replication {
 
     /// Notes that the first `bytes` of a message have arrived over a link. A transfer over that
     /// link is then not silent.
-    pub(crate) fn arriving(&mut self, now: Time, sources: &mut Sources, conn: Conn, bytes: usize) {
-        sources.part_arrived(now, conn, bytes);
-        if sources.is_source(conn) {
+    pub(crate) fn arriving(&mut self, now: Time, conn: Conn, bytes: usize) {
+        if let Some(source) = self.sources.active.get_mut(&conn) {
+            source.transfer.part_arrived(now, bytes);
             self.transfer_progress_at = now;
         }
-        if self.transfers.is_fetching_from(conn) {
+        if let Some(transfer) = self.transfers.fetch_from(conn) {
+            transfer.part_arrived(now, bytes);
             self.transfer_progress_at = now;
             self.timers.set(ReplicaTimer::FetchTimeout, now + FETCH_TIMEOUT);
         }

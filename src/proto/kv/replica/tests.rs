@@ -41,7 +41,7 @@ impl TestReplica {
     }
 
     fn paths() -> OpenPaths {
-        OpenPaths { eager: vec![LINK], all: vec![LINK], ..OpenPaths::default() }
+        OpenPaths { eager: vec![LINK], all: vec![LINK] }
     }
 
     /// Receives a message. Returns true if it was valid.

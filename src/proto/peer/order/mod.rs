@@ -207,10 +207,7 @@ impl DeliveryQueue {
 
         // Other peers may wait for the same snapshot at its sender, or for this peer to pass it on.
         // They see no progress of their own, so they get a *notice* that this slow fetch is moving.
-        if is_store_moving
-            && sources.replica.is_fetching(&sources.flow.sources, past)
-            && now.since(*since) >= SLOW
-        {
+        if is_store_moving && sources.replica.is_fetching(past) && now.since(*since) >= SLOW {
             for (replica, needed) in past.iter() {
                 let count = store.count(replica);
                 if count < needed {
@@ -459,7 +456,7 @@ impl DeliveryOrder {
         let now = cx.now();
         if now.since(self.last_fetch_check) >= CHECK_INTERVAL {
             self.last_fetch_check = now;
-            for dot in sources.replica.slow_fetches(now, &sources.flow.sources, SLOW) {
+            for dot in sources.replica.slow_fetches(now, SLOW) {
                 self.notices.add_own(now, Cargo::Write(dot));
             }
         }
@@ -720,6 +717,6 @@ fn is_at_neighbour(cx: &Context, sources: Sources<'_>, past: &VersionVector) -> 
     let mut reports = senders.filter_map(|(peer, _)| sources.copies.at(peer));
 
     // A neighbour's report may be on the link behind the writes themselves.
-    sources.replica.is_fetching(&sources.flow.sources, past)
+    sources.replica.is_fetching(past)
         || reports.any(|theirs| sources.replica.store().lacks_common(past, theirs))
 }

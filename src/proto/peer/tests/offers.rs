@@ -154,6 +154,113 @@ fn a_replica_fetches_beside_a_slow_source_only_if_its_own_link_has_no_queue() {
     }
 }
 
+impl Stage {
+    /// Lets time pass, in which a frame of the neighbour at `conn` arrives at 100 kbit/s.
+    fn trickle(&mut self, conn: Conn, time: Duration) {
+        for step in 1..=time.as_millis() as usize / 100 {
+            self.pass(Duration::from_millis(100));
+            self.give(Input::Arriving { conn, bytes: step * 1_250 });
+        }
+    }
+
+    /// Answers the last ping over a link after this delay. Does nothing if there is none.
+    fn answer_ping(&mut self, conn: Conn, delay: Duration) {
+        let ping = self.take_sent().into_iter().rev().find_map(|(to, message)| match message {
+            Envelope::Base(Message::Ping(number)) if to == conn => Some(number),
+            _ => None,
+        });
+        self.pass(delay);
+        if let Some(number) = ping {
+            self.hear(conn, Message::Pong(number));
+        }
+    }
+
+    /// Offers a snapshot in reply to the replica's context, and returns whether it is requested.
+    fn offer_snapshot(&mut self, conn: Conn) -> bool {
+        self.peer.replica.begin_sync(&mut self.peer.cx.turn(), conn);
+        self.effects.clear();
+        self.hear(conn, StoreSync::SnapshotOffer);
+        self.sent(|message| matches!(message, Message::StoreSync(StoreSync::SnapshotAsk { .. }))) > 0
+    }
+}
+
+/// Delays of a rival's answer to a ping, each with whether it shows that this peer has no queue.
+const PING_ANSWERS: [(Duration, bool); 2] =
+    [(Duration::from_millis(1), true), (Duration::from_millis(90), false)];
+
+#[test]
+fn a_slow_snapshot_gives_way_only_if_the_own_link_has_no_queue() {
+    for (delay, gives_way) in PING_ANSWERS {
+        let mut stage = Stage::new(4, 0);
+        let slow = stage.link_with_signals(1);
+        let rival = stage.link_with_signals(2);
+        stage.answer_ping(rival, Duration::ZERO);
+
+        assert!(stage.offer_snapshot(slow));
+        stage.trickle(slow, Duration::from_millis(1_500));
+        assert!(!stage.offer_snapshot(rival));
+        stage.answer_ping(rival, delay);
+        assert_eq!(stage.offer_snapshot(rival), gives_way, "{delay:?}");
+    }
+}
+
+#[test]
+fn each_restart_of_a_snapshot_doubles_the_time_of_its_sender() {
+    let mut stage = Stage::new(4, 0);
+    let mut source = stage.link_with_signals(1);
+    let mut rival = stage.link_with_signals(2);
+    assert!(stage.offer_snapshot(source));
+
+    let mut restarts = 0;
+    for _ in 0..10 {
+        stage.trickle(source, Duration::from_millis(1_500));
+        stage.hear(rival, Message::Ping(0));
+        stage.offer_snapshot(rival);
+        stage.answer_ping(rival, Duration::ZERO);
+        if stage.offer_snapshot(rival) {
+            std::mem::swap(&mut source, &mut rival);
+            restarts += 1;
+        }
+    }
+    assert!((2..=4).contains(&restarts), "{restarts} restarts");
+}
+
+#[test]
+fn a_message_that_arrives_slowly_is_requested_again_only_if_the_own_link_has_no_queue() {
+    for (delay, is_requested) in PING_ANSWERS {
+        let mut stage = Stage::new(4, 0);
+        let slow = stage.link_with_signals(1);
+        let rival = stage.link_with_signals(2);
+        stage.answer_ping(rival, Duration::ZERO);
+        assert!(stage.offer(slow) && !stage.offer(rival));
+
+        let mut wants = 0;
+        for _ in 0..60 {
+            stage.trickle(slow, Duration::from_millis(100));
+            wants += stage.sent(|message| matches!(message, Message::Broadcast(Broadcast::Want(_))));
+            stage.answer_ping(rival, delay);
+        }
+        assert_eq!(wants > 0, is_requested, "{delay:?}");
+    }
+}
+
+#[test]
+fn long_fetches_defer_a_further_one_only_if_the_own_link_has_a_queue() {
+    for (delay, is_accepted) in PING_ANSWERS {
+        let mut stage = Stage::new(4, 0);
+        let [one, other, rival] = [1, 2, 3].map(|number| stage.link_with_signals(number));
+        stage.answer_ping(rival, Duration::ZERO);
+        assert!(stage.offer_number(one, 1) && stage.offer_number(other, 2));
+
+        stage.pass(Duration::from_millis(500));
+        let ping = stage.now.micros();
+        assert!(!stage.offer_number(rival, 3));
+        stage.pass(delay);
+        stage.hear(rival, Message::Pong(ping));
+        assert_eq!(stage.offer_number(rival, 3), is_accepted, "{delay:?}");
+    }
+}
+
 #[test]
 fn a_replica_accepts_the_writes_of_one_neighbour_at_a_time() {
     let mut stage = Stage::new(4, 0);

@@ -51,7 +51,7 @@ impl Mesh {
             &mut self.replicas[at],
             turn,
             &mut self.flows[at],
-            &OpenPaths { eager: all.clone(), all, ..OpenPaths::default() },
+            &OpenPaths { eager: all.clone(), all },
         );
         for effect in effects {
             let (conns, message) = match effect {

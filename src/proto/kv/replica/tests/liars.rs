@@ -65,35 +65,6 @@ fn a_fragmented_inconsistent_or_oversized_snapshot_is_abandoned() {
 }
 
 #[test]
-fn a_slow_snapshot_sender_does_not_block_other_senders() {
-    let mut transfers = SnapshotTransfers::default();
-    let nothing = VersionVector::new();
-    assert!(transfers.begin_fetch(NOW, LINK, &nothing).is_some());
-    let later = |seconds| NOW + Duration::from_secs(seconds);
-    assert!(transfers.begin_fetch(later(9), LINK + 2, &nothing).is_none());
-    assert!(transfers.begin_fetch(later(60), LINK + 2, &nothing).is_some());
-}
-
-#[test]
-fn a_slow_snapshot_gives_way_once_to_a_link_that_has_been_fast_since_it_began() {
-    let (mut transfers, nothing, fast) =
-        (SnapshotTransfers::default(), VersionVector::new(), LINK + 2);
-    let later = |seconds| NOW + Duration::from_secs(seconds);
-    assert!(transfers.begin_fetch(later(1), LINK, &nothing).is_some());
-    transfers.note_fast(fast, NOW);
-    assert!(
-        transfers.is_fetching_well(later(5), fast),
-        "this replica's own link may have become thin"
-    );
-    transfers.note_fast(fast, later(2));
-    assert!(transfers.is_fetching_well(later(2), fast), "no part is overdue");
-    assert!(transfers.is_fetching_well(later(5), fast + 2));
-    assert!(transfers.begin_fetch(later(5), fast, &nothing).is_some());
-    transfers.note_fast(LINK, later(6));
-    assert!(transfers.is_fetching_well(later(20), LINK));
-}
-
-#[test]
 fn a_snapshot_beyond_the_store_limit_is_abandoned() {
     let mut stage = TestReplica::new();
     stage.replica.transfers.limit = 1 << 20;
@@ -195,19 +166,19 @@ fn a_slow_snapshot_fetcher_does_not_block_other_fetchers() {
     let later = |seconds| NOW + Duration::from_secs(seconds);
     let mut serve = |now, conn, seen| {
         transfers
-            .request_part(&store, now, conn, 1, seen, &[])
+            .request_part(&store, now, conn, 1, seen)
             .then(|| transfers.continue_part(&store, now, conn))
     };
     for conn in [1, 3] {
         assert!(serve(NOW, conn, seen.clone()).is_some());
     }
-    for seconds in [9, 18, 27, 36] {
-        let third = serve(later(seconds), 5, seen.clone());
-        assert_eq!(third.is_some(), seconds > 30, "after {seconds} s");
-        for conn in [1, 3] {
-            serve(later(seconds), conn, None);
-        }
+    assert!(serve(later(1), 5, seen.clone()).is_none(), "both transfers have just begun");
+
+    // Slow transfers hold no place. But each keeps a copy of the store, so they are bounded too.
+    for conn in [5, 7] {
+        assert!(serve(later(2), conn, seen.clone()).is_some());
     }
+    assert!(serve(later(9), 9, seen.clone()).is_none());
 }
 
 #[test]
