@@ -56,7 +56,7 @@ pub(crate) const WINDOW: usize = 32 << 10;
 /// Bytes from which a transfer shows the rate of its link. A rate limiter may let fewer through at
 /// once.
 const LONG_TRANSFER: u64 = 24 << 10;
-/// Delay of a receipt or an answer, beyond the round trips, after which nothing more is pushed.
+/// Time beyond the round trips after which a receipt is *late*, and a transfer is *long*.
 pub(crate) const MAX_DELAY: Duration = Duration::from_millis(100);
 /// A neighbour is slow if the median rate is more than this many times its own.
 const SLOW_FACTOR: u32 = 4;

@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use super::window::{FrameSize, MAX_CWND, MeasuredRate, Window};
 use super::{
-    LARGE, LONG_TRANSFER, MAX_DELAY, MAX_UNCONFIRMED, ROUND_TRIPS, SILENCE, SLOW_FACTOR, WINDOW,
-    duration_of,
+    LARGE, LONG_TRANSFER, MAX_UNCONFIRMED, ROUND_TRIPS, SILENCE, SLOW_FACTOR, WINDOW, duration_of,
 };
 use crate::proto::base::bound::Bound;
 use crate::proto::base::round_trip::LOCAL;
@@ -172,13 +171,6 @@ impl Outflow {
         receipt.into_iter().chain(answer).min()
     }
 
-    /// Whether the oldest mark, or else the open offer, has waited for longer than the distance
-    /// explains.
-    fn is_late(&self, now: Time) -> bool {
-        let since = self.marks.front().map(|mark| mark.at).or(self.waits_since());
-        since.is_some_and(|since| now.since(since) > MAX_DELAY + self.round_trips())
-    }
-
     /// Whether a receipt or an answer is awaited for seconds, although few bytes are under way.
     fn is_overdue(&self, now: Time) -> bool {
         let limit = SILENCE + self.round_trips();
@@ -209,7 +201,7 @@ impl Outflow {
             || self.has_too_many()
             || Bound::PushWindow.is_exceeded(self.beyond_cwnd(), push_window);
 
-        if is_full || self.is_late(now) || self.crawls(now) || self.intake.is_backlogged {
+        if is_full || self.crawls(now) || self.intake.is_backlogged {
             Mode::BackedUp
         } else {
             Mode::Open

@@ -180,7 +180,8 @@ impl Stage {
         self.peer.replica.begin_sync(&mut self.peer.cx.turn(), conn);
         self.effects.clear();
         self.hear(conn, StoreSync::SnapshotOffer);
-        self.sent(|message| matches!(message, Message::StoreSync(StoreSync::SnapshotAsk { .. }))) > 0
+        self.sent(|message| matches!(message, Message::StoreSync(StoreSync::SnapshotAsk { .. })))
+            > 0
     }
 }
 
@@ -237,7 +238,8 @@ fn a_message_that_arrives_slowly_is_requested_again_only_if_the_own_link_has_no_
         let mut wants = 0;
         for _ in 0..60 {
             stage.trickle(slow, Duration::from_millis(100));
-            wants += stage.sent(|message| matches!(message, Message::Broadcast(Broadcast::Want(_))));
+            wants +=
+                stage.sent(|message| matches!(message, Message::Broadcast(Broadcast::Want(_))));
             stage.answer_ping(rival, delay);
         }
         assert_eq!(wants > 0, is_requested, "{delay:?}");
