@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::window::{FrameSize, MAX_CWND, MeasuredRate, Window};
+use super::window::{FrameSize, MeasuredRate, Window};
 use super::{
     LARGE, LONG_TRANSFER, MAX_UNCONFIRMED, ROUND_TRIPS, SILENCE, SLOW_FACTOR, WINDOW, duration_of,
 };
@@ -152,12 +152,6 @@ impl Outflow {
 
     pub fn cwnd(&self) -> u64 {
         self.window.cwnd()
-    }
-
-    /// The bytes by which an offer may be longer. One that the tree makes needless has to keep up
-    /// with the tree, although its own link carries nothing.
-    pub fn offer_room(&self) -> u64 {
-        if self.is_far && !self.is_stream { MAX_CWND } else { self.cwnd() }
     }
 
     pub fn under_way(&self) -> u64 {

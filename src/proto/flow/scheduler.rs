@@ -32,8 +32,8 @@ pub(crate) struct Candidate {
 /// The result of [`Flow::next_offer`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NextOffer {
-    /// Over the link `conn`, which has `room` for so many bytes because of its length.
-    Now { lane: Traffic, conn: Conn, room: usize },
+    /// Over the link `conn`.
+    Now { lane: Traffic, conn: Conn },
     /// Not before this time. None if only a receipt or an answer can make room.
     Wait(Option<Time>),
 }
@@ -90,10 +90,7 @@ impl Flow {
             (ready.lane == self.uplink.last_lane, ready.link.rank(now, keeps_order))
         });
         match first {
-            Some(ReadyLink { lane, conn, link }) => {
-                let room = usize::try_from(link.offer_room()).unwrap_or(0);
-                NextOffer::Now { lane, conn, room }
-            }
+            Some(ReadyLink { lane, conn, .. }) => NextOffer::Now { lane, conn },
             None => NextOffer::Wait(later),
         }
     }

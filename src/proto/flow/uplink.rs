@@ -163,7 +163,7 @@ impl Uplink {
 
     pub fn offer_room(&self, conn: Conn) -> OfferRoom {
         let Some(link) = self.links.get(&conn) else { return OfferRoom::default() };
-        OfferRoom { bytes: link.offer_room() as usize, extra_for_small: link.batch_room() as usize }
+        OfferRoom { bytes: link.cwnd() as usize, extra_for_small: link.batch_room() as usize }
     }
 
     /// Takes some of the room that a link reserves for unordered messages, however full its window

@@ -14,7 +14,7 @@ use crate::proto::base::time::Time;
 /// Maximum bytes before the first measurement. A slow link would take many seconds for more.
 const MAX_FIRST: u64 = 1 << 20;
 /// Maximum bytes. Linux buffers no more for a socket by default.
-pub(super) const MAX_CWND: u64 = 4 << 20;
+const MAX_CWND: u64 = 4 << 20;
 /// The multiple of the measured product that may be under way.
 const GAIN: u64 = 2;
 /// Factor by which a frame of writes may exceed the longest transfer before it.

@@ -341,12 +341,12 @@ impl PeerMachine {
             let owing_messages = gossip.links.candidates(&gossip.list, &flow.uplink);
             let owing = owing_messages.chain(replica.feeds.owing_links());
             match flow.next_offer(turn.now, owing) {
-                NextOffer::Now { lane: Traffic::Messages, conn, .. } => {
+                NextOffer::Now { lane: Traffic::Messages, conn } => {
                     gossip.make_offer(turn, &mut flow.uplink, conn)
                 }
-                NextOffer::Now { lane: Traffic::Writes, conn, room } => {
+                NextOffer::Now { lane: Traffic::Writes, conn } => {
                     let context = replica.disk.deliverable(replica.store().context());
-                    replica.feeds.make_offer(turn, &mut flow.uplink, conn, room, context)
+                    replica.feeds.make_offer(turn, &mut flow.uplink, conn, context)
                 }
                 NextOffer::Wait(at) => return at,
             }

@@ -65,9 +65,8 @@ impl StreamQueue {
 struct Feed {
     /// Whether a write was left out, so that later pushes could not be applied.
     is_behind: bool,
-    /// Bytes that the neighbour gets beyond a frame if it accepts an offer. None once it has got
-    /// them.
-    offered: Option<usize>,
+    /// Whether an offer is open, which is served once.
+    is_offered: bool,
     /// The time before which the neighbour gets no further offer.
     next_offer: Time,
     /// Number of writes that the neighbour had when it last accepted an offer.
@@ -240,18 +239,16 @@ impl Feeds {
         })
     }
 
-    /// Offers the writes in `context` over a link, which has room for `cwnd` bytes because of its
-    /// length.
+    /// Offers the writes in `context` over a link.
     pub fn make_offer(
         &mut self,
         turn: &mut PeerTurn<'_>,
         uplink: &mut Uplink,
         conn: Conn,
-        cwnd: usize,
         context: VersionVector,
     ) {
         self.owing.remove(&conn);
-        self.links.entry(conn).or_default().offered = Some(cwnd);
+        self.links.entry(conn).or_default().is_offered = true;
         uplink.begin_offer(turn, Traffic::Writes, conn, FRAME, false);
         turn.send(conn, Exchange::Offer(context));
     }
@@ -265,7 +262,7 @@ impl Feeds {
             feed.is_behind = false;
         }
 
-        // `offered` stays set, because an offer that was repeated over a slow link may still be
+        // `is_offered` stays set, because an offer that was repeated over a slow link may still be
         // accepted.
         feed.next_offer = now + DECLINED_PAUSE;
     }
@@ -280,10 +277,10 @@ impl Feeds {
         }
     }
 
-    /// Takes the open offer of a link, so that each offer is served once. Returns the bytes that a
-    /// distant link needs in flight beyond one frame.
-    pub(super) fn take_offer(&mut self, conn: Conn) -> Option<usize> {
-        self.links.get_mut(&conn)?.offered.take()
+    /// Takes the open offer of a link, so that each offer is served once. Returns false if there is
+    /// none.
+    pub(super) fn take_offer(&mut self, conn: Conn) -> bool {
+        self.links.get_mut(&conn).is_some_and(|feed| std::mem::take(&mut feed.is_offered))
     }
 
     /// Notes that a neighbour has accepted an offer with its context `theirs`. Returns whether the

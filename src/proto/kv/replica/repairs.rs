@@ -183,7 +183,9 @@ impl Replication {
         conn: Conn,
         theirs: &VersionVector,
     ) {
-        let Some(cwnd) = self.feeds.take_offer(conn) else { return };
+        if !self.feeds.take_offer(conn) {
+            return;
+        }
 
         // Only a whole frame is applied, and all else on the link waits behind it. So it is fitted
         // to the link's rate, which may have become known while the offer waited behind payloads.
@@ -207,7 +209,8 @@ impl Replication {
         {
             Repaired::All
         } else {
-            self.send_lacking(turn, conn, theirs, None, frame + cwnd)
+            // A distant link needs its window under way beyond the frame.
+            self.send_lacking(turn, conn, theirs, None, frame + uplink.offer_room(conn).bytes)
         };
 
         self.feeds.note_served(conn, repaired);
