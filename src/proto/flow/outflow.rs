@@ -111,8 +111,8 @@ pub(super) struct Outflow {
     pub marks: VecDeque<Mark>,
     pub last_mark: Time,
     pub last_receipt: Time,
-    /// Whether that receipt was late. None before the first one.
-    pub was_late: Option<bool>,
+    /// Whether that receipt was late.
+    pub was_late: bool,
     /// The time until which an overdue receipt or answer counts.
     pub crawls_until: Time,
     pub frame: FrameSize,
@@ -290,18 +290,13 @@ impl Outflow {
         // On a short and thin link, the cwnd shows only the burst that a rate limiter has once let
         // through.
         let is_fast = duration_of(WINDOW as u64, self.served_rate.rate) <= LOCAL;
-        if self.is_short() && !is_fast && !self.is_batch {
+        if self.window.round_trip() < LOCAL && !is_fast {
             return bytes.saturating_sub(self.window.needed_for(rate));
         }
 
         // Long links share a whole `WINDOW`, because their cwnds grow by the bytes beyond them. So
-        // do fast ones, which would otherwise stand idle while one receiver answers. And so do
-        // batches.
+        // do fast ones, which would otherwise stand idle while one receiver answers.
         bytes.saturating_sub(self.cwnd()) / (WINDOW / SHARED_WINDOW) as u64
-    }
-
-    fn is_short(&self) -> bool {
-        self.window.round_trip() < LOCAL
     }
 
     /// The place of this link in the order of offers. If all links took turns, a full uplink would
@@ -384,8 +379,6 @@ mod tests {
             };
             let load = link.load(now, rate).unwrap().bytes;
             assert_eq!(load >= SHARED_WINDOW as u64, fills, "{rate} bytes a second");
-            let of_batch = Outflow { is_batch: true, ..link }.load(now, rate).unwrap().bytes;
-            assert!(of_batch < SHARED_WINDOW as u64);
         }
     }
 }
