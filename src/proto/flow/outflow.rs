@@ -32,7 +32,7 @@ const MAX_PASSED_OVER: Duration = Duration::from_millis(500);
 const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes a second that are assumed until a rate is measured: 10 Mbit/s.
 pub(super) const ASSUMED_RATE: u64 = 1_250_000;
-/// Time for which a measured rate or delay of a link counts.
+/// Time for which a measured rate of a link counts.
 pub(super) const RATE_LIFETIME: Duration = Duration::from_secs(10);
 
 /// How a new payload goes over a link.
@@ -113,8 +113,8 @@ pub(super) struct Outflow {
     pub last_receipt: Time,
     /// Whether that receipt was late.
     pub was_late: bool,
-    /// The time until which an overdue receipt or answer counts.
-    pub crawls_until: Time,
+    /// Whether a receipt or an answer was overdue, and no receipt has shown a recovery since.
+    pub was_overdue: bool,
     pub frame: FrameSize,
     /// The serial of the last mark.
     pub serial: u64,
@@ -172,18 +172,18 @@ impl Outflow {
             && self.waits_since().is_some_and(|since| now.since(since) > limit)
     }
 
-    /// Whether the link takes seconds for a few kilobytes, or did so lately. It then gets only
+    /// Whether the link takes seconds for a few kilobytes, or has done so and not recovered. It then gets only
     /// offers: it would take a minute for its window, and most of that would be copies of what the
     /// neighbour has by then.
     pub fn crawls(&self, now: Time) -> bool {
-        now < self.crawls_until || self.is_overdue(now)
+        self.was_overdue || self.is_overdue(now)
     }
 
     /// Closes the open offer. If its answer was overdue, the link counts as crawling. But the
     /// neighbour may only have paused, so a receipt is requested: a prompt one ends the crawling.
     pub fn end_offer(&mut self, now: Time) {
         if self.is_overdue(now) {
-            self.crawls_until = now + RATE_LIFETIME;
+            self.was_overdue = true;
             self.wants_receipt = true;
         }
         self.offer = None;

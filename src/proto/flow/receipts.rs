@@ -3,7 +3,7 @@
 //! A socket accepts megabytes before its link has carried them. So payloads are followed by a
 //! `Signal::Mark`, and count as under way until its receipt arrives.
 
-use super::outflow::{Outflow, RATE_LIFETIME};
+use super::outflow::Outflow;
 use super::uplink::{Transfer, Uplink};
 use super::window::MeasuredRate;
 use super::{LARGE, LONG_TRANSFER, MAX_DELAY, SILENCE, rate_of};
@@ -89,13 +89,13 @@ impl Uplink {
                 }
             }
 
-            // A link *crawls* if it takes seconds for a few kilobytes, and then gets no pushes. A
-            // prompt receipt or a fair rate ends that. If most links crawl (`is_choked`), they also
+            // A link *crawls* if it takes seconds for a few kilobytes, and then gets no pushes. Only
+            // a receipt in time or at a fair rate ends that. If most links crawl (`is_choked`), they also
             // take turns, with one transfer at a time.
             if !was_late || rate >= LARGE as u64 {
-                link.crawls_until = now;
+                link.was_overdue = false;
             } else if now.since(mark.at) > SILENCE + link.round_trips() {
-                link.crawls_until = now + RATE_LIFETIME;
+                link.was_overdue = true;
                 // The neighbour may only have paused during these pushes. A prompt receipt would
                 // show that. But while links take turns, this one may wait long for its next
                 // transfer, and so for a receipt. A further mark requests one now.
