@@ -109,12 +109,6 @@ impl RoundTrip {
         self.smoothed
     }
 
-    /// Whether answers usually take longer than the distance and busy machines explain.
-    pub fn has_queue(&self) -> bool {
-        let Some(usual) = self.smoothed else { return false };
-        self.least.is_some_and(|least| is_longer(usual, least + LOCAL))
-    }
-
     /// The quickest of the last answers, if all were late. Quiet answers are needed then, to decide
     /// between a longer route and a queue.
     pub fn doubt(&self) -> Option<Duration> {

@@ -11,7 +11,6 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand_distr::{Distribution, Zipf};
 
-use super::neighbours::Neighbour;
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::peer::context::{Context, older, seniority};
@@ -144,7 +143,7 @@ fn older_dead_ends(cx: &Context) -> Option<usize> {
         let may_avoid_blocked = !cx.is_blocked && dead_ends < MAX_BLOCKED;
         let is_dead_end = neighbour.is_hanging
             || (neighbour.is_blocked && may_avoid_blocked)
-            || may_limp(cx, peer, neighbour, dead_ends);
+            || may_limp(cx, peer, dead_ends);
         if !is_dead_end {
             return None;
         }
@@ -159,7 +158,7 @@ fn older_dead_ends(cx: &Context) -> Option<usize> {
 ///
 /// A member is *older* if it has joined before this peer. The overlay stays connected because each
 /// peer keeps a working link to one, so only those neighbours are judged.
-fn may_limp(cx: &Context, peer: &Addr, neighbour: &Neighbour, dead_ends: usize) -> bool {
+fn may_limp(cx: &Context, peer: &Addr, dead_ends: usize) -> bool {
     // A peer whose own disk is slow blames no neighbour. If all disks are slow, each peer would
     // otherwise link to all others.
     let own = cx.slow_members.of(cx.now(), &cx.me());
@@ -167,33 +166,12 @@ fn may_limp(cx: &Context, peer: &Addr, neighbour: &Neighbour, dead_ends: usize) 
         return false;
     }
 
-    // A neighbour may limp without noticing it. So up to `--links` neighbours are suspected on
-    // indirect signs.
-    let may_suspect = dead_ends < cx.config.topology.links;
-
     // If data reaches this peer late, the neighbours' reports do not decide. If most members lag
     // too, the cause is the load or a member that holds data up, and a further link does not help.
     // If this peer lags alone, the cause is its own link or its neighbours, and a further link
-    // shows which.
+    // shows which. A neighbour may limp without noticing it, so up to `--links` are suspected.
     if !own.lag.is_zero() {
-        return may_suspect && cx.lags_alone();
+        return dead_ends < cx.config.topology.links && cx.lags_alone();
     }
-
-    // The neighbour has reported that it is slow.
-    if cx.is_slow(peer) {
-        return true;
-    }
-
-    // Of several limping members, only one may report it. So once any neighbour has, this one is
-    // suspected too if it answers later than its distance explains. A starting peer cannot measure
-    // that yet, and assumes it. The report has to be an exception: it does not count while most
-    // members lag.
-    let answers_late = cx.is_starting || neighbour.measured.has_queue();
-    may_suspect && answers_late && has_exceptionally_slow_neighbour(cx)
-}
-
-/// Whether a neighbour has reported that it is slow, while most members do not lag.
-fn has_exceptionally_slow_neighbour(cx: &Context) -> bool {
-    cx.neighbours.keys().any(|peer| cx.is_slow(peer))
-        && !cx.slow_members.do_most_lag(cx.now(), cx.members.size())
+    cx.is_slow(peer)
 }
