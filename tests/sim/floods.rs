@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use super::bandwidth::Rates;
 use super::conditions::Delay;
-use super::slow_links::{Figure, Goal, ZERO, deliver_to_all, judge, ratio};
-use super::workload::{Job, Workload, missed};
+use super::node::NodeId;
+use super::slow_links::{Figure, Goal, ZERO, deliver_to_all, judge, ratio, replicate};
+use super::workload::{Job, Workload, missed, value};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MESSAGE: Job = Job::Publish(128);
@@ -123,6 +124,40 @@ fn a_flood_stops_no_repair() {
         assert!(load.unaccepted() > 0, "the flood has ended");
         let (load, mut figures) = deliver_to_all(load);
         figures.push(("seconds until the repair", ratio(took, SECOND), Goal::Always(20.0)));
+        (load, figures)
+    });
+}
+
+/// The longest time from a message's due time to its delivery at these peers, in seconds.
+fn longest_delay(load: &Workload, peers: &[NodeId]) -> f64 {
+    let delays = load.accepted.iter().flat_map(|(message, accepted)| {
+        let times = peers.iter().map(move |id| load.delivered[id].get(message));
+        times.map(|at| ratio(at.map(|at| at.since(accepted.due)), SECOND))
+    });
+    delays.fold(0.0, f64::max)
+}
+
+#[test]
+fn a_newcomer_that_fetches_a_large_store_delays_no_other_peer_and_misses_nothing() {
+    judge("newcomer beside a load", 3, |number| {
+        let mut load = network(number, 3);
+        let healthy = load.peers.clone();
+        load.offer(healthy[0], &Job::Write(value(500_000)), 120, Duration::ZERO);
+        replicate(&mut load, 120).unwrap();
+
+        // The lists are full before the newcomer starts, so they drop its history as it fetches.
+        load.set_all_rates(Rates::mbit(80.0));
+        load.offer(healthy[number as usize % 3], &MESSAGE, MESSAGES, SECOND / 4_000);
+        load.run_for(5 * SECOND);
+        let newcomer = load.add_peer();
+        load.set_all_rates(Rates::mbit(80.0));
+        load.run_for(30 * SECOND);
+
+        let reported = missed(load.world.nodes[newcomer].peer().unwrap());
+        let figures = vec![
+            ("longest delay, s", longest_delay(&load, &healthy), Goal::Always(0.3)),
+            ("reported as missed", reported as f64, ZERO),
+        ];
         (load, figures)
     });
 }

@@ -105,7 +105,8 @@ impl DeliveryOrder {
         firsts.collect()
     }
 
-    /// Whether a queue of messages has advanced lately. `first` is its first message.
+    /// Whether a queue of messages has advanced lately, and can go on doing so. `first` is its first
+    /// message.
     fn is_advancing(
         &self,
         cx: &Context,
@@ -121,7 +122,9 @@ impl DeliveryOrder {
         // Another neighbour may still send a dropped message. The wait is short, because a sender
         // leaves a stalled peer behind. That peer would lose messages.
         let patience = if is_awaited_message_gone { REPAIR_AFTER } else { MAX_STALL / 2 };
-        cx.now() < queue.advanced + wait_limit(cx).min(patience)
+
+        // A replica that is not synced may need its whole snapshot before it delivers anything.
+        !cx.is_starting && cx.now() < queue.advanced + wait_limit(cx).min(patience)
     }
 
     /// Delivers waiting messages early, complete or not, if the message list will drop them soon.
