@@ -22,8 +22,9 @@ use crate::proto::base::time::Time;
 use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::turn::PeerTurn;
+use crate::proto::message::id::tag;
 use crate::proto::message::signal::{Evicted, Offer};
-use crate::proto::message::{Breach, Tag};
+use crate::proto::message::{Breach, Gossip, Tag};
 
 /// Time for other neighbours to offer a message that one has dropped. It is also the least time
 /// between two reports about one origin.
@@ -45,6 +46,8 @@ struct Notice {
 struct Dropped {
     /// Lower numbers were reported already, or published before this peer took part.
     unreported_from: u64,
+    /// The highest number that has arrived, and was published before this peer took part.
+    last_of_history: u64,
     /// Some neighbour has dropped the messages below this number.
     below: u64,
     /// The lowest number that was offered and needed since the last check.
@@ -62,6 +65,7 @@ impl Dropped {
     fn new(from: u64, below: u64) -> Self {
         Self {
             unreported_from: from,
+            last_of_history: 0,
             below,
             lowest_offered: u64::MAX,
             last_offer_in_gap: OfferedNumber { number: u64::MAX, at: Time::default() },
@@ -132,6 +136,18 @@ impl MissedMessages {
     /// beyond the history.
     pub fn dropped_below(&self, tag: &Tag) -> u64 {
         self.origins.get(tag).map_or(0, |dropped| dropped.below)
+    }
+
+    /// Notes a message that has arrived. If it was published before this peer took part, no lower
+    /// number can be missed. A full list drops such *history* while a newcomer is fetching it.
+    pub fn note_arrival(&mut self, now: Time, gossip: &Gossip) {
+        let published = now.saturating_sub(Duration::from_millis(gossip.age));
+        let is_history = self.since.is_some_and(|since| published + AGE_ROUNDING < since);
+        if is_history && let Some(dropped) = self.origins.get_mut(&tag(&gossip.origin, gossip.life))
+        {
+            dropped.last_of_history = dropped.last_of_history.max(gossip.number);
+            dropped.unreported_from = dropped.unreported_from.max(gossip.number);
+        }
     }
 
     /// Records which messages of one origin a neighbour has dropped, so that `report` can count
@@ -276,9 +292,11 @@ impl MissedMessages {
 
         // `first` is the number from which this peer should have every message. It is the lowest
         // one that it has had, or that by the notice was published while it was a member (`since`).
+        // It is never below the end of the history.
         let first_noticed = self.since.and_then(|since| dropped.first_since(since));
         let first_seen = origin.and_then(|origin| origin.seen.first());
         let first = first_noticed.into_iter().chain(first_seen).min();
+        let first = first.map(|first| first.max(dropped.last_of_history));
 
         let mut count = 0;
         let mut has_earlier_gaps = false;

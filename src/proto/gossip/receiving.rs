@@ -124,6 +124,7 @@ impl Plumtree {
         match offer {
             Offer::New(position) => {
                 self.counters.received += 1;
+                self.missed.note_arrival(turn.now, &gossip);
 
                 self.deliveries.arrived(
                     turn.now,
