@@ -128,6 +128,28 @@ fn messages_that_a_new_neighbour_has_dropped_are_not_missed_while_another_one_of
     assert_eq!([missed_after(8), missed_after(8)], [0, 99]);
 }
 
+#[test]
+fn messages_that_wait_for_a_dropped_one_slow_no_sender() {
+    let mut stage = Stage::new(4, 0);
+    stage.skip_data();
+    let conn = stage.link_with_signals(1);
+    stage.hear(conn, StoreSync::Context { context: VersionVector::new(), answer: false });
+    for number in [1, 100] {
+        stage.hear(conn, Message::Broadcast(Broadcast::Gossip(stage.gossip(number))));
+    }
+
+    let sets_pace = |Stage { peer, .. }: &Stage| {
+        let undelivered = peer.order.undelivered(&peer.cx, &peer.gossip, &peer.flow);
+        undelivered.values().map(|waiting| waiting.makes_progress).collect::<Vec<_>>()
+    };
+    assert_eq!(sets_pace(&stage), [true]);
+
+    let Gossip { origin, life, .. } = stage.gossip(1);
+    let evicted = signal::Evicted { origin, life, held_from: 100, groups: Vec::new() };
+    stage.hear(conn, Signal::Evicted(evicted));
+    assert_eq!(sets_pace(&stage), [false]);
+}
+
 /// Offers some writes, and returns the answer.
 fn answer(stage: &mut Stage, conn: Conn) -> Option<Exchange> {
     let context = VersionVector::from_iter([("127.0.0.1:9@1".into(), 5)]);
