@@ -196,10 +196,11 @@ impl Uplink {
         self.is_open(conn) && self.links.get(&conn).is_some_and(Outflow::has_room)
     }
 
-    /// Whether the window of a link has room for this many further bytes.
-    pub fn has_room_for(&self, conn: Conn, bytes: usize) -> bool {
+    /// Whether the window of a link has room for this many further bytes. The caller may know of
+    /// more `unconfirmed` bytes than the receipts show.
+    pub fn has_room_for(&self, conn: Conn, unconfirmed: u64, bytes: usize) -> bool {
         let Some(link) = self.links.get(&conn) else { return false };
-        let unconfirmed = link.sent - link.confirmed;
+        let unconfirmed = unconfirmed.max(link.sent - link.confirmed);
         self.is_open(conn) && unconfirmed + bytes as u64 <= link.cwnd()
     }
 

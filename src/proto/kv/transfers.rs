@@ -220,12 +220,14 @@ impl SnapshotTransfers {
         Some(part)
     }
 
-    /// Begins the next part without a request over each link that `has_room`. Returns whether there
-    /// is such a link.
-    pub fn request_ahead(&mut self, has_room: impl Fn(Conn) -> bool) -> bool {
+    /// Begins the next part without a request over each link that `has_room` for it. That gets the
+    /// bytes of the parts that no request has confirmed. So the sender of a snapshot that its
+    /// receiver has given up stops after one window. Returns whether there is such a link.
+    pub fn request_ahead(&mut self, has_room: impl Fn(Conn, u64) -> bool) -> bool {
         let mut has_work = false;
         for (conn, serving) in self.serving.iter_mut() {
-            if has_room(*conn) {
+            let unconfirmed = (serving.parts * FRAME as u64).saturating_sub(serving.transfer.bytes);
+            if has_room(*conn, unconfirmed) {
                 serving.requested.get_or_insert_default();
                 has_work = true;
             }

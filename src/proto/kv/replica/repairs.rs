@@ -238,7 +238,9 @@ impl Replication {
 
         // The next part of a snapshot is begun without a request, unless a message for that link
         // still waits for the disk.
-        let has_room = |conn| uplink.has_room_for(conn, FRAME) && !self.disk.has_messages_for(conn);
+        let has_room = |conn, unconfirmed| {
+            uplink.has_room_for(conn, unconfirmed, FRAME) && !self.disk.has_messages_for(conn)
+        };
         if self.transfers.request_ahead(has_room) {
             self.schedule_step(turn.now);
         }

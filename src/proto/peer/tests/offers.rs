@@ -339,6 +339,38 @@ fn a_replica_that_keeps_nothing_of_a_stream_does_not_get_all_of_it_again() {
 }
 
 #[test]
+fn a_snapshot_whose_receiver_requests_no_further_part_stops_after_one_window() {
+    let mut stage = Stage::new(4, 0);
+    stage.skip_data();
+    let conn = stage.link_with_signals(1);
+    stage.hear(conn, StoreSync::Context { context: VersionVector::new(), answer: true });
+    stage.answer_ping(conn, Duration::from_millis(50));
+    for token in 0..200 {
+        let value = Value::new(&"x".repeat(LARGE).into()).unwrap();
+        let request = Request::put(token.to_string(), value);
+        stage.give(Input::Command(PeerCommand::Store { token, request, seen: None }.into()));
+    }
+    stage.give(Input::Persisted { batch: u64::MAX });
+
+    // The link works, so each mark gets its receipt.
+    stage.hear(conn, StoreSync::SnapshotAsk { round: 1, seen: Some(VersionVector::new()) });
+    let mut parts = 0;
+    for _ in 0..100 {
+        stage.pass(Duration::from_millis(50));
+        for (_, message) in stage.take_sent() {
+            match message {
+                Envelope::Flow(Signal::Mark { serial, .. }) => {
+                    stage.hear(conn, Signal::Receipt(serial, Default::default()));
+                }
+                Envelope::Base(Message::StoreSync(StoreSync::SnapshotPart { .. })) => parts += 1,
+                _ => {}
+            }
+        }
+    }
+    assert!((2..=16).contains(&parts), "{parts} of 100 parts");
+}
+
+#[test]
 fn a_peer_that_stops_warns_unless_a_neighbour_of_an_earlier_release_confirms_its_messages() {
     for (has_receipt, warnings) in [(true, 0), (false, 1)] {
         let mut stage = Stage::new(4, 0);
