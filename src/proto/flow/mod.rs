@@ -3,7 +3,7 @@
 //!
 //! Gossip and the store send their payloads over the same links. If each sent as fast as the
 //! sockets accept, a hub would send one payload to a dozen neighbours at once, and all of them
-//! would get it late. So `PeerMachine` owns one [`Flow`], and passes it, or one of its three parts,
+//! would get it late. So `PeerMachine` owns one [`Flow`], and passes it, or one of its two parts,
 //! to each method of gossip or the store that needs it. Those two decide *what* a neighbour gets.
 //! This module knows how much each link carries, and decides *when*.
 //!
@@ -14,26 +14,51 @@
 //! link, and B gets its offer. If the receipt takes much longer than it should, A is taken to be
 //! the limit, and B gets its offer without it.
 //!
+//! # Measurements
+//!
+//! Each link has one round trip (`base::round_trip`), and a rate in each direction. The sender
+//! compares the rates that its neighbours report, and its own measurement stands in until one does.
+//! The same receipts size the link's window and its frames.
+//!
+//! # Verdicts
+//!
+//! Each time limit also allows for `ROUND_TRIPS` round trips of the link.
+//!
+//! | verdict | evidence | threshold | consequence | test |
+//! | --- | --- | --- | --- | --- |
+//! | a receipt is *late* | its delay | `MAX_DELAY` | the window and the frames of its link shrink | `the_window_doubles_on_a_fast_link_and_shrinks_on_a_slow_one` |
+//! | a link is *backed up* | its bytes and payloads under way | its window, or `MAX_UNCONFIRMED` | payloads wait in its queue | `a_link_is_backed_up_beyond_a_window_that_grows_with_what_it_has_carried` |
+//! | a link *crawls* | the wait for a receipt or an answer behind a few kilobytes | `SILENCE`. A receipt that is not late, or shows a fair rate, ends it | it gets only offers. If most links crawl, they take turns | `a_link_crawls_from_an_overdue_receipt_until_one_is_in_time` |
+//! | a neighbour is *slow* | its rate, or the wait for its receipt | `SLOW_FACTOR` times worse than the median of all, unless most are | it takes no share of the uplink, and messages are not kept for it | `a_neighbour_is_slow_by_its_rate_or_by_its_silence` |
+//! | a transfer is *silent* | the time since its last bytes | `SILENCE`, two answers to a ping, and half its age | another neighbour may send the data | `a_message_is_requested_again_only_when_its_link_has_fallen_silent` |
+//! | a transfer is *outrun* | its rate, and a rival's answer to a ping | `SLOW_FACTOR` times slower than the rival, within its `Terms` | the rival may send beside it, or in its place | `a_slow_snapshot_gives_way_only_if_the_own_link_has_no_queue` |
+//!
+//! A peer also judges itself, and then asks its neighbours for offers instead of pushes: if it has
+//! a backlog (`gossip::room`), or lags (`peer::lag`).
+//!
+//! # Files
+//!
 //! | part | file | content |
 //! | --- | --- | --- |
-//! | `uplink` | `outflow` | one link's bytes under way, and whether it is late, crawls or is backed up |
+//! | `uplink` | `outflow` | one link's bytes under way, and whether it is backed up or crawls |
 //! | | `window` | the bytes that one link may have under way, and those of its next frame |
 //! | | `uplink` | all links, and which of them are slow beside the others |
 //! | | `payloads` | the counting of sent payloads |
 //! | | `receipts` | marks, and the measurements that their receipts give |
 //! | | `scheduler` | the link that gets the next offer |
-//! | `downlink` | `downlink` | the fetches of messages, their rates, and which senders limp |
-//! | `sources` | `sources` | the fetches of writes, their rates, and which senders are silent or outrun |
+//! | `downlink` | `transfer` | the progress of one incoming transfer, and the terms on which it gives way |
+//! | | `downlink` | all links, the fetches of messages, and whether a rival outruns a transfer |
 //!
-//! The three parts measure apart from each other, so one link has several estimates of its rate and
-//! its delay. `peer::flow` drives them: at the end of each turn it counts the sent payloads, and
-//! makes offers until no room is left.
+//! `peer::flow` drives both parts: at the end of each turn it counts the sent payloads, and makes
+//! offers until no room is left.
 
 pub(crate) mod downlink;
 pub(crate) mod outflow;
 pub(crate) mod payloads;
 mod receipts;
 pub(crate) mod scheduler;
+#[cfg(test)]
+mod tests;
 pub(crate) mod transfer;
 pub(crate) mod uplink;
 mod window;
@@ -58,10 +83,9 @@ pub(crate) const WINDOW: usize = 32 << 10;
 const LONG_TRANSFER: u64 = 24 << 10;
 /// Time beyond the round trips after which a receipt is *late*, and a transfer is *long*.
 pub(crate) const MAX_DELAY: Duration = Duration::from_millis(100);
-/// A neighbour is slow if the median rate is more than this many times its own.
+/// Factor by which one rate is much lower than another.
 const SLOW_FACTOR: u32 = 4;
-/// Time without a receipt or an answer after which a neighbour is slow, in addition to
-/// `SLOW_FACTOR` times the duration of its transfer.
+/// Time within which any working neighbour sends a receipt, an answer or its next bytes.
 pub(crate) const SILENCE: Duration = Duration::from_secs(1);
 /// Number of round trips that are added to each wait.
 const ROUND_TRIPS: u32 = 4;

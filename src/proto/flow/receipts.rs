@@ -4,7 +4,7 @@
 //! `Signal::Mark`, and count as under way until its receipt arrives.
 
 use super::outflow::Outflow;
-use super::uplink::{Transfer, Uplink};
+use super::uplink::{Served, Uplink};
 use super::window::MeasuredRate;
 use super::{LARGE, LONG_TRANSFER, MAX_DELAY, SILENCE, rate_of};
 use crate::proto::base::time::Time;
@@ -83,7 +83,7 @@ impl Uplink {
             let was_offered = mark.offered_in.is_some();
             if was_offered {
                 self.last_transfer =
-                    Transfer { ended: now, took: now.since(began + link.window.round_trip()) };
+                    Served { ended: now, took: now.since(began + link.window.round_trip()) };
                 if bytes >= LONG_TRANSFER {
                     link.served_rate = MeasuredRate { rate, at: now };
                 }

@@ -25,7 +25,7 @@ pub(crate) struct OfferRoom {
 
 /// A finished transfer of offered payloads.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Transfer {
+pub(crate) struct Served {
     pub ended: Time,
     /// Its duration without the round trip.
     pub took: Duration,
@@ -66,7 +66,7 @@ pub(crate) struct Uplink {
     pub(super) last_lane: Traffic,
     /// Number of offers that have been served since that of a link which was passed over.
     pub(super) served_in_order: u32,
-    pub(super) last_transfer: Transfer,
+    pub(super) last_transfer: Served,
 }
 
 impl Uplink {
@@ -219,7 +219,7 @@ impl Uplink {
         }
     }
 
-    pub fn last_transfer(&self) -> Transfer {
+    pub fn last_transfer(&self) -> Served {
         self.last_transfer
     }
 
