@@ -123,8 +123,8 @@ fn small_writes_cross_without_a_wait() {
 }
 
 /// The seconds that 200 messages of 16 kB take between two peers whose round trip has changed 30 s
-/// before.
-fn after_a_change(number: u64, round_trips: [Duration; 2], is_loaded: bool) -> (Workload, f64) {
+/// before. Meanwhile the link is idle, has a light load or is flooded, depending on the number.
+fn after_a_change(number: u64, round_trips: [Duration; 2]) -> (Workload, f64) {
     let route = |round_trip: Duration| {
         let mut one_way = [[Duration::ZERO; 3]; 3];
         (one_way[0][1], one_way[1][0]) = (round_trip / 2, round_trip / 2);
@@ -136,7 +136,8 @@ fn after_a_change(number: u64, round_trips: [Duration; 2], is_loaded: bool) -> (
     load.offer(publisher, &Job::Publish(16_000), 20, Duration::ZERO);
     deliver(&mut load, &peers);
     load.world.conditions.regions = route(round_trips[1]);
-    load.offer(publisher, &Job::Publish(16_000), if is_loaded { 600 } else { 0 }, 50 * MS);
+    let rate = [20, 0, 200][number as usize % 3];
+    load.offer(publisher, &Job::Publish(16_000), 30 * rate, 1_000 * MS / rate.max(1));
     load.run_for(30_000 * MS);
     load.offer(publisher, &Job::Publish(16_000), 200, Duration::ZERO);
     let took = ratio(deliver(&mut load, &peers), 1_000 * MS);
@@ -147,9 +148,8 @@ fn after_a_change(number: u64, round_trips: [Duration; 2], is_loaded: bool) -> (
 fn a_link_whose_route_has_changed_is_as_fast_as_a_new_one_within_30_s() {
     for (from, to) in [(0, 100), (100, 300), (300, 20)] {
         judge(&format!("from {from} to {to} ms"), 6, |number| {
-            let is_loaded = number % 3 == 0;
-            let (load, changed) = after_a_change(number, [from * MS, to * MS], is_loaded);
-            let (_, new) = after_a_change(number, [to * MS; 2], is_loaded);
+            let (load, changed) = after_a_change(number, [from * MS, to * MS]);
+            let (_, new) = after_a_change(number, [to * MS; 2]);
             (load, vec![("times a new link", changed / new, Goal::Always(1.3))])
         });
     }
