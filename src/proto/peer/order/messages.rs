@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use super::{
-    DeliveryOrder, DeliveryQueue, Due, Item, Kind, LACKS_WRITES, PlaceInQueue, QueueId, Sources,
-    Waiting, wait_limit,
+    DeliveryOrder, DeliveryQueue, Due, Item, Kind, LACKS_WRITES, PlaceInQueue, QueueId,
+    REPAIR_AFTER, Sources, Waiting, wait_limit,
 };
 use crate::proto::base::planted::OrderFlaw;
 use crate::proto::base::protocol_version::Ability;
@@ -120,11 +120,15 @@ impl DeliveryOrder {
         });
 
         // A replica that is not synced may need its whole snapshot before it delivers anything.
-        let can_advance = !cx.is_starting && !is_awaited_message_gone;
+        // And a peer that has been left behind will not close its next gap either.
+        if cx.is_starting || (is_awaited_message_gone && queue.has_lost) {
+            return false;
+        }
 
-        // The wait is short, because a sender leaves a stalled peer behind. That peer would lose
-        // messages.
-        can_advance && cx.now() < queue.advanced + wait_limit(cx).min(MAX_STALL / 2)
+        // Another neighbour may still send a dropped message. The wait is short, because a sender
+        // leaves a stalled peer behind. That peer would lose messages.
+        let patience = if is_awaited_message_gone { REPAIR_AFTER } else { MAX_STALL / 2 };
+        cx.now() < queue.advanced + wait_limit(cx).min(patience)
     }
 
     /// Delivers waiting messages early, complete or not, if the message list will drop them soon.

@@ -162,6 +162,8 @@ struct DeliveryQueue {
     waiting: SortedMap<PlaceInQueue, Waiting>,
     /// The time of its last complete delivery, or since which it has not been empty.
     advanced: Time,
+    /// Whether it has made an incomplete delivery.
+    has_lost: bool,
     /// The last sign of progress.
     progress: Time,
     /// Number of writes that the first delivery lacked at the last check.
@@ -617,12 +619,12 @@ impl DeliveryOrder {
             // queue has `advanced` lately. A queue that is stuck does not hold them up.
             let is_complete = self.may_deliver(cx, sources, id, &waiting);
             let has_waited = waiting.since < cx.now();
-            if is_complete
-                && has_waited
-                && let Some(queue) = self.queues.get_mut(&id)
-            {
-                queue.progress = cx.now();
-                queue.advanced = cx.now();
+            if let Some(queue) = self.queues.get_mut(&id) {
+                queue.has_lost |= !is_complete;
+                if is_complete && has_waited {
+                    queue.progress = cx.now();
+                    queue.advanced = cx.now();
+                }
             }
             self.release(cx, sources, waiting);
         }

@@ -129,24 +129,31 @@ fn messages_that_a_new_neighbour_has_dropped_are_not_missed_while_another_one_of
 }
 
 #[test]
-fn messages_that_wait_for_a_dropped_one_slow_no_sender() {
+fn only_the_first_gap_of_a_peer_that_is_left_behind_slows_its_senders() {
     let mut stage = Stage::new(4, 0);
     stage.skip_data();
     let conn = stage.link_with_signals(1);
     stage.hear(conn, StoreSync::Context { context: VersionVector::new(), answer: false });
-    for number in [1, 100] {
-        stage.hear(conn, Message::Broadcast(Broadcast::Gossip(stage.gossip(number))));
-    }
-
     let sets_pace = |Stage { peer, .. }: &Stage| {
         let undelivered = peer.order.undelivered(&peer.cx, &peer.gossip, &peer.flow);
         undelivered.values().map(|waiting| waiting.makes_progress).collect::<Vec<_>>()
     };
-    assert_eq!(sets_pace(&stage), [true]);
+    let receive = |stage: &mut Stage, number| {
+        stage.hear(conn, Message::Broadcast(Broadcast::Gossip(stage.gossip(number))));
+    };
 
     let Gossip { origin, life, .. } = stage.gossip(1);
-    let evicted = signal::Evicted { origin, life, held_from: 100, groups: Vec::new() };
+    let evicted = signal::Evicted { origin, life, held_from: 200, groups: Vec::new() };
     stage.hear(conn, Signal::Evicted(evicted));
+    for number in [1, 100, 101] {
+        receive(&mut stage, number);
+    }
+    assert_eq!(sets_pace(&stage), [true]);
+
+    // The wait for the first gap ends, and message 101 follows complete.
+    stage.pass(stage.peer.cx.config.delivery_wait / 2);
+    receive(&mut stage, 200);
+    stage.pass(stage.peer.cx.config.delivery_wait / 2 + Duration::from_millis(200));
     assert_eq!(sets_pace(&stage), [false]);
 }
 
