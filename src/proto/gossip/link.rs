@@ -300,7 +300,7 @@ impl Links {
         self.owing.iter().filter_map(|conn| self.get(*conn))
     }
 
-    pub(super) fn is_owing(&self, conn: Conn) -> bool {
+    pub(crate) fn is_owing(&self, conn: Conn) -> bool {
         self.owing.contains(&conn)
     }
 

@@ -285,8 +285,16 @@ impl PeerMachine {
             _ => {}
         }
 
+        let wants_part = matches!(message, ReplicaMessage::Sync(StoreSync::SnapshotAsk { .. }));
         let paths = self.paths();
-        self.replica.on_message(&mut self.cx.turn(), &mut self.flow, conn, message, &paths)
+        self.replica.on_message(&mut self.cx.turn(), &mut self.flow, conn, message, &paths)?;
+
+        // The request for a part of a snapshot arrives just before the receipt for the last one. A
+        // part that left now would keep the window full, and the owed messages would never get room.
+        if wants_part && !self.gossip.links.is_owing(conn) {
+            self.replica.hasten_part(&mut self.cx.turn(), conn);
+        }
+        Ok(())
     }
 
     /// Ends a turn: counts the payloads that it has sent, and uses the room that is left on the

@@ -51,10 +51,13 @@ impl Replication {
         let is_served = self.transfers.request_part(&self.store, turn.now, conn, round, seen);
         if !is_served {
             self.feeds.decline_snapshot(turn, conn, round);
-            return self.timers.invite_offers(turn.now);
+            self.timers.invite_offers(turn.now);
         }
+    }
 
-        // A part that takes more than this one step is continued in later turns.
+    /// Makes the part that a neighbour has requested at once, and not with the next step. A part
+    /// that takes several steps is continued in later turns.
+    pub(crate) fn hasten_part(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
         if let Some(part) = self.transfers.continue_part(&self.store, turn.now, conn) {
             self.disk.send_when_durable(turn, conn, part);
         }
