@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::transfer::{THIN_RATE, Terms, Transfer};
-use super::{FIRST_RATE, MAX_DELAY, ROUND_TRIPS, SILENCE, rate_of};
+use super::{FIRST_RATE, LARGE, MAX_DELAY, ROUND_TRIPS, SILENCE, rate_of};
 use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
@@ -322,7 +322,10 @@ impl Downlink {
 
             // If the sender had no room for any message, the fetch shows no rate.
             if link.last_message >= fetch.since {
-                link.measure(fetch.bytes as u64, now.since(fetch.since));
+                // Any link brings a few small messages in a moment.
+                if fetch.bytes >= LARGE {
+                    link.measure(fetch.bytes as u64, now.since(fetch.since));
+                }
                 self.rate.add(now, busy_since.unwrap_or(now).min(fetch.since), fetch.bytes);
             }
         }
