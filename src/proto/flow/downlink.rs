@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::transfer::{THIN_RATE, Terms, Transfer};
-use super::{FIRST_RATE, LARGE, MAX_DELAY, ROUND_TRIPS, SILENCE, rate_of};
+use super::{LONG_TRANSFER, MAX_DELAY, ROUND_TRIPS, SILENCE, rate_of};
 use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
@@ -230,7 +230,7 @@ impl Downlink {
         Some(usual().max()?.min(explained))
     }
 
-    /// Takes the rate of a link from a transfer of the store that has ended or is given up.
+    /// Takes the rate of a link from a transfer that has ended or is outrun.
     pub fn measure(&mut self, now: Time, conn: Conn, transfer: &Transfer) {
         if let Some(link) = self.links.get_mut(&conn) {
             link.measure(transfer.bytes + transfer.partial, now.since(transfer.since));
@@ -240,8 +240,8 @@ impl Downlink {
     /// Decides whether the neighbour at `rival` *outruns* a transfer over the link `source`. That
     /// needs two things.
     ///
-    /// The transfer has to be much slower than the rival's last one. A rival without any counts as
-    /// fast, because only a transfer can show its rate.
+    /// The transfer has to be much slower than the rival's last one. The `terms` say what
+    /// is assumed of a rival without any.
     ///
     /// And the rival has to answer a ping promptly, which this function sends. A late answer shows
     /// a queue before this peer. Its own link is then the limit, and a second transfer would only
@@ -264,7 +264,7 @@ impl Downlink {
         // A source that has always been slow seems far. So it gets no more time for its distance
         // than the rival would need.
         let distance = source_round_trips.min(link.round_trips());
-        let slow_at = transfer.slow_at(terms, link.rate.unwrap_or(FIRST_RATE)) + distance;
+        let slow_at = transfer.slow_at(terms, link.rate) + distance;
         if now < slow_at {
             return Challenge::NotBefore(slow_at);
         }
@@ -276,7 +276,13 @@ impl Downlink {
             link.is_prompt = false;
             turn.send(rival, Message::Ping(turn.wall().micros()));
         }
-        if link.is_prompt { Challenge::Won } else { Challenge::Unproven }
+        if !link.is_prompt {
+            return Challenge::Unproven;
+        }
+
+        // The source must not count as fast when it is the rival itself.
+        self.measure(now, source, transfer);
+        Challenge::Won
     }
 }
 
@@ -322,8 +328,7 @@ impl Downlink {
 
             // If the sender had no room for any message, the fetch shows no rate.
             if link.last_message >= fetch.since {
-                // Any link brings a few small messages in a moment.
-                if fetch.bytes >= LARGE {
+                if fetch.bytes as u64 >= LONG_TRANSFER {
                     link.measure(fetch.bytes as u64, now.since(fetch.since));
                 }
                 self.rate.add(now, busy_since.unwrap_or(now).min(fetch.since), fetch.bytes);

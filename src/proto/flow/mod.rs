@@ -89,8 +89,8 @@ const SLOW_FACTOR: u32 = 4;
 pub(crate) const SILENCE: Duration = Duration::from_secs(1);
 /// Number of round trips that are added to each wait.
 const ROUND_TRIPS: u32 = 4;
-/// Bytes a second that a link is expected to carry before it is measured: 100 Mbit/s.
-const FIRST_RATE: u64 = 12_500_000;
+/// Bytes a second that are assumed until a rate is measured: 10 Mbit/s.
+const ASSUMED_RATE: u64 = 1_250_000;
 /// Bytes of a stream between two marks. Their receipts keep the stream going.
 pub(crate) const STREAM_BYTES: usize = 256 << 10;
 /// Number of payloads without a receipt at which a link gets no further push or offer. A neighbour

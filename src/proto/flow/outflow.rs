@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use super::window::{FrameSize, MeasuredRate, Window};
 use super::{
-    LARGE, LONG_TRANSFER, MAX_UNCONFIRMED, ROUND_TRIPS, SILENCE, SLOW_FACTOR, WINDOW, duration_of,
+    ASSUMED_RATE, LARGE, LONG_TRANSFER, MAX_UNCONFIRMED, ROUND_TRIPS, SILENCE, SLOW_FACTOR, WINDOW,
+    duration_of,
 };
 use crate::proto::base::bound::Bound;
 use crate::proto::base::round_trip::LOCAL;
@@ -30,8 +31,6 @@ const OFFER_HOLD: Duration = Duration::from_millis(50);
 const MAX_PASSED_OVER: Duration = Duration::from_millis(500);
 /// Time after which an unanswered offer is repeated.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Bytes a second that are assumed until a rate is measured: 10 Mbit/s.
-pub(super) const ASSUMED_RATE: u64 = 1_250_000;
 /// Time for which a measured rate of a link counts.
 pub(super) const RATE_LIFETIME: Duration = Duration::from_secs(10);
 

@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-use super::outflow::{ASSUMED_RATE, OpenOffer, Outflow, SHARED_WINDOW, Traffic};
+use super::outflow::{OpenOffer, Outflow, SHARED_WINDOW, Traffic};
 use super::uplink::{Pace, Uplink};
-use super::{Flow, SILENCE, SLOW_FACTOR};
+use super::{ASSUMED_RATE, Flow, SILENCE, SLOW_FACTOR};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{FIRST_RATE, LARGE, SLOW_FACTOR, duration_of};
+use super::{ASSUMED_RATE, LARGE, SILENCE, SLOW_FACTOR, duration_of};
 use crate::proto::base::time::Time;
 
 /// Maximum duration of a transfer. It allows for the largest payload at 70 kbit/s.
@@ -17,24 +17,32 @@ pub(super) const THIN_RATE: u64 = 125_000;
 pub(crate) struct Terms {
     /// Time that the sender has for its first bytes.
     start: Duration,
-    /// The most bytes a second with which a rival is credited.
+    /// The bytes a second with which a rival is credited before it is measured.
+    assumed_rate: u64,
+    /// The most bytes a second with which it is credited afterwards.
     best_rate: u64,
 }
 
 impl Terms {
     /// The rival sends its own data beside the transfer. A mistake costs a frame of writes at most.
     /// The start covers a sync, or a lost packet.
-    pub const BESIDE: Self = Self { start: Duration::from_millis(250), best_rate: FIRST_RATE };
+    pub const BESIDE: Self =
+        Self { start: Duration::from_millis(250), assumed_rate: ASSUMED_RATE, best_rate: u64::MAX };
     /// The rival sends the same messages again. A busy uplink would only get busier, so the sender
     /// has to be slow by any measure.
-    pub const COPY: Self = Self { start: Duration::from_secs(1), best_rate: THIN_RATE };
+    pub const COPY: Self = Self { start: SILENCE, assumed_rate: THIN_RATE, best_rate: THIN_RATE };
 
-    /// The rival begins a snapshot anew. The slow link may be this peer's own, so each of the
-    /// earlier `restarts` doubles the time that the sender gets.
+    /// The rival begins a snapshot anew, so all parts so far are lost. One that arrives at
+    /// `ASSUMED_RATE` never gives way. The slow link may be this peer's own, so each of the earlier
+    /// `restarts` doubles the time that the sender gets.
     pub fn restart(restarts: u32) -> Self {
         let factor = 2_u32.saturating_pow(restarts);
-        let best_rate = THIN_RATE * u64::from(SLOW_FACTOR) / u64::from(factor);
-        Self { start: Self::COPY.start * factor, best_rate }
+        let outrunning = |rate| rate * u64::from(SLOW_FACTOR) / u64::from(factor);
+        Self {
+            start: SILENCE * factor,
+            assumed_rate: outrunning(THIN_RATE),
+            best_rate: outrunning(ASSUMED_RATE),
+        }
     }
 }
 
@@ -78,10 +86,11 @@ impl Transfer {
 
     /// The time from which this transfer is much slower than `rival_rate`, in bytes a second. It
     /// moves on as bytes arrive.
-    pub fn slow_at(&self, terms: Terms, rival_rate: u64) -> Time {
+    pub fn slow_at(&self, terms: Terms, rival_rate: Option<u64>) -> Time {
         // A rival needs time for a few bytes too, so that a thin one outruns nothing at once.
         let bytes = (self.bytes + self.partial).max(LARGE as u64 / 2);
-        let slow_rate = rival_rate.min(terms.best_rate) / u64::from(SLOW_FACTOR);
+        let credited = rival_rate.unwrap_or(terms.assumed_rate).min(terms.best_rate);
+        let slow_rate = credited / u64::from(SLOW_FACTOR);
         self.since + terms.start + duration_of(bytes, slow_rate)
     }
 }

@@ -7,8 +7,8 @@
 
 use std::time::Duration;
 
-use super::outflow::{ASSUMED_RATE, Mode, Outflow, RATE_LIFETIME, Traffic};
-use super::{Flow, LARGE, WINDOW, duration_of};
+use super::outflow::{Mode, Outflow, RATE_LIFETIME, Traffic};
+use super::{ASSUMED_RATE, Flow, LARGE, WINDOW, duration_of};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;

@@ -7,10 +7,12 @@
 
 use std::time::Duration;
 
-use super::{FIRST_RATE, rate_of};
+use super::rate_of;
 use crate::proto::base::round_trip::is_longer;
 use crate::proto::base::time::Time;
 
+/// Bytes a second that a link is expected to carry before it is measured: 100 Mbit/s.
+const FIRST_RATE: u64 = 12_500_000;
 /// Maximum bytes before the first measurement. A slow link would take many seconds for more.
 const MAX_FIRST: u64 = 1 << 20;
 /// Maximum bytes. Linux buffers no more for a socket by default.

@@ -241,8 +241,8 @@ impl SnapshotTransfers {
         self.end_serving(|_, serving| now.since(serving.transfer.progress) >= FETCH_TIMEOUT);
         self.begun.retain(|_, at| now.since(*at) < MIN_SERVE_INTERVAL);
 
-        // A transfer that a fast neighbour would outrun may take long, and keeps no other waiting.
-        let is_fast = |transfer: &Transfer| now < transfer.slow_at(Terms::restart(0), u64::MAX);
+        // A transfer that an unmeasured neighbour would outrun may take long, and keeps no other waiting.
+        let is_fast = |transfer: &Transfer| now < transfer.slow_at(Terms::restart(0), None);
         let fast = self.serving.values().filter(|serving| is_fast(&serving.transfer));
         let has_place = fast.count() < MAX_SERVED && self.serving.len() < 2 * MAX_SERVED;
         let replaces_own = self.serving.contains_key(&conn);
