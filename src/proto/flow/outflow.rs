@@ -110,8 +110,8 @@ pub(super) struct Outflow {
     pub marks: VecDeque<Mark>,
     pub last_mark: Time,
     pub last_receipt: Time,
-    /// Whether that receipt was late.
-    pub was_late: bool,
+    /// Whether that receipt was late. None before the first one.
+    pub was_late: Option<bool>,
     /// Whether a receipt or an answer was overdue, and no receipt has shown a recovery since.
     pub was_overdue: bool,
     pub frame: FrameSize,

@@ -109,7 +109,7 @@ impl Uplink {
             link.confirmed = mark.total;
             link.marked_count -= mark.count;
             link.last_receipt = now;
-            link.was_late = was_late;
+            link.was_late = Some(was_late);
             link.window.confirm(now, link.confirmed, was_late);
 
             // While a link is backed up, small unordered messages are still pushed ahead of its

@@ -106,24 +106,33 @@ impl Flow {
         later: &mut Option<Time>,
     ) {
         let pace = self.pace(now);
+        let mut has_room_at = |rate| self.uplink.has_shared_room(now, &pace, rate, later);
+        let slow = |rate| rate / u64::from(SLOW_FACTOR);
 
-        // A stopping peer needs only one copy of each payload, so it serves one neighbour for as
-        // long as that keeps up. All links wait for as long as a slow neighbour would take.
-        //
-        // Otherwise the median counts. Only long transfers show a rate, so it may be that of a
-        // single, very slow neighbour. That must not hold up a link whose receipts are in time.
-        let [rate_if_late, rate_if_in_time] = if self.uplink.is_stopping() {
-            [pace.rate / u64::from(SLOW_FACTOR); 2]
+        let [for_late, for_unmeasured, for_prompt] = if self.uplink.is_stopping() {
+            // A stopping peer needs only one copy of each payload, so it serves one neighbour for
+            // as long as that keeps up. All links wait for as long as a slow neighbour would take.
+            [has_room_at(slow(pace.rate)); 3]
         } else {
-            [pace.rate, pace.rate.max(ASSUMED_RATE)]
+            // `pace.rate` is the median of the measured rates. Only long transfers show a rate, so
+            // it may be that of a single, very slow neighbour. That must not hold up faster links.
+            // So a link whose last receipt was prompt assumes at least `ASSUMED_RATE`, and a link
+            // that has had no receipt yet assumes at least a part of it.
+            [
+                has_room_at(pace.rate),
+                has_room_at(pace.rate.max(slow(ASSUMED_RATE))),
+                has_room_at(pace.rate.max(ASSUMED_RATE)),
+            ]
         };
-        let has_room_if_late = self.uplink.has_shared_room(now, &pace, rate_if_late, later);
-        let has_room_if_in_time = self.uplink.has_shared_room(now, &pace, rate_if_in_time, later);
 
         // Slow neighbours need no share of the window, because they leave most of the uplink
         // unused.
         ready.retain(|ready| {
-            let has_room = if ready.link.was_late { has_room_if_late } else { has_room_if_in_time };
+            let has_room = match ready.link.was_late {
+                Some(true) => for_late,
+                None => for_unmeasured,
+                Some(false) => for_prompt,
+            };
             has_room || pace.is_slow(ready.conn)
         });
     }
