@@ -30,6 +30,13 @@ const NEW_LINKS: Duration = Duration::from_secs(40);
 /// It takes the place of `TOLERATED` for such members. They link up only once a member is so late
 /// that it is named.
 const TOLERATED_WITHOUT_LINK: Duration = Duration::from_secs(5);
+/// One in so many runs may exceed its tolerated time, by `RARE_DELAY` at most. Such a delay earns no
+/// rule of flow control (docs/design/slow-links.md).
+const RARE: usize = 200;
+const RARE_DELAY: Duration = Duration::from_secs(8);
+/// Time within which a limping member has to give a write and to get one. Its requests may wait
+/// behind its own data for many seconds.
+const EXCHANGE_TIME: Duration = Duration::from_secs(120);
 const HEALTHY: Rates = Rates::mbit(100.0);
 
 /// The trouble of a limping member.
@@ -100,6 +107,13 @@ impl Case {
         let posting = Posting { interval: 14 * STEP, value_bytes: 4_000, padding: 0 };
         Self { seeds: 3, peers: 5, posting, limp, limping: limping.to_vec() }
     }
+}
+
+/// How much longer the healthy members of a run have waited than without the trouble.
+struct Delay {
+    number: u64,
+    longer: Duration,
+    tolerated: Duration,
 }
 
 struct Run<'a> {
@@ -247,9 +261,8 @@ impl<'a> Run<'a> {
     }
 
     /// Runs this network with the trouble, and compares it with `usual`, the same network without
-    /// it. Returns by how much the longest wait of a healthy member exceeds the usual one. Fails if
-    /// that is more than is tolerated.
-    fn compare(&mut self, mut usual: Self) -> Result<Duration, String> {
+    /// it. Fails if a healthy member waits for longer than even a rare run may.
+    fn compare(&mut self, number: u64, mut usual: Self) -> Result<Delay, String> {
         // The usual run shows the waits and the traffic. With the 2 s of its start, it has sent for
         // 10 s.
         usual.watch(8 * SECOND, 8 * SECOND)?;
@@ -264,41 +277,55 @@ impl<'a> Run<'a> {
             self.longest_wait = Duration::ZERO;
         }
         let tolerated = if self.are_healthy_linked() { TOLERATED } else { TOLERATED_WITHOUT_LINK };
-        let limit = usual.longest_wait + tolerated;
+        let limit = usual.longest_wait + tolerated + RARE_DELAY;
         self.watch(10 * SECOND, limit)?;
 
         // A limping member may be slow, but it has to go on exchanging writes in both directions.
         let before = self.exchanged();
+        let deadline = self.net.world.now + EXCHANGE_TIME;
         self.watch(40 * SECOND, limit)?;
-        let after = self.exchanged();
-        let has_stopped = before.iter().zip(&after).any(|(before, after)| before == after);
-        if has_stopped && self.can_exchange() {
-            return Err(format!("the exchanged writes went from {before:?} to {after:?}"));
+        while self.can_exchange() && before.iter().zip(self.exchanged()).any(|(a, b)| *a == b) {
+            if self.net.world.now >= deadline {
+                let after = self.exchanged();
+                return Err(format!("the exchanged writes went from {before:?} to {after:?}"));
+            }
+            self.watch(SECOND, limit)?;
         }
 
         // A new peer has to get ready in spite of the trouble.
         let usual_start = usual.add_newcomer(10 * SECOND)?;
         self.add_newcomer(usual_start + TOLERATED_AT_START)?;
 
-        Ok(self.longest_wait.saturating_sub(usual.longest_wait))
+        Ok(Delay {
+            number,
+            longer: self.longest_wait.saturating_sub(usual.longest_wait),
+            tolerated,
+        })
     }
 }
 
 /// Runs a case with and without its trouble. Returns how much longer the healthy members have
 /// waited, or how they were harmed.
-fn run(number: u64, case: &Case) -> Result<Duration, String> {
+fn run(number: u64, case: &Case) -> Result<Delay, String> {
     let mut run = Run::new(number, case);
-    let result = run.compare(Run::new(number, case));
+    let result = run.compare(number, Run::new(number, case));
     run.net.world.trace.write_file(&format!("limping-{number}"));
     result.map_err(|what| format!("number {number}: {what}; {case:.2?}"))
 }
 
-fn assert_unharmed(results: Vec<Result<Duration, String>>) {
-    let mut waits: Vec<_> = results.iter().flatten().collect();
+fn assert_unharmed(results: Vec<Result<Delay, String>>) {
+    let mut waits: Vec<_> = results.iter().flatten().map(|delay| delay.longer).collect();
     waits.sort();
     println!("longer by {:?} (median), {:?} (at most)", waits.get(waits.len() / 2), waits.last());
-    let harmed: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+
+    let harmed: Vec<_> =
+        results.iter().filter_map(|result| result.as_ref().err().cloned()).collect();
     assert!(harmed.is_empty(), "RUMORMILL_SIM_SEED repeats a number:\n{}", harmed.join("\n"));
+
+    let delayed = results.iter().flatten().filter(|delay| delay.longer > delay.tolerated);
+    let delayed: Vec<_> = delayed.map(|delay| (delay.number, delay.longer)).collect();
+    println!("longer than is tolerated: {delayed:.1?}");
+    assert!(delayed.len() <= results.len() / RARE, "these numbers wait too long: {delayed:.1?}");
 }
 
 #[test]
