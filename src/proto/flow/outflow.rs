@@ -34,18 +34,6 @@ const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for which a measured rate of a link counts.
 pub(super) const RATE_LIFETIME: Duration = Duration::from_secs(10);
 
-/// How a new payload goes over a link.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mode {
-    /// The other side has sent no signal, so it takes no offers. All payloads are pushed.
-    Unpaced,
-    /// Small payloads are pushed. Large ones are offered, or streamed if the neighbour has
-    /// requested that.
-    Open,
-    /// A pushed payload would wait, or the neighbour wants no pushes. All payloads are offered.
-    BackedUp,
-}
-
 /// The two parts that share the uplink.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Traffic {
@@ -188,17 +176,14 @@ impl Outflow {
         self.offer = None;
     }
 
-    pub fn mode(&self, now: Time, is_congested: bool) -> Mode {
+    /// Whether a pushed payload would wait, or the neighbour wants no pushes.
+    pub fn is_backed_up(&self, now: Time, is_congested: bool) -> bool {
         let push_window = self.frame.bytes().clamp(WINDOW, PUSH_WINDOW);
         let is_full = is_congested
             || self.has_too_many()
             || Bound::PushWindow.is_exceeded(self.beyond_cwnd(), push_window);
 
-        if is_full || self.crawls(now) || self.intake.is_backlogged {
-            Mode::BackedUp
-        } else {
-            Mode::Open
-        }
+        is_full || self.crawls(now) || self.intake.is_backlogged
     }
 
     /// Whether so little is under way that the link can take another offer, or the next part of a

@@ -102,7 +102,7 @@ impl Uplink {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::flow::outflow::{Mode, RATE_LIFETIME};
+    use crate::proto::flow::outflow::RATE_LIFETIME;
     use crate::proto::flow::{LARGE, SILENCE};
 
     #[test]
@@ -123,7 +123,7 @@ mod tests {
         assert!(!uplink.awaits_turn(turn.now + (RATE_LIFETIME - SILENCE), Traffic::Writes, paused));
         uplink.confirm(turn.now, paused, 1);
         assert!(!uplink.awaits_turn(turn.now, Traffic::Writes, paused));
-        assert_eq!(uplink.mode(turn.now, paused), Mode::Open);
+        assert!(!uplink.is_backed_up(turn.now, paused));
     }
 
     #[test]
@@ -138,10 +138,10 @@ mod tests {
         }
         turn.now = turn.now + 4 * SILENCE;
         for serial in [1, 2] {
-            assert_eq!(uplink.mode(turn.now, paused), Mode::BackedUp);
+            assert!(uplink.is_backed_up(turn.now, paused));
             uplink.confirm(turn.now, paused, serial);
             uplink.send_marks(turn);
         }
-        assert_eq!(uplink.mode(turn.now, paused), Mode::Open);
+        assert!(!uplink.is_backed_up(turn.now, paused));
     }
 }

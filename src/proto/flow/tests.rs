@@ -2,7 +2,6 @@
 //! whole peer, in `peer::tests::offers`.
 
 use super::downlink::Fetch;
-use super::outflow::Mode;
 use super::payloads::Payloads;
 use super::*;
 use crate::proto::machine::turn::PeerTurn;
@@ -48,7 +47,7 @@ impl Rig {
     }
 
     fn is_backed_up(&self, conn: Conn) -> bool {
-        self.flow.uplink.mode(self.now, conn) == Mode::BackedUp
+        self.flow.uplink.is_backed_up(self.now, conn)
     }
 
     fn slow_links(&self) -> Vec<Conn> {

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use super::outflow::{Mode, Outflow, RATE_LIFETIME, Traffic};
+use super::outflow::{Outflow, RATE_LIFETIME, Traffic};
 use super::{ASSUMED_RATE, Flow, LARGE, WINDOW, duration_of};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
@@ -89,8 +89,10 @@ impl Uplink {
         self.links.contains_key(&conn)
     }
 
-    pub fn mode(&self, now: Time, conn: Conn) -> Mode {
-        self.links.get(&conn).map_or(Mode::Unpaced, |link| link.mode(now, self.is_congested(conn)))
+    /// Whether new payloads have to wait in the queue of a link. Otherwise small ones are pushed,
+    /// and large ones are offered or streamed. A link without signals has no such queue.
+    pub fn is_backed_up(&self, now: Time, conn: Conn) -> bool {
+        self.links.get(&conn).is_some_and(|link| link.is_backed_up(now, self.is_congested(conn)))
     }
 
     pub fn set_return_delay(&mut self, conn: Conn, delay: Duration) {

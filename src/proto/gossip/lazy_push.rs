@@ -18,7 +18,6 @@ use crate::proto::base::runs::{count_of, is_sane, lowest, without};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::flow::downlink::Downlink;
-use crate::proto::flow::outflow::Mode;
 use crate::proto::flow::uplink::Uplink;
 use crate::proto::flow::{Flow, GOSSIP_BYTES, LARGE};
 use crate::proto::machine::Conn;
@@ -251,7 +250,7 @@ impl Plumtree {
         // A long answer is offered when the uplink has room, if the neighbour's release accepts so
         // many messages in one offer. The neighbour then knows that they are on their way.
         let is_bulk = link.takes_long_offers && length_on_link(&self.list, &positions) >= LARGE;
-        if has_to_wait || is_bulk || uplink.mode(turn.now, conn) == Mode::BackedUp {
+        if has_to_wait || is_bulk || uplink.is_backed_up(turn.now, conn) {
             self.owe_lacking(turn.now, conn, &positions, Debt::Offer);
         } else {
             self.send_messages(turn, uplink, conn, &positions, false);

@@ -42,7 +42,6 @@ use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::Flaw;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
-use crate::proto::flow::outflow::Mode;
 use crate::proto::flow::payloads::Payloads;
 use crate::proto::flow::uplink::Uplink;
 use crate::proto::flow::{self, LARGE, OpenPaths};
@@ -269,8 +268,7 @@ impl Plumtree {
     /// anti-entropy are left out.
     pub(crate) fn paths(&self, now: Time, uplink: &Uplink) -> OpenPaths {
         let eager = self.links.neighbours().filter(|link| {
-            let has_room =
-                !uplink.is_congested(link.conn) && uplink.mode(now, link.conn) != Mode::BackedUp;
+            let has_room = !uplink.is_congested(link.conn) && !uplink.is_backed_up(now, link.conn);
             self.tree.includes(link) && has_room
         });
         OpenPaths {

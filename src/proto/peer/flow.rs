@@ -13,7 +13,7 @@ use crate::proto::base::time::Time;
 use crate::proto::base::timers::earliest;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::flow::OpenPaths;
-use crate::proto::flow::outflow::{Mode, Traffic};
+use crate::proto::flow::outflow::Traffic;
 use crate::proto::flow::scheduler::NextOffer;
 use crate::proto::gossip::anti_entropy::ReceivedDigest;
 use crate::proto::kv::message::ReplicaMessage;
@@ -50,9 +50,8 @@ impl PeerMachine {
         // An eager link belongs to the tree, and normally gets pushes. It gets offers while too
         // much is under way on it, or while its neighbour lacks earlier writes.
         let is_eager = self.gossip.flow(conn).is_some_and(|flow| flow.pushes || flow.parent);
-        let is_backed_up = self.flow.uplink.mode(now, conn) == Mode::BackedUp;
         let is_catching_up = is_eager && writes > 0 && self.replica.feeds.needs_offers(conn);
-        let mode = if is_backed_up || is_catching_up {
+        let mode = if self.flow.uplink.is_backed_up(now, conn) || is_catching_up {
             "offered"
         } else if is_eager {
             "pushed"

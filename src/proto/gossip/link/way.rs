@@ -3,7 +3,6 @@
 use super::{Announcement, Link};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::Time;
-use crate::proto::flow::outflow::Mode;
 use crate::proto::flow::uplink::Uplink;
 use crate::proto::flow::{GOSSIP_BYTES, LARGE};
 use crate::proto::gossip::list::share_of;
@@ -66,7 +65,7 @@ impl NewMessage<'_> {
         let is_large = self.bytes >= LARGE;
         let number = self.announcement.number;
         let is_unordered = self.origin.is_some_and(|origin| origin.unordered.contains(&number));
-        let mode = uplink.mode(turn.now, link.conn);
+        let is_backed_up = uplink.is_backed_up(turn.now, link.conn);
 
         // `ahead` is how many earlier messages of this origin are queued (*owed*) for the link. An
         // ordered message must not pass them. A *bulk* message is large, or has arrived in a large
@@ -84,14 +83,14 @@ impl NewMessage<'_> {
         // A neighbour of an earlier release limits each origin to a lower rate, and would refuse a
         // push beyond it. The oldest releases also take no offers. For those, a full send queue
         // stops the pushes too, except for a budget of own messages.
-        let takes_offers = mode != Mode::Unpaced;
+        let takes_offers = uplink.has(link.conn);
         let is_queue_full = !takes_offers && uplink.is_congested(link.conn);
         let would_overrun = is_eager
             && (link.is_too_fast(turn.now, self.origin, takes_offers)
                 || (is_queue_full && link.must_withhold(is_own, self.bytes)));
 
         let takes_push = is_eager && !would_overrun;
-        let way = if mode == Mode::Unpaced {
+        let way = if !takes_offers {
             if takes_push { Way::Push } else { Way::Announce }
         } else if takes_push && may_pass {
             Way::Push
@@ -99,7 +98,7 @@ impl NewMessage<'_> {
             Way::Offer
         } else if !is_eager {
             Way::Announce
-        } else if mode == Mode::Open && ahead == Ahead::Nothing {
+        } else if !is_backed_up && ahead == Ahead::Nothing {
             Way::Push
         } else {
             Way::Queue
@@ -111,7 +110,7 @@ impl NewMessage<'_> {
 
         // A link of the tree should get a push. If it was too slow for one, that is counted for
         // operators.
-        let is_held_up = way == Way::Announce || (way != Way::Push && mode == Mode::BackedUp);
+        let is_held_up = way == Way::Announce || (way != Way::Push && is_backed_up);
         if is_eager && is_held_up {
             let limit = if is_own { Limit::Own } else { Limit::Forwarded };
             turn.over_limit(limit, Some(link.peer));
