@@ -146,11 +146,6 @@ impl DownlinkRate {
         self.time += now.since(since.max(self.counted));
         self.counted = now;
     }
-
-    /// Bytes a second. None before the first fetch.
-    fn get(&self) -> Option<u64> {
-        (self.bytes > 0).then(|| rate_of(self.bytes, self.time.max(MIN_RATE_SPAN)))
-    }
 }
 
 /// The receiving sides of all links.
@@ -169,7 +164,8 @@ impl Downlink {
 
     /// Bytes a second at which this peer has lately fetched messages. None before the first fetch.
     pub fn rate(&self) -> Option<u64> {
-        self.rate.get()
+        let DownlinkRate { bytes, time, .. } = self.rate;
+        (bytes > 0).then(|| rate_of(bytes, time.max(MIN_RATE_SPAN)))
     }
 
     /// Sets whether this peer wants a stream over a link. Returns whether that is a change.

@@ -15,6 +15,7 @@ use super::{
 use crate::proto::base::bound::Bound;
 use crate::proto::base::round_trip::LOCAL;
 use crate::proto::base::time::Time;
+use crate::proto::base::timers::earliest;
 use crate::proto::message::signal::Intake;
 
 /// Bytes of offered payloads under way on all links below which another offer is made. So one large
@@ -137,26 +138,20 @@ impl Outflow {
         self.window.round_trip().saturating_mul(ROUND_TRIPS)
     }
 
-    pub fn cwnd(&self) -> u64 {
-        self.window.cwnd()
-    }
-
     pub fn under_way(&self) -> u64 {
         self.marked - self.confirmed
     }
 
-    /// The time since which a receipt or an answer is awaited.
-    fn waits_since(&self) -> Option<Time> {
+    /// The time for which a receipt or an answer has been awaited. Zero if none is.
+    fn waited(&self, now: Time) -> Duration {
         let receipt = self.marks.front().map(|mark| mark.at.max(self.last_receipt));
         let answer = self.offer.map(|offer| offer.since);
-        receipt.into_iter().chain(answer).min()
+        now.since(earliest([receipt, answer]).unwrap_or(now))
     }
 
     /// Whether a receipt or an answer is awaited for seconds, although few bytes are under way.
     fn is_overdue(&self, now: Time) -> bool {
-        let limit = SILENCE + self.round_trips();
-        self.under_way() < LONG_TRANSFER
-            && self.waits_since().is_some_and(|since| now.since(since) > limit)
+        self.under_way() < LONG_TRANSFER && self.waited(now) > SILENCE + self.round_trips()
     }
 
     /// Whether the link takes seconds for a few kilobytes, or has done so and not recovered. It then gets only
@@ -207,7 +202,7 @@ impl Outflow {
 
     /// Bytes under way beyond those that the length of the link holds.
     fn beyond_cwnd(&self) -> usize {
-        usize::try_from(self.under_way().saturating_sub(self.cwnd())).unwrap_or(usize::MAX)
+        usize::try_from(self.under_way().saturating_sub(self.window.cwnd())).unwrap_or(usize::MAX)
     }
 
     /// The time from which an offer may be made. An open offer is repeated only after its timeout.
@@ -280,7 +275,7 @@ impl Outflow {
 
         // Long links share a whole `WINDOW`, because their cwnds grow by the bytes beyond them. So
         // do fast ones, which would otherwise stand idle while one receiver answers.
-        bytes.saturating_sub(self.cwnd()) / (WINDOW / SHARED_WINDOW) as u64
+        bytes.saturating_sub(self.window.cwnd()) / (WINDOW / SHARED_WINDOW) as u64
     }
 
     /// The place of this link in the order of offers. If all links took turns, a full uplink would
@@ -325,7 +320,7 @@ impl Outflow {
 
         let transfer = duration_of(self.under_way(), expected).saturating_mul(SLOW_FACTOR);
         let limit = SILENCE + self.round_trips() + transfer;
-        has_low_rate || self.waits_since().is_some_and(|since| now.since(since) > limit)
+        has_low_rate || self.waited(now) > limit
     }
 
     /// Records a new mark behind all payloads that were sent. It waits for its receipt from now on.

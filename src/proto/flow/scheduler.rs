@@ -11,6 +11,7 @@ use super::uplink::{Pace, Uplink};
 use super::{ASSUMED_RATE, Flow, SILENCE, SLOW_FACTOR};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::time::Time;
+use crate::proto::base::timers::Alarm;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
 
@@ -52,7 +53,7 @@ impl Flow {
         // Find the candidates whose own link is ready. `later` is the first time at which the
         // choice may change.
         let mut ready = Vec::new();
-        let mut later = None;
+        let mut later = Alarm::default();
         for Candidate { lane, conn, not_before } in
             candidates.filter(|candidate| self.uplink.is_open(candidate.conn))
         {
@@ -62,15 +63,15 @@ impl Flow {
                 // This happens if this link and most others are very slow. The cause is then at
                 // this peer, so they are served one at a time, or each would carry the same
                 // payloads. A transfer is under way, so check again later.
-                keep_earlier(&mut later, now + SILENCE);
+                later.set_earlier(now + SILENCE);
             } else if ready_at <= now {
                 ready.push(ReadyLink { lane, conn, link });
             } else {
-                keep_earlier(&mut later, ready_at);
+                later.set_earlier(ready_at);
             }
         }
         if ready.is_empty() {
-            return NextOffer::Wait(later);
+            return NextOffer::Wait(later.next());
         }
 
         // All links share the uplink, so the bytes that are offered or under way on them have a
@@ -91,7 +92,7 @@ impl Flow {
         });
         match first {
             Some(ReadyLink { lane, conn, .. }) => NextOffer::Now { lane, conn },
-            None => NextOffer::Wait(later),
+            None => NextOffer::Wait(later.next()),
         }
     }
 
@@ -103,7 +104,7 @@ impl Flow {
         &self,
         now: Time,
         ready: &mut Vec<ReadyLink<'_>>,
-        later: &mut Option<Time>,
+        later: &mut Alarm,
     ) {
         let pace = self.pace(now);
         let mut has_room_at = |rate| self.uplink.has_shared_room(now, &pace, rate, later);
@@ -148,12 +149,12 @@ impl Uplink {
     /// Whether the window that all links share has room for an offer, if transfers are expected to
     /// reach this rate. Slow neighbours take no share of it. `later` is lowered to the time at
     /// which some load ends.
-    fn has_shared_room(&self, now: Time, pace: &Pace, rate: u64, later: &mut Option<Time>) -> bool {
+    fn has_shared_room(&self, now: Time, pace: &Pace, rate: u64, later: &mut Alarm) -> bool {
         let counted = self.links.iter().filter(|(conn, _)| !pace.is_slow(**conn));
         let mut bytes = 0;
         for load in counted.filter_map(|(_, link)| link.load(now, rate)) {
             bytes += load.bytes;
-            keep_earlier(later, load.until);
+            later.set_earlier(load.until);
         }
         !Bound::OfferWindow.is_reached(bytes as usize, SHARED_WINDOW)
     }
@@ -223,8 +224,4 @@ impl Uplink {
         link.served = serial.unwrap_or(link.served);
         self.unmarked.push(conn);
     }
-}
-
-fn keep_earlier(earliest: &mut Option<Time>, at: Time) {
-    *earliest = Some(earliest.map_or(at, |earliest| earliest.min(at)));
 }

@@ -165,7 +165,10 @@ impl Uplink {
 
     pub fn offer_room(&self, conn: Conn) -> OfferRoom {
         let Some(link) = self.links.get(&conn) else { return OfferRoom::default() };
-        OfferRoom { bytes: link.cwnd() as usize, extra_for_small: link.batch_room() as usize }
+        OfferRoom {
+            bytes: link.window.cwnd() as usize,
+            extra_for_small: link.batch_room() as usize,
+        }
     }
 
     /// Takes some of the room that a link reserves for unordered messages, however full its window
@@ -203,7 +206,7 @@ impl Uplink {
     pub fn has_room_for(&self, conn: Conn, unconfirmed: u64, bytes: usize) -> bool {
         let Some(link) = self.links.get(&conn) else { return false };
         let unconfirmed = unconfirmed.max(link.sent - link.confirmed);
-        self.is_open(conn) && unconfirmed + bytes as u64 <= link.cwnd()
+        self.is_open(conn) && unconfirmed + bytes as u64 <= link.window.cwnd()
     }
 
     /// Whether the neighbour has to choose the messages that it takes, or may be about to request
