@@ -6,10 +6,11 @@
 
 use super::authenticity::KnownMembers;
 use super::custody::AskedMessages;
+use super::lazy_push::within_bounds;
 use super::link::owed::Debt;
 use super::list::{MAX_MESSAGES, MessageList};
 use super::plumtree::Plumtree;
-use crate::proto::base::runs::{self, gather};
+use crate::proto::base::runs::gather;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::flow::Flow;
 use crate::proto::flow::uplink::Uplink;
@@ -108,9 +109,6 @@ impl Plumtree {
 
 /// Checks that a list names no more messages than a peer can hold.
 fn check(messages: &MessageNumbers) -> Result<(), Breach> {
-    let counts = messages.iter().flat_map(|(_, runs)| runs).map(|(_, many)| *many);
-    let fits = messages.len() <= MAX_MESSAGES
-        && counts.fold(0, u64::saturating_add) <= MAX_MESSAGES as u64;
-    let is_sane = fits && messages.iter().all(|(_, runs)| runs::is_sane(runs));
+    let is_sane = messages.len() <= MAX_MESSAGES && within_bounds(messages, MAX_MESSAGES as u64);
     if is_sane { Ok(()) } else { Err(Breach) }
 }

@@ -53,7 +53,7 @@ impl Plumtree {
         conn: Conn,
         have: Vec<(Tag, Runs)>,
     ) -> Result<(), Breach> {
-        if !within_bounds(&have) {
+        if !within_bounds(&have, MAX_NUMBERS) {
             return Err(Breach);
         }
 
@@ -200,7 +200,7 @@ impl Plumtree {
         conn: Conn,
         want: &[(Tag, Runs)],
     ) -> Result<(), Breach> {
-        if !within_bounds(want) {
+        if !within_bounds(want, MAX_NUMBERS) {
             return Err(Breach);
         }
 
@@ -311,18 +311,10 @@ impl Plumtree {
     }
 }
 
-/// Whether an announcement or a request has valid runs, and names at most `MAX_NUMBERS` messages.
-fn within_bounds(named: &[(Tag, Runs)]) -> bool {
-    let mut total: u64 = 0;
-    for (_, runs) in named {
-        if !is_sane(runs) {
-            return false;
-        }
-        for (_, many) in runs {
-            total = total.saturating_add(*many);
-        }
-    }
-    total <= MAX_NUMBERS
+/// Whether the received runs of each origin are valid, and name at most `most` messages together.
+pub(super) fn within_bounds(named: &[(Tag, Runs)], most: u64) -> bool {
+    let counts = named.iter().map(|(_, runs)| count_of(runs));
+    named.iter().all(|(_, runs)| is_sane(runs)) && counts.fold(0, u64::saturating_add) <= most
 }
 
 /// Approximate bytes that the messages at these log positions take on a link.
