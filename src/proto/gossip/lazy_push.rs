@@ -204,7 +204,8 @@ impl Plumtree {
             return Err(Breach);
         }
 
-        let link = self.links.get(conn);
+        let Some(link) = self.links.get(conn) else { return Ok(()) };
+        let takes_offers = uplink.has(conn);
         let mut positions = Vec::new();
         let mut has_to_wait = false;
         for (tag, runs) in want {
@@ -212,7 +213,7 @@ impl Plumtree {
             // other source for it. That is counted for operators.
             if *tag == self.author.tag() {
                 let dropped = self.author.count_dropped(&self.list, runs);
-                turn.over_limit_times(Limit::Gone, link.map(|link| link.peer), dropped);
+                turn.over_limit_times(Limit::Gone, Some(link.peer), dropped);
             }
             let Some(index) = self.list.by_tag(tag) else { continue };
 
@@ -221,7 +222,7 @@ impl Plumtree {
             let wants_dropped =
                 runs.first().is_some_and(|(first, _)| *first < self.list.lowest_held(index));
             if wants_dropped
-                && uplink.has(conn)
+                && takes_offers
                 && let Some(evicted) = self.list.evicted_of(turn.now, index, None)
             {
                 turn.send(conn, Signal::Evicted(evicted));
@@ -231,20 +232,16 @@ impl Plumtree {
             // keep their order. They are also queued if a neighbour of an earlier release would
             // refuse them for their rate: queued messages are offered, and it then requests them at
             // its own pace. That works only if it takes offers, so otherwise the rate is ignored.
-            if let Some(link) = link {
-                let is_behind_owed = link.owed.origins().contains_key(tag);
-                let takes_offers = uplink.has(conn);
-                let is_too_fast = takes_offers
-                    && link.is_too_fast(turn.now, self.list.origin(index), takes_offers);
-                has_to_wait |= is_behind_owed || is_too_fast;
-            }
+            let is_behind_owed = link.owed.origins().contains_key(tag);
+            let is_too_fast =
+                takes_offers && link.is_too_fast(turn.now, self.list.origin(index), takes_offers);
+            has_to_wait |= is_behind_owed || is_too_fast;
 
             let room = MAX_SCANNED - positions.len();
             positions.extend(self.list.positions_of(tag, runs).take(room));
         }
 
         // A message is never sent twice over a link.
-        let Some(link) = link else { return Ok(()) };
         positions.retain(|position| !link.sent.get(*position));
 
         // A long answer is offered when the uplink has room, if the neighbour's release accepts so

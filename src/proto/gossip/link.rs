@@ -10,7 +10,7 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
-use self::owed::{Debt, Owed, OwedRange};
+use self::owed::{Owed, OwedRange};
 use self::way::{NewMessage, Way};
 use super::list::{MAX_BYTES_OF_PEER, MessageList};
 use super::origins::OriginState;
@@ -358,7 +358,7 @@ impl Links {
     /// Returns the links over which the caller has to push a new message at once. For each other
     /// link that needs the message, queues one of these:
     ///
-    /// - A push for when the link has room (`Way::Queue`).
+    /// - A push for when the link has room.
     /// - An offer, after which the neighbour may request the payload.
     /// - An announcement, after which it requests the payload only if no push brings it.
     /// - A push that waits for the next batch (`gathered`).
@@ -392,8 +392,7 @@ impl Links {
             let is_parent = parent == Some(*conn);
             let is_eager = link.edge.eager || is_parent;
             match message.choose_way(turn, uplink, link, is_eager) {
-                way @ (Way::Queue | Way::Offer) => {
-                    let debt = if way == Way::Queue { Debt::Push } else { Debt::Offer };
+                Way::Owe(debt) => {
                     // The message waits in the link's queue. If it has arrived in a batch, it waits
                     // a moment longer, so that the rest of that batch joins the same offer.
                     let not_before =

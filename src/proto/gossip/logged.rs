@@ -50,8 +50,7 @@ impl Logged {
 
     /// Notes another node's report of the earlier run.
     pub fn set_end(&mut self, now: Time, ago: Duration) {
-        let ago = u64::try_from(ago.as_micros()).unwrap_or(u64::MAX);
-        self.ended = self.ended.max(Time::from_micros(now.micros().saturating_sub(ago)));
+        self.ended = self.ended.max(now.saturating_sub(ago));
     }
 
     /// Whether an earlier run has logged a message.

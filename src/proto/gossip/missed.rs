@@ -127,8 +127,7 @@ pub(super) struct MissedMessages {
 impl MissedMessages {
     /// Expects every message that was published less than `ago` before `now`.
     pub fn expect_since(&mut self, now: Time, ago: Duration) {
-        let ago = u64::try_from(ago.min(MAX_AGE).as_micros()).unwrap_or(0);
-        let since = Time::from_micros(now.micros().saturating_sub(ago));
+        let since = now.saturating_sub(ago.min(MAX_AGE));
         self.since = Some(self.since.map_or(since, |known| known.min(since)));
     }
 

@@ -32,13 +32,6 @@ struct Source {
     is_requested: bool,
 }
 
-impl Source {
-    /// Whether this is a source over the link `conn`, and has a number below this one.
-    fn names_below(&self, conn: Conn, number: u64) -> bool {
-        self.conn == conn && self.runs.first().is_some_and(|(first, _)| *first < number)
-    }
-}
-
 /// The missing messages of one origin.
 #[derive(Debug, Default)]
 struct Gaps {
@@ -74,12 +67,12 @@ impl Missing {
     /// Forgets the numbers of an origin below `held_from` that a neighbour has named. Returns
     /// whether there were any.
     pub fn remove_below(&mut self, conn: Conn, tag: Tag, held_from: u64) -> bool {
-        let has_any = self.sources(&tag).any(|source| source.names_below(conn, held_from));
+        let has_any = self.sources(&tag).any(|source| {
+            source.conn == conn && source.runs.first().is_some_and(|(first, _)| *first < held_from)
+        });
         if has_any {
             self.change(tag, |gaps| {
-                for source in
-                    gaps.sources.iter_mut().filter(|source| source.names_below(conn, held_from))
-                {
+                for source in gaps.sources.iter_mut().filter(|source| source.conn == conn) {
                     source.runs = without(&source.runs, &[(0, held_from)]);
                 }
             });

@@ -1,5 +1,6 @@
 //! Chooses the way by which a new message crosses a link (docs/design/slow-links.md).
 
+use super::owed::Debt;
 use super::{Announcement, Link};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::Time;
@@ -15,10 +16,9 @@ use crate::proto::message::Tag;
 pub(crate) enum Way {
     /// Send it now.
     Push,
-    /// Owe it, and push it once the link's window has room.
-    Queue,
-    /// Owe it, and send it only if the neighbour accepts an offer of it.
-    Offer,
+    /// Owe it: push it once the link's window has room, or send it only if the neighbour accepts
+    /// an offer of it.
+    Owe(Debt),
     /// Only name it, so that the neighbour can request it.
     Announce,
 }
@@ -95,13 +95,13 @@ impl NewMessage<'_> {
         } else if takes_push && may_pass {
             Way::Push
         } else if is_bulk || would_overrun || ahead == Ahead::Many {
-            Way::Offer
+            Way::Owe(Debt::Offer)
         } else if !is_eager {
             Way::Announce
         } else if !is_backed_up && ahead == Ahead::Nothing {
             Way::Push
         } else {
-            Way::Queue
+            Way::Owe(Debt::Push)
         };
         debug_assert!(
             way != Way::Push || ahead == Ahead::Nothing || is_unordered,
