@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use super::repairs::Repaired;
 use super::{
-    ANNOUNCE_DELAY, Conn, DurableQueue, Exchange, FRAME, OpenPaths, PeerTurn, SortedMap, SortedSet,
-    StoreSync, Time, Uplink, VersionVector, Write,
+    ANNOUNCE_DELAY, Conn, DurableQueue, Exchange, FRAME, OpenPaths, PeerTurn, SortedMap, StoreSync,
+    Time, Uplink, VersionVector, Write,
 };
 use crate::proto::flow::outflow::Traffic;
 use crate::proto::flow::scheduler::Candidate;
@@ -65,6 +65,8 @@ impl StreamQueue {
 struct Feed {
     /// Whether a write was left out, so that later pushes could not be applied.
     is_behind: bool,
+    /// Whether the neighbour needs an offer.
+    is_owed: bool,
     /// Whether an offer is open, which is served once.
     is_offered: bool,
     /// The time before which the neighbour gets no further offer.
@@ -80,22 +82,19 @@ impl Feed {
         !self.stream.writes.is_empty()
     }
 
-    /// Drops the writes that wait for the stream. Returns whether there were any.
-    fn drop_queue(&mut self) -> bool {
-        let had_queue = self.has_queue();
-        self.is_behind |= had_queue;
+    /// Drops the writes that wait for the stream. They are offered instead.
+    fn drop_queue(&mut self) {
+        if self.has_queue() {
+            self.is_behind = true;
+            self.is_owed = true;
+        }
         self.stream = StreamQueue::default();
-        had_queue
     }
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Feeds {
     links: SortedMap<Conn, Feed>,
-    /// The links that need an offer.
-    owing: SortedSet<Conn>,
-    /// The links with writes that wait for their stream.
-    streams: SortedSet<Conn>,
 }
 
 impl Feeds {
@@ -106,8 +105,6 @@ impl Feeds {
 
     pub(super) fn link_down(&mut self, conn: Conn) {
         self.links.remove(&conn);
-        self.owing.remove(&conn);
-        self.streams.remove(&conn);
     }
 
     pub(super) fn takes_offers(&self, conn: Conn) -> bool {
@@ -116,11 +113,9 @@ impl Feeds {
 
     /// Notes that a link needs an offer of writes. Returns false if the neighbour knows no offers.
     pub(super) fn owe(&mut self, conn: Conn) -> bool {
-        let knows_offers = self.takes_offers(conn);
-        if knows_offers {
-            self.owing.insert(conn);
-        }
-        knows_offers
+        let Some(feed) = self.links.get_mut(&conn) else { return false };
+        feed.is_owed = true;
+        true
     }
 
     /// Whether a neighbour lacks earlier writes, so that no new one is pushed to it.
@@ -131,16 +126,15 @@ impl Feeds {
     /// Handles the end of a neighbour's stream. The writes that were waiting for it are offered
     /// instead.
     pub fn end_stream(&mut self, conn: Conn) {
-        let had_queue = self.links.get_mut(&conn).is_some_and(Feed::drop_queue);
-        if had_queue {
-            self.owing.insert(conn);
+        if let Some(feed) = self.links.get_mut(&conn) {
+            feed.drop_queue();
         }
     }
 
     /// Drops the writes that wait for streams. Their neighbours get offers instead.
     pub(super) fn drop_queues(&mut self) {
-        for conn in std::mem::take(&mut self.streams) {
-            self.end_stream(conn);
+        for feed in self.links.values_mut().filter(|feed| feed.has_queue()) {
+            feed.drop_queue();
         }
     }
 
@@ -150,7 +144,7 @@ impl Feeds {
     ///
     /// - A distant neighbour may want a *stream*: all writes in order. They are queued for it here.
     /// - A neighbour on the broadcast tree gets a push, unless it `is_behind`.
-    /// - A neighbour in `owing` later gets an offer, which it may accept or decline.
+    /// - A neighbour that `is_owed` later gets an offer, which it may accept or decline.
     /// - Any other neighbour gets nothing now. Small writes reach it over its own links of the
     ///   tree.
     pub(super) fn push(
@@ -165,11 +159,10 @@ impl Feeds {
         let is_large = writes.iter().map(|write| write.size()).sum::<usize>() >= LARGE;
         for (conn, feed) in self.links.iter_mut().filter(|(conn, _)| Some(**conn) != from) {
             // A queue that grows too long is dropped. The neighbour is then behind, and gets an
-            // offer below.
+            // offer.
             let is_stream = uplink.is_stream(*conn);
             if is_stream && !feed.is_behind {
                 feed.stream.extend(&writes);
-                self.streams.insert(*conn);
                 if feed.stream.bytes <= MAX_STREAM_QUEUE {
                     continue;
                 }
@@ -184,9 +177,7 @@ impl Feeds {
             // Large writes are offered to all neighbours. Small ones are offered only in place of a
             // push.
             let misses_push = is_eager && feed.is_behind;
-            if is_large || misses_push {
-                self.owing.insert(*conn);
-            }
+            feed.is_owed |= is_large || misses_push;
         }
 
         let eager = paths.eager.iter().copied().filter(|conn| Some(*conn) != from);
@@ -212,31 +203,24 @@ impl Feeds {
         uplink: &mut Uplink,
     ) {
         // Queued writes leave only once they are on disk. `end_part` counts each part against the
-        // link's room. `streams` keeps the links that still have writes queued.
-        self.streams.retain(|conn| {
-            let Some(queue) = self.links.get_mut(conn).map(|feed| &mut feed.stream) else {
-                return false;
-            };
-            while !queue.writes.is_empty()
-                && disk.is_durable(queue.batch)
-                && uplink.can_stream(*conn)
+        // link's room.
+        for (conn, feed) in &mut self.links {
+            while feed.has_queue() && disk.is_durable(feed.stream.batch) && uplink.can_stream(*conn)
             {
-                for message in StoreSync::of(queue.take_part()) {
+                for message in StoreSync::of(feed.stream.take_part()) {
                     disk.send(turn, vec![*conn], message);
                 }
                 uplink.end_part(turn, &mut disk.sent);
             }
-            !queue.writes.is_empty()
-        });
+        }
     }
 
     /// The links that need an offer.
     pub fn owing_links(&self) -> impl Iterator<Item = Candidate> {
-        self.owing.iter().filter_map(|conn| {
-            // The answer to an offer would request the writes of the stream again.
-            let feed = self.links.get(conn).filter(|feed| !feed.has_queue())?;
-            Some(Candidate { lane: Traffic::Writes, conn: *conn, not_before: feed.next_offer })
-        })
+        // While writes wait for a stream, the answer to an offer would request them again.
+        let owing = self.links.iter().filter(|(_, feed)| feed.is_owed && !feed.has_queue());
+        let lane = Traffic::Writes;
+        owing.map(move |(conn, feed)| Candidate { lane, conn: *conn, not_before: feed.next_offer })
     }
 
     /// Offers the writes in `context` over a link.
@@ -247,8 +231,10 @@ impl Feeds {
         conn: Conn,
         context: VersionVector,
     ) {
-        self.owing.remove(&conn);
-        self.links.entry(conn).or_default().is_offered = true;
+        let feed = self.links.entry(conn).or_default();
+        feed.is_owed = false;
+        feed.is_offered = true;
+
         uplink.begin_offer(turn, Traffic::Writes, conn, FRAME, false);
         turn.send(conn, Exchange::Offer(context));
     }
@@ -301,15 +287,13 @@ impl Feeds {
         let queue = &mut self.links.entry(conn).or_default().stream;
         *queue = StreamQueue { batch, ..StreamQueue::default() };
         queue.extend(writes);
-        self.streams.insert(conn);
     }
 
     /// Notes what a neighbour was sent for an accepted offer. Pushes resume once that is all
     /// writes. If the log has more for the neighbour, it gets another offer.
     pub(super) fn note_served(&mut self, conn: Conn, repaired: Repaired) {
-        self.links.entry(conn).or_default().is_behind = repaired != Repaired::All;
-        if repaired == Repaired::Partly {
-            self.owing.insert(conn);
-        }
+        let feed = self.links.entry(conn).or_default();
+        feed.is_behind = repaired != Repaired::All;
+        feed.is_owed |= repaired == Repaired::Partly;
     }
 }
