@@ -373,8 +373,8 @@ impl Replication {
         self.announcements.link_down(conn);
         self.timers.cancel(&ReplicaTimer::Repair(conn));
 
-        let was_fetching_snapshot = self.transfers.link_down(conn);
-        if was_fetching_snapshot {
+        self.transfers.link_down(conn);
+        if self.transfers.fetch_from(conn).is_some() {
             self.end_fetch(self.now);
         }
 

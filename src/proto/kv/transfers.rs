@@ -13,7 +13,6 @@ use super::seal::ENDED_BYTES;
 use super::snapshot::Snapshot;
 use super::store::StoreState;
 use super::table::{Garbage, MAX_STEP, SharedEntry, Table};
-use super::write::Version;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::cow_map::Cursor;
 use crate::proto::base::replica_name::Replica;
@@ -100,11 +99,11 @@ struct SnapshotServe {
 }
 
 /// The snapshots being fetched and served.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct SnapshotTransfers {
     fetching: Option<SnapshotFetch>,
-    /// Maximum bytes of one snapshot.
-    pub limit: u64,
+    /// Maximum bytes of one snapshot, in place of `MAX_FETCHED`. Only tests set it.
+    pub limit: Option<u64>,
     /// Number of fetches begun, which is the round of the latest one.
     rounds: u64,
     serving: SortedMap<Conn, SnapshotServe>,
@@ -117,32 +116,12 @@ pub(super) struct SnapshotTransfers {
     pub garbage: Garbage,
 }
 
-impl Default for SnapshotTransfers {
-    fn default() -> Self {
-        Self {
-            fetching: None,
-            limit: MAX_FETCHED,
-            rounds: 0,
-            serving: SortedMap::new(),
-            begun: SortedMap::new(),
-            finished: SortedMap::new(),
-            garbage: Garbage::default(),
-        }
-    }
-}
-
 impl SnapshotTransfers {
-    /// Ends the transfers over a link. Returns true if a snapshot was being fetched over it.
-    pub fn link_down(&mut self, conn: Conn) -> bool {
+    /// Stops serving over a link. The caller ends a fetch over it.
+    pub fn link_down(&mut self, conn: Conn) {
         self.end_serving(|link, _| link == conn);
         self.begun.remove(&conn);
         self.finished.remove(&conn);
-
-        let was_fetching = self.fetch_from(conn).is_some();
-        if was_fetching {
-            self.give_up();
-        }
-        was_fetching
     }
 
     /// Gives up the snapshot being fetched.
@@ -254,10 +233,8 @@ impl SnapshotTransfers {
 /// The result of receiving a part.
 #[derive(Debug)]
 pub(super) enum PartOutcome {
-    /// Nothing is being fetched.
-    Ignored,
-    /// The fetch has ended. Either this replica already has everything in the snapshot, or an
-    /// earlier part is missing. After a missing part, the snapshot will be offered again.
+    /// The caller has to end the fetch. Either this replica already has everything in the snapshot,
+    /// or an earlier part is missing. After a missing part, the snapshot will be offered again.
     Ended,
     /// The part is invalid, for this reason.
     Invalid(&'static str),
@@ -352,17 +329,16 @@ impl SnapshotTransfers {
         part: Snapshot,
         more: bool,
     ) -> PartOutcome {
-        let Some(fetching) = self.fetching.as_mut() else { return PartOutcome::Ignored };
+        let Some(fetching) = self.fetching.as_mut() else { return PartOutcome::Ended };
 
         // Stop if a part was skipped, or if the snapshot has nothing new. The latter happens if the
         // writes arrived meanwhile. It also happens if this replica has dropped the entries of
         // stopped replicas from its version vector, and the sender has not learnt that yet. The
         // sender then takes their writes to be missing here.
         if store.covers(&part.context) || number != fetching.parts {
-            self.give_up();
             return PartOutcome::Ended;
         }
-        if let Some(reason) = fetching.check_part(now, &part, self.limit) {
+        if let Some(reason) = fetching.check_part(now, &part, self.limit.unwrap_or(MAX_FETCHED)) {
             return PartOutcome::Invalid(reason);
         }
 
@@ -371,7 +347,7 @@ impl SnapshotTransfers {
             return PartOutcome::More(StoreSync::SnapshotAsk { round: fetching.round, seen: None });
         }
 
-        let Some(whole) = self.fetching.take() else { return PartOutcome::Ignored };
+        let Some(whole) = self.fetching.take() else { return PartOutcome::Ended };
         PartOutcome::Complete(whole.snapshot, whole.entries)
     }
 }
@@ -603,7 +579,10 @@ impl SnapshotServe {
             // The receiver has another clock, so a deadline becomes the time that is left.
             let mut version = version.clone();
             version.value.export(now);
-            push(&mut draft.content.versions, key.clone(), [version]);
+            match draft.content.versions.last_mut() {
+                Some((last, before)) if last == key => before.push(version),
+                _ => draft.content.versions.push((key.clone(), vec![version])),
+            }
         }
 
         self.next_version += 1;
@@ -612,17 +591,5 @@ impl SnapshotServe {
             self.next_version = 0;
         }
         true
-    }
-}
-
-/// Appends versions of a key, extending the last entry if it has the same key.
-fn push(
-    entries: &mut Vec<(Arc<str>, Vec<Version>)>,
-    key: Arc<str>,
-    versions: impl IntoIterator<Item = Version>,
-) {
-    match entries.last_mut() {
-        Some((last, before)) if *last == key => before.extend(versions),
-        _ => entries.push((key, versions.into_iter().collect())),
     }
 }

@@ -99,7 +99,6 @@ impl Replication {
         }
 
         match self.transfers.receive_part(turn.now, &self.store, number, part, more) {
-            PartOutcome::Ignored => {}
             PartOutcome::Ended => self.end_fetch(turn.now),
             PartOutcome::Invalid(reason) => return self.refuse_snapshot(turn, reason),
             PartOutcome::More(request) => {

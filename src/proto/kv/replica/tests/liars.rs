@@ -67,7 +67,7 @@ fn a_fragmented_inconsistent_or_oversized_snapshot_is_abandoned() {
 #[test]
 fn a_snapshot_beyond_the_store_limit_is_abandoned() {
     let mut stage = TestReplica::new();
-    stage.replica.transfers.limit = 1 << 20;
+    stage.replica.transfers.limit = Some(1 << 20);
     stage.is_offered();
     let context: VersionVector = [("127.0.0.1:9@7".into(), 1_000)].into_iter().collect();
     let mut version = writes(1)[0].version().unwrap();
