@@ -205,9 +205,6 @@ pub struct Replication {
     is_on_hold: bool,
     is_stopping: bool,
     upkeep: upkeep::Upkeep,
-    /// Time at which a transfer last made progress: bytes of a fetch arrived, or a snapshot's merge
-    /// took a step.
-    transfer_progress_at: Time,
     /// Whether the application has subscribed to the changes of the store.
     is_followed: bool,
     timers: ReplicaTimers,
@@ -240,7 +237,6 @@ impl Replication {
             renames: RateLimit::default(),
             is_on_hold: false,
             is_stopping: false,
-            transfer_progress_at: Time::default(),
             is_followed: false,
             timers: Timers::default(),
         }
@@ -262,7 +258,7 @@ impl Replication {
     /// Time at which a transfer last made progress: bytes of a fetch arrived, or a snapshot's merge
     /// took a step. Progress while the disk lacks room does not count.
     pub(crate) fn last_part(&self) -> Time {
-        let last = self.transfer_progress_at;
+        let last = self.expiries.transfer_progress_at;
         self.room.short_since().map_or(last, |since| since.min(last))
     }
 
@@ -297,7 +293,7 @@ impl Replication {
 
         self.upkeep.schedule_compaction(turn.now, &mut self.timers, &self.store);
         self.date_recovered(turn);
-        self.expiries.schedule(&mut self.timers, &self.store, self.transfer_progress_at);
+        self.expiries.schedule(&mut self.timers, &self.store);
     }
 
     /// A number that changes whenever the store gets writes.
@@ -341,8 +337,7 @@ impl Replication {
         if let Some(merging) = &mut self.merging {
             merging.note(applied);
         }
-        let transfer_at = self.transfer_progress_at;
-        self.expiries.schedule_for(&mut self.timers, &self.store, transfer_at, applied);
+        self.expiries.schedule_for(&mut self.timers, &self.store, applied);
 
         // The version vector may have grown long. An *anchor* is a write that names the whole
         // vector, so that clients' metadata needs only one entry for it. Compaction removes the

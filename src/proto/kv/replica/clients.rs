@@ -153,7 +153,7 @@ impl Replication {
 
         // A replica on hold makes no writes of its own, so deletes and anchors may be due.
         self.expiries.resume(turn.now);
-        self.expiries.schedule(&mut self.timers, &self.store, self.transfer_progress_at);
+        self.expiries.schedule(&mut self.timers, &self.store);
         self.upkeep.schedule_anchor(turn.now, &mut self.timers, &self.store);
 
         self.serve_blocked(turn);
@@ -187,8 +187,7 @@ impl Replication {
         // delete others if the timer lags.
         self.now = turn.now;
         if !self.store.table.deadlines().is_empty() && self.may_write_unasked() {
-            let transfer_at = self.transfer_progress_at;
-            let deletes = self.expiries.delete_before(turn, &mut self.store, transfer_at, &request);
+            let deletes = self.expiries.delete_before(turn, &mut self.store, &request);
             self.push_own(turn, deletes);
         }
 

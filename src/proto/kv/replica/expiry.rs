@@ -45,14 +45,15 @@ const FRESH: Duration = Duration::from_millis(50);
 
 /// Decides when this replica deletes an expired value, and makes the delete in the store. The
 /// caller persists and pushes it.
-///
-/// In the methods, `transfer_at` is the time at which a fetch or a merge last made progress.
 #[derive(Debug, Default)]
 pub(super) struct Expiries {
     /// By writer: the last time at which an earlier replica in the order deleted an expired value.
     deleted_elsewhere: SortedMap<Replica, Time>,
     /// Time at which this replica began to serve. Others may have begun at the same time.
     serving_since: Time,
+    /// Time at which a transfer last made progress: bytes of a fetch arrived, or a snapshot's merge
+    /// took a step. The transfer may bring the deletes, so this replica's own ones wait.
+    pub transfer_progress_at: Time,
     /// Earliest time of the next deletes.
     next_step: Time,
     /// The batch with the last deletes. While the disk is busy, the next ones wait for it.
@@ -97,13 +98,13 @@ impl Expiries {
     }
 
     /// The time of this replica's next delete of a writer's value.
-    fn next_of(&self, store: &StoreState, transfer_at: Time, writer: &Replica) -> Option<Time> {
+    fn next_of(&self, store: &StoreState, writer: &Replica) -> Option<Time> {
         let (&(deadline, _), _) = store.table.deadlines().get(writer)?.at(Cursor::default())?;
 
         // The wait begins anew with each delete of an earlier replica. A snapshot under way may
         // bring the deletes too.
         let elsewhere = self.deleted_elsewhere.get(writer).copied().unwrap_or_default();
-        Some(self.due_at(store, deadline.max(elsewhere).max(transfer_at), writer))
+        Some(self.due_at(store, deadline.max(elsewhere).max(self.transfer_progress_at), writer))
     }
 
     /// The time at which this replica may delete a writer's value with this deadline.
@@ -112,9 +113,9 @@ impl Expiries {
     }
 
     /// The time of this replica's next delete, and the writer of that value.
-    fn next<'a>(&self, store: &'a StoreState, transfer_at: Time) -> Option<(Time, &'a Replica)> {
+    fn next<'a>(&self, store: &'a StoreState) -> Option<(Time, &'a Replica)> {
         let writers = store.table.deadlines().keys();
-        writers.filter_map(|writer| Some((self.next_of(store, transfer_at, writer)?, writer))).min()
+        writers.filter_map(|writer| Some((self.next_of(store, writer)?, writer))).min()
     }
 
     /// Brings the timer forward for the values of new writes. If they have replaced the next value
@@ -123,22 +124,20 @@ impl Expiries {
         &self,
         timers: &mut ReplicaTimers,
         store: &StoreState,
-        transfer_at: Time,
         writes: &[Arc<Write>],
     ) {
         let expiring = writes.iter().filter(|write| expires(&write.value));
-        let next =
-            expiring.filter_map(|write| self.next_of(store, transfer_at, &write.dot.replica));
+        let next = expiring.filter_map(|write| self.next_of(store, &write.dot.replica));
         if let Some(at) = next.min() {
             timers.set_earlier(ReplicaTimer::Expire, at.max(self.next_step));
         }
     }
 
     /// Sets the timer for the next value that expires.
-    pub fn schedule(&mut self, timers: &mut ReplicaTimers, store: &StoreState, transfer_at: Time) {
+    pub fn schedule(&mut self, timers: &mut ReplicaTimers, store: &StoreState) {
         let deadlines = store.table.deadlines();
         self.deleted_elsewhere.retain(|writer, _| deadlines.contains_key(writer));
-        match self.next(store, transfer_at) {
+        match self.next(store) {
             Some((at, _)) => timers.set(ReplicaTimer::Expire, at.max(self.next_step)),
             None => timers.cancel(&ReplicaTimer::Expire),
         }
@@ -167,7 +166,6 @@ impl Expiries {
         &self,
         turn: &PeerTurn<'_>,
         store: &mut StoreState,
-        transfer_at: Time,
         request: &Request,
     ) -> Vec<Arc<Write>> {
         let expiring = match request {
@@ -179,9 +177,8 @@ impl Expiries {
         };
 
         // Deletes in small batches would cost more, so the timer does them while it keeps up.
-        if expiring > 0 && self.next(store, transfer_at).is_some_and(|(at, _)| at + LAG < turn.now)
-        {
-            return self.delete_due(turn, store, transfer_at, DELETES_PER_WRITE * expiring);
+        if expiring > 0 && self.next(store).is_some_and(|(at, _)| at + LAG < turn.now) {
+            return self.delete_due(turn, store, DELETES_PER_WRITE * expiring);
         }
         Vec::new()
     }
@@ -195,11 +192,10 @@ impl Expiries {
         &self,
         turn: &PeerTurn<'_>,
         store: &mut StoreState,
-        transfer_at: Time,
         most: usize,
     ) -> Vec<Arc<Write>> {
         let mut writes = Vec::new();
-        while let Some((at, writer)) = self.next(store, transfer_at)
+        while let Some((at, writer)) = self.next(store)
             && at <= turn.now
             && let Some(deadlines) = store.table.deadlines().get(writer)
         {

@@ -81,7 +81,7 @@ impl Replication {
             value.make_readable();
             value.import(turn.now);
         }
-        self.transfer_progress_at = turn.now;
+        self.expiries.transfer_progress_at = turn.now;
         if !part.is_sane() {
             return Err(Breach);
         }

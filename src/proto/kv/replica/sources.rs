@@ -322,11 +322,11 @@ impl Replication {
     pub(crate) fn arriving(&mut self, now: Time, conn: Conn, bytes: usize) {
         if let Some(source) = self.sources.active.get_mut(&conn) {
             source.transfer.part_arrived(now, bytes);
-            self.transfer_progress_at = now;
+            self.expiries.transfer_progress_at = now;
         }
         if let Some(transfer) = self.transfers.fetch_from(conn) {
             transfer.part_arrived(now, bytes);
-            self.transfer_progress_at = now;
+            self.expiries.transfer_progress_at = now;
             self.timers.set(ReplicaTimer::FetchTimeout, now + FETCH_TIMEOUT);
         }
     }

@@ -83,7 +83,7 @@ impl Replication {
     ) -> Result<(), Breach> {
         let due = self.merging.take_if(|merging| merging.is_due(&self.disk));
         let Some(mut merging) = due else { return Ok(()) };
-        self.transfer_progress_at = turn.now;
+        self.expiries.transfer_progress_at = turn.now;
 
         match merging.step(turn, &mut self.disk) {
             Stepped::Unfinished => self.merging = Some(merging),
@@ -119,7 +119,7 @@ impl Replication {
 
         // The snapshot may have brought values that expire, and so many entries of the context that
         // it has to be shortened.
-        self.expiries.schedule(&mut self.timers, &self.store, self.transfer_progress_at);
+        self.expiries.schedule(&mut self.timers, &self.store);
         self.upkeep.schedule_compaction(turn.now, &mut self.timers, &self.store);
         self.upkeep.schedule_anchor(turn.now, &mut self.timers, &self.store);
 

@@ -57,16 +57,14 @@ impl Replication {
     /// Deletes a bounded number of expired values when the timer is due, and sets it for the next
     /// ones.
     pub(super) fn delete_expired(&mut self, turn: &mut PeerTurn<'_>) {
-        let transfer_at = self.transfer_progress_at;
         let can_write = self.may_write_unasked();
         if self.expiries.begin_step(turn.now, &self.disk, can_write) {
-            let deletes =
-                self.expiries.delete_due(turn, &mut self.store, transfer_at, MAX_TOGETHER);
+            let deletes = self.expiries.delete_due(turn, &mut self.store, MAX_TOGETHER);
             self.push_own(turn, deletes);
             self.expiries.end_step(self.disk.last_batch());
         }
 
-        self.expiries.schedule(&mut self.timers, &self.store, self.transfer_progress_at);
+        self.expiries.schedule(&mut self.timers, &self.store);
     }
 
     /// The time since the deadline of the oldest expired value that this replica still has.
