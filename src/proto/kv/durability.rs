@@ -95,8 +95,6 @@ struct Deferred {
 /// The batches that are not on disk yet, and the actions that wait for them.
 #[derive(Debug, Default)]
 pub(crate) struct DurableQueue {
-    /// Number of the last batch that was given to the disk.
-    batches_used: u64,
     /// Number of the last batch that is on disk.
     durable: u64,
     /// Bytes of each batch that is not durable yet.
@@ -123,19 +121,17 @@ impl DurableQueue {
         let bytes = changes.iter().map(StoreChange::size).sum();
         self.unwritten_batches.push_back(bytes);
         self.unwritten_bytes += bytes;
-        self.batches_used += 1;
-        turn.persist(self.batches_used, changes);
+        turn.persist(self.last_batch(), changes);
     }
 
     /// Records that all batches up to `batch` are on disk, and runs the actions that waited for
     /// them. Only the caller can push writes to the neighbours. So at such an action it returns the
     /// writes, and has to be called again until it returns None.
     pub fn persisted(&mut self, turn: &mut PeerTurn<'_>, batch: u64) -> Option<Vec<Arc<Write>>> {
-        while self.durable < batch.min(self.batches_used) {
+        while self.durable < batch.min(self.last_batch()) {
             self.durable += 1;
             self.unwritten_bytes -= self.unwritten_batches.pop_front().unwrap_or(0);
         }
-        debug_assert_eq!(self.unwritten_batches.len() as u64, self.batches_used - self.durable);
 
         while self.deferred.front().is_some_and(|first| first.batch <= self.durable) {
             let Deferred { action, .. } = self.deferred.pop_front()?;
@@ -202,7 +198,7 @@ impl DurableQueue {
 
     /// Number of the last batch that was given to the disk.
     pub fn last_batch(&self) -> u64 {
-        self.batches_used
+        self.durable + self.unwritten_batches.len() as u64
     }
 
     pub fn is_durable(&self, batch: u64) -> bool {
@@ -264,7 +260,7 @@ impl DurableQueue {
 
     /// Runs an action once all batches given to the disk so far are durable.
     pub fn when_durable(&mut self, turn: &mut PeerTurn<'_>, action: DeferredAction) {
-        if self.durable == self.batches_used {
+        if self.unwritten_batches.is_empty() {
             self.perform(turn, action);
             return;
         }
@@ -273,7 +269,7 @@ impl DurableQueue {
         }
 
         action.add_first_writes(&mut self.first_unconfirmed);
-        self.deferred.push_back(Deferred { batch: self.batches_used, action });
+        self.deferred.push_back(Deferred { batch: self.last_batch(), action });
     }
 
     /// Sends a message over a link once all batches given to the disk so far are durable.

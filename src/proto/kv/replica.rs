@@ -335,7 +335,7 @@ impl Replication {
         // A snapshot's merge works on a copy of the store, which needs these writes too. They may
         // also have values that expire.
         if let Some(merging) = &mut self.merging {
-            merging.note(applied);
+            merging.merge.note(applied);
         }
         self.expiries.schedule_for(&mut self.timers, &self.store, applied);
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::clients::MAX_CHANGES;
 use super::shortage::Attempt;
-use super::{DurableQueue, PeerTurn, SortedSet, StoreChange, StoreState, Write, WriteError};
+use super::{DurableQueue, PeerTurn, SortedSet, StoreChange, StoreState, WriteError};
 use crate::proto::kv::merge::Merge;
 use crate::proto::kv::table::Garbage;
 
@@ -13,7 +13,7 @@ use crate::proto::kv::table::Garbage;
 /// which take effect together with the last batch.
 #[derive(Debug)]
 pub(super) struct Merging {
-    merge: Merge,
+    pub merge: Merge,
     pub attempt: Attempt,
     /// The batch with the last piece on its way to the disk. None before the first one.
     last_piece_batch: Option<u64>,
@@ -44,11 +44,6 @@ impl Merging {
             changed: VecDeque::new(),
             missed: 0,
         }
-    }
-
-    /// Notes writes that the store has just applied, because the merge has to repeat them.
-    pub fn note(&mut self, applied: &[Arc<Write>]) {
-        self.merge.note(applied);
     }
 
     /// Whether the next step may follow. It waits until the last piece is on disk.

@@ -91,13 +91,16 @@ impl Supplier {
         let Some(patience) = self.patience else { return false };
         let awaited = self.awaited.get_or_insert_with(|| Awaited {
             context: theirs.clone(),
-            missing: MissingCount { count: u64::MAX, since: now },
+            missing: u64::MAX,
+            progress: now,
         });
 
-        // The counts are compared first, so the time moves on only when the count falls.
-        let present = MissingCount { count: store.count_missing(&awaited.context), since: now };
-        awaited.missing = awaited.missing.min(present);
-        now.since(awaited.missing.since) < patience
+        let missing = store.count_missing(&awaited.context);
+        if missing < awaited.missing {
+            awaited.missing = missing;
+            awaited.progress = now;
+        }
+        now.since(awaited.progress) < patience
     }
 }
 
@@ -105,14 +108,10 @@ impl Supplier {
 #[derive(Debug)]
 struct Awaited {
     context: VersionVector,
-    missing: MissingCount,
-}
-
-/// The number of awaited writes that are missing, and when it last became smaller.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct MissingCount {
-    count: u64,
-    since: Time,
+    /// The number of those that are missing.
+    missing: u64,
+    /// When that number last became smaller.
+    progress: Time,
 }
 
 impl Replication {
