@@ -278,7 +278,7 @@ pub(super) struct DeliveryOrder {
     notices: Notices,
     /// When the replica was last checked for slow transfers.
     last_fetch_check: Time,
-    pub poll: Poll<DataWaiter>,
+    pub poll: Poll,
     caught_up: Option<CaughtUp>,
     new: NewMessages,
     /// Bytes that the message list has taken since the waiting messages were checked for being

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use super::grants::DataWaiter;
 use crate::proto::base::address::Addr;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::sorted::SortedMap;
@@ -41,14 +42,14 @@ pub(super) struct Findings {
 }
 
 /// The outcome of a poll, with the waiters that it serves.
-pub(super) struct EndedPoll<W> {
-    pub waiters: Vec<W>,
+pub(super) struct EndedPoll {
+    pub waiters: Vec<DataWaiter>,
     pub findings: Findings,
 }
 
-/// A poll for the waiters `W`.
-#[derive(Debug)]
-pub(in crate::proto::peer) struct Poll<W> {
+/// A poll, and the grants that wait for it.
+#[derive(Debug, Default)]
+pub(in crate::proto::peer) struct Poll {
     began: Time,
     unasked: Vec<Addr>,
     /// The members that were asked, each with the time by which it has to answer.
@@ -57,29 +58,14 @@ pub(in crate::proto::peer) struct Poll<W> {
     relay_at: Option<Time>,
     findings: Findings,
     /// The waiters of the poll that runs.
-    waiters: Vec<W>,
+    waiters: Vec<DataWaiter>,
     /// The waiters that need a later poll.
-    next_waiters: Vec<W>,
+    next_waiters: Vec<DataWaiter>,
     /// The time up to which that later poll waits for the list of members.
     list_awaited: Option<Time>,
 }
 
-impl<W> Default for Poll<W> {
-    fn default() -> Self {
-        Self {
-            began: Time::default(),
-            unasked: Vec::new(),
-            open: SortedMap::new(),
-            relay_at: None,
-            findings: Findings::default(),
-            waiters: Vec::new(),
-            next_waiters: Vec::new(),
-            list_awaited: None,
-        }
-    }
-}
-
-impl<W> Poll<W> {
+impl Poll {
     pub fn wake_at(&self) -> Option<Time> {
         self.open.values().copied().chain(self.list_awaited).chain(self.relay_at).min()
     }
@@ -90,7 +76,7 @@ impl<W> Poll<W> {
 
     /// Adds a waiter to the running poll if that has just begun, and otherwise to the next one.
     /// `advance` has to follow.
-    pub fn add(&mut self, now: Time, waiter: W) {
+    pub fn add(&mut self, now: Time, waiter: DataWaiter) {
         let is_running = !self.open.is_empty();
         if is_running && now.since(self.began) < FRESH {
             self.waiters.push(waiter);
@@ -100,14 +86,14 @@ impl<W> Poll<W> {
     }
 
     /// The waiters, with the members whose answers are missing so far.
-    pub fn waiters(&self) -> impl Iterator<Item = (&W, Vec<Addr>)> {
+    pub fn waiters(&self) -> impl Iterator<Item = (&DataWaiter, Vec<Addr>)> {
         let unanswered = || self.findings.silent.iter().chain(self.open.keys()).copied().collect();
         let later = self.next_waiters.iter().map(|waiter| (waiter, Vec::new()));
         self.waiters.iter().map(move |waiter| (waiter, unanswered())).chain(later)
     }
 
     /// Removes the waiters that have gone. A poll that has begun goes on.
-    pub fn retain(&mut self, is_kept: impl Fn(&W) -> bool) {
+    pub fn retain(&mut self, is_kept: impl Fn(&DataWaiter) -> bool) {
         self.waiters.retain(&is_kept);
         self.next_waiters.retain(&is_kept);
         if self.next_waiters.is_empty() {
@@ -150,11 +136,7 @@ impl<W> Poll<W> {
     ///
     /// Returns the poll once each member has answered or counts as silent. The caller then calls
     /// again, because further waiters may need the next poll.
-    pub(super) fn advance(
-        &mut self,
-        cx: &mut Context,
-        has_member_list: bool,
-    ) -> Option<EndedPoll<W>> {
+    pub(super) fn advance(&mut self, cx: &mut Context, has_member_list: bool) -> Option<EndedPoll> {
         // A member that is late may take no new connection, so it is asked over the links too.
         self.relay_if_due(cx);
 
