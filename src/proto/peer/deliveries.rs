@@ -7,8 +7,7 @@ use super::context::Context;
 use super::order::{DeliveryOrder, Due, Sources};
 use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::request::{Request, StoreError};
-use crate::proto::machine::Conn;
-use crate::proto::machine::Remote;
+use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::Breach;
 use crate::proto::message::call::Call;
 use crate::proto::message::order::{Ordered, TagOrder};
@@ -140,7 +139,7 @@ impl PeerMachine {
                 return self.ordered_received(conn, session, message);
             }
             (Session::Neighbour(_), Ordered::PromptTags(tagged)) => {
-                let paths = self.gossip.paths(self.cx.now(), &self.flow.uplink);
+                let paths = self.paths();
                 return self.tags.changes_received(&mut self.cx, conn, tagged, &paths);
             }
 

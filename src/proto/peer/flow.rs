@@ -185,9 +185,10 @@ impl PeerMachine {
     /// request for one, or a change of the tree.
     pub(super) fn broadcast_received(
         &mut self,
-        Remote { conn, addr: peer }: Remote,
+        link: Remote,
         message: Broadcast,
     ) -> Result<(), Breach> {
+        let conn = link.conn;
         let cx = &mut self.cx;
         match message {
             // In this form a message has an empty past: it waits for no writes.
@@ -202,9 +203,7 @@ impl PeerMachine {
             }
             Broadcast::Prune => self.gossip.set_eager(&mut cx.turn(), &mut self.flow, conn, false),
             Broadcast::Graft => self.gossip.set_eager(&mut cx.turn(), &mut self.flow, conn, true),
-            Broadcast::Distance(micros) => {
-                self.tree.distance_announced(cx, Remote { conn, addr: peer }, micros)
-            }
+            Broadcast::Distance(micros) => self.tree.distance_announced(cx, link, micros),
         }
         Ok(())
     }

@@ -43,17 +43,8 @@ impl DeliveryOrder {
         self.unchecked_bytes += share_of(arrival.gossip.payload.len());
 
         // The message may show at which number this peer's deliveries of its publisher start.
-        if let Some(link) = arrival.from {
-            let is_later_run = self.is_of_later_run(&arrival);
-            self.sequences.arrived(
-                cx,
-                sources.gossip,
-                tag,
-                arrival.gossip.number,
-                link.conn,
-                is_later_run,
-            );
-        }
+        let is_later_run = self.is_of_later_run(&arrival);
+        self.sequences.arrived(cx, sources.gossip, &arrival, is_later_run);
 
         let is_own = arrival.from.is_none();
         let id = QueueId::Publisher(tag);

@@ -50,19 +50,22 @@ impl Sequences {
         self.origins.get(tag).is_some_and(|sequence| sequence.has_delivered)
     }
 
-    /// Notes a message that has arrived over the link `from`, and finds the *start* of its
-    /// publisher: the number from which this peer delivers that publisher's messages. A peer that
-    /// joins late cannot get all of them, so it asks a neighbour. `is_later_run` is set if the
-    /// publisher started after this peer.
+    /// Notes a message that has arrived, and finds the *start* of its publisher: the number from
+    /// which this peer delivers that publisher's messages. A peer that joins late cannot get all of
+    /// them, so it asks a neighbour. `is_later_run` is set if the publisher started after this
+    /// peer.
     pub fn arrived(
         &mut self,
         cx: &mut Context,
         gossip: &Plumtree,
-        tag: Tag,
-        number: u64,
-        from: Conn,
+        message: &Arrival,
         is_later_run: bool,
     ) {
+        // An own message has come over no link, and needs no start.
+        let Some(from) = message.from.map(|link| link.conn) else { return };
+        let tag = message.tag;
+        let number = message.gossip.number;
+
         if let Some(sequence) = self.origins.get_mut(&tag) {
             sequence.lowest = sequence.lowest.min(number);
             if let Some(next) = sequence.next {
