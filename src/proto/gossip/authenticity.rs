@@ -54,25 +54,6 @@ pub(crate) trait KnownMembers {
     fn is_former_incarnation(&self, peer: &Addr, incarnation: Incarnation) -> bool;
 }
 
-/// Without identities, a function that returns whether a peer is a member is enough.
-impl<F: Fn(&Addr, Incarnation) -> bool> KnownMembers for F {
-    fn is_member(&self, peer: &Addr, incarnation: Incarnation) -> bool {
-        self(peer, incarnation)
-    }
-
-    fn identities(&self, _: &Addr, _: Incarnation) -> Vec<Identity> {
-        Vec::new()
-    }
-
-    fn may_be_new_incarnation(&self, _: &Addr, _: Incarnation) -> bool {
-        true
-    }
-
-    fn is_former_incarnation(&self, _: &Addr, _: Incarnation) -> bool {
-        false
-    }
-}
-
 /// This peer as the origin of messages.
 #[derive(Debug)]
 pub(crate) struct Author {

@@ -6,6 +6,7 @@ use rand::rngs::SmallRng;
 
 use super::*;
 use crate::proto::base::address::Addr;
+use crate::proto::base::identity::Identity;
 use crate::proto::base::protocol_version::{
     Ability, ProtocolVersion, VERSION_10, VERSION_15, VERSION_16,
 };
@@ -14,6 +15,7 @@ use crate::proto::base::version_vector::VersionVector;
 use crate::proto::flow::LARGE;
 use crate::proto::gossip::MAX_AGE;
 use crate::proto::gossip::anti_entropy::Repair;
+use crate::proto::gossip::authenticity::KnownMembers;
 use crate::proto::gossip::delivered::Undelivered;
 use crate::proto::gossip::link::OWN_PUSH_BUDGET;
 use crate::proto::gossip::list::MAX_MESSAGES_OF_PEER;
@@ -175,6 +177,25 @@ impl TestPeer {
 
         let takes_offers = self.flow.uplink.has(conn);
         Repair { now, list, link, takes_offers, owes_any }.sendable(lacking, &question, None)
+    }
+}
+
+/// Without identities, a function that returns whether a peer is a member is enough.
+impl<F: Fn(&Addr, Incarnation) -> bool> KnownMembers for F {
+    fn is_member(&self, peer: &Addr, incarnation: Incarnation) -> bool {
+        self(peer, incarnation)
+    }
+
+    fn identities(&self, _: &Addr, _: Incarnation) -> Vec<Identity> {
+        Vec::new()
+    }
+
+    fn may_be_new_incarnation(&self, _: &Addr, _: Incarnation) -> bool {
+        true
+    }
+
+    fn is_former_incarnation(&self, _: &Addr, _: Incarnation) -> bool {
+        false
     }
 }
 
