@@ -10,14 +10,14 @@ use super::lazy_push::within_bounds;
 use super::link::owed::Debt;
 use super::list::{MAX_MESSAGES, MessageList};
 use super::plumtree::Plumtree;
-use crate::proto::base::runs::gather;
+use crate::proto::base::runs::without;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::flow::Flow;
 use crate::proto::flow::uplink::Uplink;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
-use crate::proto::message::Breach;
 use crate::proto::message::custody::MessageNumbers;
+use crate::proto::message::{Breach, Runs};
 
 impl MessageList {
     /// The messages of a stopping neighbour's question that this peer lacks. Those that it has had
@@ -26,15 +26,9 @@ impl MessageList {
     pub(crate) fn lacking_of(&self, messages: &MessageNumbers) -> Result<MessageNumbers, Breach> {
         check(messages)?;
         let lacking = messages.iter().map(|(tag, runs)| {
-            let index = self.by_tag(tag);
-            let origin = index.and_then(|index| self.origin(index));
-            let held_from = index.map_or(0, |index| self.lowest_held(index));
-
-            let numbers = runs.iter().flat_map(|(first, many)| *first..first + many);
-            let lacking = numbers.filter(|number| {
-                *number >= held_from && origin.is_none_or(|origin| !origin.seen.contains(*number))
-            });
-            (*tag, gather(lacking))
+            let held_from = self.by_tag(tag).map_or(0, |index| self.lowest_held(index));
+            let unseen: Runs = self.seen(tag).lacking(runs).collect();
+            (*tag, without(&unseen, &[(0, held_from)]))
         });
         Ok(lacking.filter(|(_, runs)| !runs.is_empty()).collect())
     }

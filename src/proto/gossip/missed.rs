@@ -13,10 +13,11 @@
 use std::time::Duration;
 
 use super::list::MessageList;
-use super::origins::{MAX_GROUPS, OfferedNumber, OriginState};
+use super::origins::{MAX_GROUPS, OfferedNumber};
 use super::{MAX_AGE, MAX_STALL};
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
+use crate::proto::base::runs::RunSet;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::commands::ToHost;
@@ -216,13 +217,13 @@ impl MissedMessages {
         needed: Option<u64>,
     ) -> Option<Time> {
         let Offer { tag, held_from, dropped_from, .. } = *offer;
-        let origin = list.origin_of(&tag);
+        let seen = list.seen(&tag);
         let known = self.origins.get(&tag);
 
         // Reports move upwards through the numbers, and `from` is where the next one would go on.
         // For the first gap of an origin, that is the first message that this peer has had or
         // should have been sent.
-        let first_seen = origin.and_then(|origin| origin.seen.first()).unwrap_or(u64::MAX);
+        let first_seen = seen.first().unwrap_or(u64::MAX);
         let from =
             known.map_or(dropped_from.min(first_seen).max(1), |dropped| dropped.unreported_from);
 
@@ -232,14 +233,13 @@ impl MissedMessages {
         // counted those.
         let counted_from =
             known.and_then(|dropped| dropped.reported_from).unwrap_or(from).min(held_from);
-        let has_gap = match origin {
-            Some(origin) => {
-                lacks_any(origin, first_seen, counted_from) || lacks_any(origin, from, held_from)
-            }
-            // This peer has had no message of the origin, so it lacks all dropped ones. Such a gap
-            // is ignored if too many origins are recorded already, which bounds the memory.
-            None => from < held_from && self.origins.len() < MAX_UNKNOWN_ORIGINS,
-        };
+        let is_lacking =
+            lacks_any(seen, first_seen, counted_from) || lacks_any(seen, from, held_from);
+
+        // The gap of an origin without a message here is ignored if too many origins are recorded
+        // already, which bounds the memory.
+        let has_room = list.by_tag(&tag).is_some() || self.origins.len() < MAX_UNKNOWN_ORIGINS;
+        let has_gap = is_lacking && has_room;
         if has_gap {
             let dropped = self.origins.entry(tag).or_insert(Dropped::new(from, held_from));
             dropped.below = dropped.below.max(held_from);
@@ -293,8 +293,8 @@ impl MissedMessages {
         // one that it has had, or that by the notice was published while it was a member (`since`).
         // It is never below the end of the history.
         let first_noticed = self.since.and_then(|since| dropped.first_since(since));
-        let first_seen = origin.and_then(|origin| origin.seen.first());
-        let first = first_noticed.into_iter().chain(first_seen).min();
+        let seen = list.seen(&tag);
+        let first = first_noticed.into_iter().chain(seen.first()).min();
         let first = first.map(|first| first.max(dropped.last_of_history));
 
         let mut count = 0;
@@ -305,7 +305,7 @@ impl MissedMessages {
             // A later notice or message may reach further back than the first report began. The
             // numbers in between are counted once none of them can still arrive.
             (Some(first), Some(reported)) if first < reported && reported <= lowest_expected => {
-                count = count_lacking(origin, first, reported);
+                count = count_lacking(seen, first, reported);
                 dropped.reported_from = Some(first);
             }
             (Some(first), Some(reported)) => has_earlier_gaps = first < reported,
@@ -316,7 +316,7 @@ impl MissedMessages {
         // arrive.
         let from = dropped.unreported_from;
         let end = dropped.below.min(lowest_expected).max(from);
-        count += count_lacking(origin, from, end);
+        count += count_lacking(seen, from, end);
         dropped.unreported_from = end;
 
         if count > 0 {
@@ -363,20 +363,14 @@ impl MissedMessages {
     }
 }
 
-/// Whether this peer has never had some message of an origin with a number in `from..end`.
-fn lacks_any(origin: &OriginState, from: u64, end: u64) -> bool {
-    from < end && origin.seen.gaps(from, end - from).next().is_some()
+/// Whether this peer has never had some message with a number in `from..end`.
+fn lacks_any(seen: &RunSet, from: u64, end: u64) -> bool {
+    from < end && seen.gaps(from, end - from).next().is_some()
 }
 
-/// Counts the numbers in `from..end` that this peer has never had. Of an unknown origin it has had
-/// none.
-fn count_lacking(origin: Option<&OriginState>, from: u64, end: u64) -> u64 {
-    match origin {
-        Some(origin) => {
-            origin.seen.gaps(from, end - from).map(|(first, last)| last - first + 1).sum()
-        }
-        None => end - from,
-    }
+/// Counts the numbers in `from..end` that this peer has never had.
+fn count_lacking(seen: &RunSet, from: u64, end: u64) -> u64 {
+    seen.gaps(from, end - from).map(|(first, last)| last - first + 1).sum()
 }
 
 /// Reports missed messages to the log and the program.
