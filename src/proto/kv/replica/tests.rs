@@ -51,7 +51,10 @@ impl TestReplica {
         let Envelope::Base(Message::StoreSync(said)) = message else {
             panic!("no word of a replica: {message:?}")
         };
-        self.replica.on_message(turn, &mut self.flow, LINK, said.into(), &Self::paths()).is_ok()
+        let result =
+            self.replica.on_message(turn, &mut self.flow, LINK, said.into(), &Self::paths());
+        self.replica.hasten_part(turn, LINK);
+        result.is_ok()
     }
 
     /// The neighbour gets the replica's version vector and offers a snapshot.
