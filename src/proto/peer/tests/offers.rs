@@ -198,8 +198,8 @@ impl Stage {
             Envelope::Base(Message::Ping(number)) if to == conn => Some(number),
             _ => None,
         });
-        self.pass(delay);
         if let Some(number) = ping {
+            self.pass(delay);
             self.hear(conn, Message::Pong(number));
         }
     }
@@ -265,8 +265,9 @@ fn a_message_that_arrives_slowly_is_requested_again_only_if_the_own_link_has_no_
         assert!(stage.offer(slow) && !stage.offer(rival));
 
         let mut wants = 0;
-        for _ in 0..60 {
-            stage.trickle(slow, Duration::from_millis(100));
+        for _ in 0..600 {
+            stage.pass(Duration::from_millis(10));
+            stage.give(Input::Arriving { conn: slow, bytes: 1 });
             wants +=
                 stage.sent(|message| matches!(message, Message::Broadcast(Broadcast::Want(_))));
             stage.answer_ping(rival, delay);
@@ -283,7 +284,7 @@ fn long_fetches_defer_a_further_one_only_if_the_own_link_has_a_queue() {
         stage.answer_ping(rival, Duration::ZERO);
         assert!(stage.offer_number(one, 1) && stage.offer_number(other, 2));
 
-        stage.pass(Duration::from_millis(500));
+        stage.pass(Duration::from_millis(700));
         let ping = stage.now.micros();
         assert!(!stage.offer_number(rival, 3));
         stage.pass(delay);
