@@ -138,11 +138,12 @@ fn only_the_first_gap_of_a_peer_that_is_left_behind_slows_its_senders() {
         let undelivered = peer.order.undelivered(&peer.cx, &peer.gossip, &peer.flow);
         undelivered.values().map(|waiting| waiting.makes_progress).collect::<Vec<_>>()
     };
+    let Gossip { origin, life, .. } = stage.gossip(1);
     let receive = |stage: &mut Stage, number| {
-        stage.hear(conn, Message::Broadcast(Broadcast::Gossip(stage.gossip(number))));
+        let gossip = Gossip { life, ..stage.gossip(number) };
+        stage.hear(conn, Message::Broadcast(Broadcast::Gossip(gossip)));
     };
 
-    let Gossip { origin, life, .. } = stage.gossip(1);
     let evicted = signal::Evicted { origin, life, held_from: 200, groups: Vec::new() };
     stage.hear(conn, Signal::Evicted(evicted));
     for number in [1, 100, 101] {
