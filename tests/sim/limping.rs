@@ -356,6 +356,7 @@ fn rare_troubles_harm_no_healthy_member() {
         445, // Its messages take each turn, while the answers to its offers of writes wait before a thin downlink.
         410, // A newcomer begins to fetch its snapshot over a thin uplink, of which no member knows.
         2103, // A newcomer begins its snapshot at 2 Mbit/s, beside neighbours that have proved fast.
+        3122, // All neighbours of a newcomer limp, and one of them never reports that.
         1033, // Each neighbour pushes its queue of the same messages into a thin downlink.
     ];
     assert_unharmed(for_all(0..numbers.len() as u64, |place| {

@@ -166,12 +166,22 @@ fn may_limp(cx: &Context, peer: &Addr, dead_ends: usize) -> bool {
         return false;
     }
 
+    // A neighbour may limp without noticing it. So up to `--links` neighbours are suspected on
+    // indirect signs.
+    let may_suspect = dead_ends < cx.config.topology.links;
+
     // If data reaches this peer late, the neighbours' reports do not decide. If most members lag
     // too, the cause is the load or a member that holds data up, and a further link does not help.
     // If this peer lags alone, the cause is its own link or its neighbours, and a further link
-    // shows which. A neighbour may limp without noticing it, so up to `--links` are suspected.
+    // shows which.
     if !own.lag.is_zero() {
-        return dead_ends < cx.config.topology.links && cx.lags_alone();
+        return may_suspect && cx.lags_alone();
     }
-    cx.is_slow(peer)
+
+    // A starting peer measures no lag yet. So the report of any neighbour is its sign, unless most
+    // members lag.
+    let has_sign = cx.is_starting
+        && cx.neighbours.keys().any(|other| cx.is_slow(other))
+        && !cx.slow_members.do_most_lag(cx.now(), cx.members.size());
+    cx.is_slow(peer) || (may_suspect && has_sign)
 }
