@@ -66,7 +66,7 @@ pub(crate) struct Inflow {
     /// Time at which a part of a frame last arrived.
     arriving: Time,
     /// Bytes a second of the last transfer of any kind. None before the first one.
-    rate: Option<u64>,
+    pub rate: Option<u64>,
     /// Whether this peer has requested a stream.
     pub is_stream: bool,
     /// Time at which a whole message last arrived.

@@ -12,9 +12,9 @@ use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::earliest;
 use crate::proto::base::version_vector::VersionVector;
-use crate::proto::flow::OpenPaths;
 use crate::proto::flow::outflow::Traffic;
 use crate::proto::flow::scheduler::NextOffer;
+use crate::proto::flow::{OpenPaths, SILENCE};
 use crate::proto::gossip::anti_entropy::ReceivedDigest;
 use crate::proto::kv::message::ReplicaMessage;
 use crate::proto::machine::{Conn, Remote};
@@ -269,9 +269,7 @@ impl PeerMachine {
                 self.flow.uplink.end_offer(self.cx.now(), conn)
             }
             ReplicaMessage::Exchange(Exchange::Offer(_)) => {
-                // The writes of a distant neighbour may be left to the tree, which gossip knows.
-                self.replica.sources.supplier(conn).patience =
-                    self.gossip.links.patience(&self.flow, conn);
+                self.replica.sources.supplier(conn).patience = self.patience_with(link);
             }
             // The neighbour announces the writes on its disk: all of them, or those that are new.
             ReplicaMessage::Sync(StoreSync::Context { context, .. }) if context.is_sane() => {
@@ -293,6 +291,14 @@ impl PeerMachine {
             self.replica.hasten_part(&mut self.cx.turn(), conn);
         }
         Ok(())
+    }
+
+    /// How long the replica declines a neighbour's writes in favour of a better source.
+    fn patience_with(&self, Remote { conn, addr: peer }: Remote) -> Option<Duration> {
+        // A new replica that knows no rates yet could fetch a whole snapshot from a slow member.
+        let is_unmeasured = self.flow.downlink.link(conn)?.rate.is_none();
+        let is_avoided = self.cx.is_starting && self.cx.is_slow(&peer) && is_unmeasured;
+        self.gossip.links.patience(&self.flow, conn).or(is_avoided.then_some(SILENCE))
     }
 
     /// Ends a turn: counts the payloads that it has sent, and uses the room that is left on the

@@ -224,7 +224,7 @@ impl Replication {
             supplier.expected = Some(theirs.clone());
         }
 
-        // A distant neighbour outside the tree has a `patience`. Its offers are declined
+        // A poor source, such as a distant neighbour, has a `patience`. Its offers are declined
         // even without recent pushes, until none of the offered writes has arrived from elsewhere
         // for that long. `is_left_to_tree` records those writes in `awaited`.
         let is_left_to_tree = supplier.is_left_to_tree(now, &self.store, theirs);
