@@ -22,7 +22,7 @@ use rand::TryRng;
 use rand::rngs::SysRng;
 use tokio::net::{TcpListener, TcpSocket};
 
-pub use callers::backlog::Received;
+pub use callers::message_reader::Received;
 pub use callers::recent::{Follower, Missed, News};
 #[cfg(feature = "http")]
 pub(crate) use callers::recent::{Recent, SizedNews};

@@ -92,14 +92,16 @@ impl Event {
     }
 
     /// Adds a further event, whose JSON is written in place.
-    pub fn then_with(mut self, id: impl Display, write: impl FnOnce(&mut Text)) -> Self {
+    pub fn add_with(&mut self, id: impl Display, write: impl FnOnce(&mut Text)) {
         if !self.0.is_empty() {
             self.0.push("\n");
         }
-        self = self.id(id);
-        write(self.0.push("data: "));
+        write(self.0.push("id: ").display(id).push("\ndata: "));
         self.0.push("\n");
-        self
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// Adds a further event.

@@ -8,6 +8,9 @@
 //! not read their answers are disconnected. The last quarter is for work that has begun, so that
 //! this work can end and free its share. Beyond the budget that work waits too, but only for unsent
 //! answers: they are freed without its help.
+//!
+//! The messages that wait for subscribers are not charged, so that no client waits for them. They
+//! use what the charges leave, and give way as those grow (`node/callers/mailbox`).
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -94,6 +97,11 @@ impl Budget {
 
     pub fn used(&self) -> usize {
         self.used.load(Ordering::SeqCst)
+    }
+
+    /// Bytes that are not charged. The mailbox of a peer takes its share from these.
+    pub fn left(&self) -> usize {
+        self.most.saturating_sub(self.used())
     }
 
     fn short_from(&self) -> usize {

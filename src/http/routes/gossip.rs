@@ -10,32 +10,31 @@ use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::middleware::from_fn;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::event_stream::{last_id_of, missed_event_of};
 use super::routing::{get, post};
-use crate::http::answer::sse::{Event, Form, KEEP_ALIVE};
+use crate::http::answer::sse::{Event, EventSender, Form, KEEP_ALIVE};
 use crate::http::answer::text::Text;
 use crate::http::answer::{
     ApiError, Served, TOPIC, TOPIC_PREFIX, bad, flag_of, json_of, ordered_as_asked, out_of_memory,
     pairs_of, parameters_of, reserve,
 };
-use crate::http::guards::budget::{BUDGET, Charge};
+use crate::http::guards::budget::{BUDGET, Charge, MAX_CLIENT_BYTES};
 use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::request_body::{as_documented, body_of};
 use crate::http::store::dump::{in_pieces, joined, plain};
 use crate::json;
-use crate::node::callers::message_feed::{Batch, Cursor, MessageFeed, Start};
+use crate::node::callers::mailbox::{Portion, SELECTOR_BYTES};
+use crate::node::callers::message_feed::{Cursor, FedMessage, MessageFeed, Start};
 use crate::node::{Accepted, PeerHandle, Stopped};
+use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::MAX_PAYLOAD;
-use crate::proto::gossip::list::HeldMessage;
 use crate::proto::machine::commands::{PublishError, TopicError};
 use crate::proto::machine::delivery::Incomplete;
 use crate::proto::message::id::MessageId;
-use crate::proto::message::topic::{MAX_TOPIC, TopicFilter, with_topic};
-use crate::proto::peer::PeerMachine;
+use crate::proto::message::topic::{MAX_TOPIC, TopicFilter, split_topic, with_topic};
 use crate::views::{self, MarkedMessage, MessageView};
 
 /// Maximum number of payloads in one request.
@@ -44,14 +43,15 @@ const MAX_PAYLOADS: usize = 10_000;
 const PAYLOAD_BYTES: usize = 256;
 /// Time for which a list waits for room for its next payload.
 const ROOM_WAIT: Duration = Duration::from_secs(5);
-/// Maximum number of topics and prefixes in one request. A stream checks each of them whenever it
-/// wakes.
+/// Maximum number of topics and prefixes in one request. Each has a queue in the mailbox.
 const MAX_FILTERS: usize = 256;
-/// Bytes that a stream keeps for each topic or prefix, beside its text.
-const FILTER_BYTES: usize = 256;
-
-/// The streams that may read messages at a time. Their text is charged only once it is made.
-static READING: Semaphore = Semaphore::const_new(32);
+/// The messages of one write to a stream. The text of short ones takes about 64 KiB.
+const LONG_WRITE: Portion = Portion { messages: 128, bytes: 56 << 10 };
+/// The messages of one write while clients hold much memory. A client that does not read keeps a
+/// few writes, and a thousand such clients must not make the budget short.
+const SHORT_WRITE: Portion = Portion { messages: 16, bytes: 6 << 10 };
+/// Bytes of the clients' budget from which the writes are short.
+const SHORT_WRITES_FROM: usize = MAX_CLIENT_BYTES / 8;
 
 pub fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
     let messages = move |peer, uri, headers| messages(peer, long_requests, uri, headers);
@@ -102,7 +102,7 @@ async fn messages(
         0 => None,
         bytes => Some(reserve(bytes).await?),
     };
-    let feed = MessageFeed::open(peer, start, topics.filter).await?;
+    let feed = MessageFeed::open(&peer, start, topics.filter.as_deref(), || BUDGET.left()).await?;
     watch(&long_requests, Form::of(&headers), feed, has_clock, charge)
 }
 
@@ -130,9 +130,8 @@ async fn list(peer: &PeerHandle, filter: Option<Arc<TopicFilter>>, most: usize) 
     }
     let charge = BUDGET.try_charge(copied).ok_or_else(out_of_memory)?;
 
-    let newest = joined(newest.into_iter(), |text, MarkedMessage { message, incomplete }| {
-        write_message(text, message, *incomplete, None);
-    });
+    let newest =
+        joined(newest.into_iter(), |text, marked| ShownMessage::in_list(marked).write(text));
     let parts = plain("{\"messages\":[").chain(newest).chain(plain("]}\n"));
     Ok(in_pieces("application/json", parts, charge))
 }
@@ -167,7 +166,7 @@ impl Topics {
         }
 
         // A stream is charged for the memory of each topic or prefix after the first.
-        let extra_bytes = all.skip(1).map(|text| FILTER_BYTES + text.len()).sum();
+        let extra_bytes = all.skip(1).map(|text| SELECTOR_BYTES + text.len()).sum();
         let filter = (count > 0).then(|| Arc::new(TopicFilter::new(&names, &prefixes)));
         Ok(Self { filter, extra_bytes })
     }
@@ -176,37 +175,6 @@ impl Topics {
 /// The values of a query parameter that may be repeated.
 fn values_of<'a>(pairs: &'a [(String, String)], wanted: &str) -> Vec<&'a str> {
     pairs.iter().filter(|(name, _)| name == wanted).map(|(_, value)| value.as_str()).collect()
-}
-
-/// What a stream copies out of the peer for one message.
-struct StreamedMessage {
-    view: MessageView,
-    /// The time of its publication by the origin's clock.
-    by_origin: Time,
-    /// The same time by this peer's clock.
-    by_age: Time,
-    incomplete: Option<Incomplete>,
-}
-
-impl StreamedMessage {
-    fn copy(
-        machine: &PeerMachine,
-        message: HeldMessage<'_>,
-        incomplete: Option<Incomplete>,
-    ) -> Self {
-        Self {
-            view: MessageView::of(machine, message),
-            by_origin: message.published(),
-            by_age: message.published_by_age(),
-            incomplete,
-        }
-    }
-
-    fn write(&self, text: &mut Text, has_clock: bool) {
-        let published =
-            Published { by_origin: self.by_origin, by_age: has_clock.then_some(self.by_age) };
-        write_message(text, &self.view, self.incomplete, Some(published));
-    }
 }
 
 /// Answers with a stream that has an event for each message of the `feed`, until the client or the
@@ -225,60 +193,65 @@ fn watch(
 ) -> Served {
     long_requests.stream(form, move |client| async move {
         let _charge = charge;
-        let position = |cursor: &Cursor| client.position(cursor);
+
         // With this id a client can resume even if it disconnects before the first message.
-        client.send_all(feed.cursor().map(position)).await?;
+        client.send_all(feed.cursor().map(|cursor| client.position(cursor))).await?;
 
         loop {
-            match timeout(KEEP_ALIVE, feed.wait()).await {
-                Ok(Ok(())) => {}
-                Ok(Err(Stopped)) => break,
-                // No wanted message has come. The client's position still moves past the messages
-                // of other topics, or the peer would drop them and report them as missed at a
-                // resume.
-                Err(_) => {
-                    if feed.skip() {
-                        client.send_all(feed.cursor().map(position)).await?;
-                    }
-                    continue;
-                }
-            }
-
-            // Messages are read only when the client's queue and the budget of memory have room. A
-            // batch counts against the budget only once it is text. So `READING` limits the streams
-            // that hold an uncounted batch.
+            // Messages stay in the mailbox until the client's queue and the budget have room.
             let room = client.room().await?;
-            let _turn = READING.acquire().await;
-            BUDGET.wait_for_room().await;
-            let before = feed.cursor().cloned();
-            let Ok(Batch { missed, messages }) = feed.take(StreamedMessage::copy).await else {
-                break;
-            };
+            room.send(next_events(&mut feed, &client, has_clock));
 
-            // Messages that the peer has dropped unread are reported first. If the cursor has moved
-            // without a message, the client gets the new position.
-            let mut events = missed_event_of(missed).unwrap_or_default();
-            if messages.is_empty()
-                && let Some(cursor) = feed.cursor()
-                && Some(cursor) != before.as_ref()
-            {
-                events = events.then(position(cursor));
+            // A stream that gets no message still sends its position from time to time. A client
+            // that stays away for long then has to go back less far.
+            if timeout(KEEP_ALIVE, feed.wait()).await == Ok(Err(Stopped)) {
+                return Ok(());
             }
-
-            for (cursor, message) in messages {
-                events = events.then_with(cursor, |text| message.write(text, has_clock));
-            }
-            if has_clock && let Some(opened) = feed.take_synced() {
-                let data = json!({ "clock": opened.micros() });
-                events = events.then(Event::default().event("synced").data(&data));
-            }
-            room.send(events);
         }
-        Ok(())
     })
 }
 
-/// The times of a message's publication, which only a stream shows.
+/// Takes the next gap or the next messages of a feed, and makes their events. There may be none.
+fn next_events(feed: &mut MessageFeed, client: &EventSender, has_clock: bool) -> Event {
+    let before = feed.cursor().cloned();
+    let mut events = Event::default();
+    let portion = if BUDGET.used() < SHORT_WRITES_FROM { LONG_WRITE } else { SHORT_WRITE };
+    let missed = feed.take(portion, &mut |fed| {
+        events.add_with(fed.cursor, |text| ShownMessage::in_stream(&fed, has_clock).write(text));
+    });
+
+    // If the cursor has moved without a message, the client gets the new position. That comes after
+    // the report of a gap.
+    if events.is_empty() {
+        events = missed_event_of(missed).unwrap_or_default();
+        if let Some(cursor) = feed.cursor()
+            && Some(cursor) != before.as_ref()
+        {
+            events = events.then(client.position(cursor));
+        }
+    }
+
+    if has_clock && let Some(opened) = feed.take_synced() {
+        let data = json!({ "clock": opened.micros() });
+        events = events.then(Event::default().event("synced").data(&data));
+    }
+    events
+}
+
+/// The fields of a message in a list or a stream.
+struct ShownMessage<'a> {
+    id: MessageId,
+    topic: Option<&'a str>,
+    payload: &'a [u8],
+    origin: Addr,
+    received: Time,
+    /// Set if it was delivered although earlier writes or messages of its publisher may be missing.
+    incomplete: Option<Incomplete>,
+    /// Set only in a stream.
+    published: Option<Published>,
+}
+
+/// The times of a message's publication.
 #[derive(Clone, Copy)]
 struct Published {
     by_origin: Time,
@@ -286,52 +259,71 @@ struct Published {
     by_age: Option<Time>,
 }
 
-/// Appends a gossip message as JSON, with its fields in alphabetical order. `incomplete` is set if
-/// the message was delivered although earlier writes or messages of its publisher may be missing.
-///
-/// `published` is set only for a stream. It has the time of publication by the publisher's clock,
-/// and on request by this peer's: the arrival minus the message's age (`by_age`). In a stream a
-/// payload that is no UTF-8 is also given in Base64, because the field `message` replaces the
-/// invalid bytes.
-fn write_message(
-    text: &mut Text,
-    message: &MessageView,
-    incomplete: Option<Incomplete>,
-    published: Option<Published>,
-) {
-    let payload = str::from_utf8(&message.payload);
-    text.push("{");
-    if published.is_some() && payload.is_err() {
-        text.name("base64").json(&BASE64_STANDARD.encode(&message.payload));
-    }
-    if let Some(time) = published.and_then(|published| published.by_age) {
-        text.name("clock").json(&time.micros());
-    }
-    text.name("id").push("\"").display(message.id).push("\"");
-    if incomplete.is_some() {
-        text.name("incomplete").push("true");
+impl<'a> ShownMessage<'a> {
+    fn in_list(MarkedMessage { message, incomplete }: &'a MarkedMessage) -> Self {
+        Self {
+            id: message.id,
+            topic: message.topic.as_deref(),
+            payload: &message.payload,
+            origin: message.origin,
+            received: message.received,
+            incomplete: *incomplete,
+            published: None,
+        }
     }
 
-    let payload = payload.map_or_else(|_| String::from_utf8_lossy(&message.payload), Into::into);
-    text.name("message").json(&*payload).name("origin").json(&message.origin);
-    if let Some(published) = published {
-        text.name("published").json(&json::rfc3339(published.by_origin.micros()));
+    fn in_stream(&FedMessage { message, received, .. }: &FedMessage<'a>, has_clock: bool) -> Self {
+        let whole = message.whole_payload();
+        let (topic, payload) = split_topic(whole).unzip();
+        let by_age = has_clock.then(|| message.published_by_age());
+        Self {
+            id: message.id,
+            topic,
+            payload: payload.unwrap_or(whole),
+            origin: message.origin(),
+            received,
+            incomplete: message.mark(),
+            published: Some(Published { by_origin: message.published(), by_age }),
+        }
     }
 
-    // "turn" means that an earlier message is missing, or that a later one was delivered first.
-    // "old" means the same for a message that was published before this peer's start.
-    if let Some(reason) = incomplete {
-        text.name("reason").json(match reason {
-            Incomplete::Writes => "writes",
-            Incomplete::OutOfTurn => "turn",
-            Incomplete::Old => "old",
-        });
+    /// Appends it as JSON, with its fields in alphabetical order. In a stream a payload that is no
+    /// UTF-8 is also given in Base64, because the field `message` replaces the invalid bytes.
+    fn write(&self, text: &mut Text) {
+        let payload = str::from_utf8(self.payload);
+        text.push("{");
+        if self.published.is_some() && payload.is_err() {
+            text.name("base64").json(&BASE64_STANDARD.encode(self.payload));
+        }
+        if let Some(time) = self.published.and_then(|published| published.by_age) {
+            text.name("clock").json(&time.micros());
+        }
+        text.name("id").push("\"").display(self.id).push("\"");
+        if self.incomplete.is_some() {
+            text.name("incomplete").push("true");
+        }
+
+        let payload = payload.map_or_else(|_| String::from_utf8_lossy(self.payload), Into::into);
+        text.name("message").json(&*payload).name("origin").json(&self.origin);
+        if let Some(published) = self.published {
+            text.name("published").json(&json::rfc3339(published.by_origin.micros()));
+        }
+
+        // "turn" means that an earlier message is missing, or that a later one was delivered first.
+        // "old" means the same for a message that was published before this peer's start.
+        if let Some(reason) = self.incomplete {
+            text.name("reason").json(match reason {
+                Incomplete::Writes => "writes",
+                Incomplete::OutOfTurn => "turn",
+                Incomplete::Old => "old",
+            });
+        }
+        text.name("received").json(&json::rfc3339(self.received.micros()));
+        if let Some(topic) = self.topic {
+            text.name("topic").json(topic);
+        }
+        text.push("}");
     }
-    text.name("received").json(&json::rfc3339(message.received.micros()));
-    if let Some(topic) = &message.topic {
-        text.name("topic").json(topic);
-    }
-    text.push("}");
 }
 
 /// Answers `POST /gossip`: publishes the text in the field `payload`, or each text of the list
@@ -439,9 +431,10 @@ mod tests {
             origin: ([127, 0, 0, 1], 6000).into(),
             received: Time::from_micros(2),
         };
-        let written = |mark, published| {
+        let written = |incomplete, published| {
+            let marked = MarkedMessage { message: message.clone(), incomplete };
             let mut text = Text::default();
-            write_message(&mut text, &message, mark, published);
+            ShownMessage { published, ..ShownMessage::in_list(&marked) }.write(&mut text);
             String::from_utf8(text.finish().flatten().collect()).unwrap()
         };
         let mut value = json::message(&message);

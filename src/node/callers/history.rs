@@ -9,7 +9,7 @@ use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::{AGE_ERROR, MAX_AGE};
 use crate::proto::machine::delivery::{Audience, Delivered, Delivery};
-use crate::proto::message::topic::topic_of;
+use crate::proto::message::topic::split_topic;
 use crate::proto::peer::PeerMachine;
 
 type Topic = Option<Arc<str>>;
@@ -64,18 +64,16 @@ impl History {
                 continue;
             }
 
-            // A subscriber gets the payload without the topic in front of it. `incomplete` is set
-            // if earlier writes or messages of the publisher may have been missing at the delivery.
-            let mut gossip = message.outgoing(now);
-            let whole = message.payload();
-            let (message_topic, payload) = topic_of(&whole).unzip();
+            // `incomplete` is set if earlier writes or messages of the publisher may have been
+            // missing at the delivery.
+            let gossip = message.outgoing(now);
+            let message_topic = split_topic(&gossip.payload).map(|(topic, _)| topic);
             if message_topic == topic.as_deref() {
                 publishers.insert(origin.tag);
-                gossip.payload = payload.unwrap_or(gossip.payload);
-                let message = Delivery { id: *message.id, gossip, from: Some(origin.addr) };
                 earlier.push(Delivered {
-                    message,
+                    message: Delivery { id: *message.id, gossip, from: Some(origin.addr) },
                     at: now,
+                    arrived: message.received(),
                     mark: incomplete,
                     audience: Audience::All,
                 });

@@ -1,32 +1,28 @@
-//! Reads the messages of a peer in the order of their delivery, for a client that can resume.
+//! Reads the mailbox for an HTTP stream, whose client can resume.
 //!
-//! The messages stay in the peer's own list, so a reader that falls behind costs no memory. It
-//! misses those that the list has dropped meanwhile.
+//! The id of each event is a [`Cursor`]. Within one run of the peer, its position shows exactly
+//! where the client goes on. After a restart, or at another peer, its times of publication show
+//! which messages the client has had.
 
 use std::fmt;
-use std::ops::Range;
+use std::future::poll_fn;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use super::mailbox::{
+    Clocks, KeptMessage, Listed, Mail, Portion, Positioned, Reading, Resumed, Resumption, Selector,
+    Subscriber, SubscriberId,
+};
 use super::read_marks::{ReadMarks, WasRead, hex};
 use super::recent::Missed;
-use super::wakers::Wakeup;
+use super::waiters::PeerWaiters;
 use crate::node::library::handle::Stopped;
 use crate::node::library::peer::PeerHandle;
 use crate::proto::base::time::Time;
-use crate::proto::gossip::list::HeldMessage;
 use crate::proto::gossip::{AGE_ERROR, MAX_AGE};
-use crate::proto::machine::delivery::{Audience, Incomplete};
+use crate::proto::machine::delivery::{Audience, Delivered, Delivery};
 use crate::proto::message::topic::TopicFilter;
 use crate::proto::peer::PeerMachine;
-
-/// Maximum number of positions that are read at once. The peer handles no input meanwhile.
-const MAX_BATCH_POSITIONS: u64 = 4_096;
-/// Maximum bytes that are read at once, except for a single larger message.
-const MAX_BATCH_BYTES: usize = 64 << 10;
-
-/// Approximate bytes that a message takes in a batch beyond its payload, mostly for its cursor.
-const EVENT_BYTES: usize = 512;
 
 /// How far a reader has come. As text it is the id of an event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,6 +41,8 @@ pub struct Cursor {
     read_before: ReadMarks,
     /// Number of messages that had not reached the peer, as last reported to the reader.
     unfetched: u64,
+    /// The reader's subscriber in the mailbox of this run. 0 if it is unknown.
+    subscriber: SubscriberId,
 }
 
 impl Cursor {
@@ -57,10 +55,11 @@ impl Cursor {
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { run, position, read, read_before, unfetched, .. } = self;
+        let Self { run, position, read, read_before, unfetched, subscriber, .. } = self;
         let began = self.began.micros();
         let reached = self.reached.micros();
-        write!(f, "{run:x}-{position:x}-{began:x}-{reached:x}-{read}-{read_before}-{unfetched:x}")
+        write!(f, "{run:x}-{position:x}-{began:x}-{reached:x}-{read}-{read_before}")?;
+        write!(f, "-{unfetched:x}-{subscriber:x}")
     }
 }
 
@@ -68,7 +67,7 @@ impl FromStr for Cursor {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
-        // The ids of earlier releases have only the first five parts.
+        // The ids of earlier releases have only the first five or seven parts.
         let mut parts = text.split('-');
         let mut next = |default| parts.next().unwrap_or(default);
         Ok(Self {
@@ -79,6 +78,7 @@ impl FromStr for Cursor {
             read: next("").parse()?,
             read_before: next("0").parse()?,
             unfetched: hex(next("0"))?,
+            subscriber: hex(next("0"))?,
         })
     }
 }
@@ -94,152 +94,104 @@ pub enum Start {
     After(Option<Cursor>),
 }
 
-/// Messages that a reader gets at once, each with the cursor behind it.
-pub struct Batch<T> {
-    pub missed: Missed,
-    pub messages: Vec<(Cursor, T)>,
-}
-
-/// The state of one reader.
-#[derive(Clone)]
-struct Reader {
+/// The first cursor of a feed.
+struct Beginning {
     cursor: Cursor,
-    filter: Option<Arc<TopicFilter>>,
-    /// The first position whose loss is reported to the client. Earlier gaps are older than the
-    /// reader.
-    counts_losses_from: u64,
-    /// Whether it could not resume at its position, and the client has not been notified yet.
-    is_lost: bool,
-    /// Whether the list has to be read, whatever has arrived.
-    is_behind: bool,
+    continuity: Continuity,
 }
 
-impl Reader {
-    /// Makes the reader for a client's stream of messages, at the position in the peer's numbered
-    /// deliveries that `start` asks for. A client that resumes passes its last cursor. If that
-    /// position cannot be used, the reader `is_lost`, and the client is notified that it may have
-    /// missed messages.
-    fn new(
-        machine: &PeerMachine,
-        now: Time,
-        start: Start,
-        filter: Option<Arc<TopicFilter>>,
-    ) -> Self {
+/// How a feed follows on what its client has had.
+#[derive(Clone, Copy)]
+enum Continuity {
+    /// The client is new, so it can have missed nothing.
+    New,
+    /// It goes on at its position, so each later delivery that is gone is a loss.
+    Exact,
+    /// Its position cannot be used, so it may have missed any number of messages.
+    Lost,
+}
+
+impl Beginning {
+    /// Finds the place in the peer's numbered deliveries that `start` asks for.
+    fn of(machine: &PeerMachine, now: Time, start: Start) -> Self {
         let run = machine.started().micros();
-        let Range { start: first, end: next } = machine.rumors().deliveries().numbers();
+        let end = machine.rumors().deliveries().numbers().end;
 
         // A reader skips the messages that were published before `began`. `reached` is the time at
-        // which it came to this run of the peer. In `oldest` both are zero, so nothing is skipped.
-        let oldest = Cursor {
-            run,
-            position: first,
-            unfetched: machine.rumors().missed(),
-            ..Cursor::default()
-        };
-        let fresh = Cursor { position: next, began: now, reached: now, ..oldest.clone() };
+        // which it came to this run of the peer. In `blank` both are zero, so nothing is skipped.
+        let blank = Cursor { run, unfetched: machine.rumors().missed(), ..Cursor::default() };
+        let fresh = Cursor { position: end, began: now, reached: now, ..blank.clone() };
 
-        let mut counts_losses_from = next;
-        let mut is_lost = false;
-        let cursor = match start {
-            Start::Now => fresh,
-            Start::Oldest => oldest,
-            // The cursor is from this run of the peer, so each later delivery that was dropped is a
-            // loss.
-            Start::After(Some(last)) if last.run == run && last.position <= next => {
-                counts_losses_from = last.position;
-                last
+        match start {
+            Start::Now => Self { cursor: fresh, continuity: Continuity::New },
+            Start::Oldest => {
+                let position = first_listed_since(machine, blank.began);
+                Self { cursor: Cursor { position, ..blank }, continuity: Continuity::New }
+            }
+            Start::After(Some(last)) if last.run == run && last.position <= end => {
+                Self { cursor: last, continuity: Continuity::Exact }
             }
             // Positions begin anew in each run, so the reader starts at the oldest delivery. `read`
             // has the last publication time that the client has got from each publisher, and goes
             // on changing. Its copy `read_before` stays fixed, and identifies the repeats to skip.
             // `began` is by the clock of another run, so it may be in the future.
             Start::After(Some(Cursor { began, read, .. })) => {
-                is_lost = true;
+                let began = began.min(now);
+                let position = first_listed_since(machine, began);
                 let read_before = read.clone();
-                Cursor { began: began.min(now), reached: now, read, read_before, ..oldest }
+                let cursor = Cursor { position, began, reached: now, read, read_before, ..blank };
+                Self { cursor, continuity: Continuity::Lost }
             }
             // The client's cursor cannot be read.
-            Start::After(None) => {
-                is_lost = true;
-                fresh
-            }
-        };
-
-        // With `is_behind`, the first read does not wait for a new delivery.
-        Self { cursor, filter, counts_losses_from, is_lost, is_behind: true }
-    }
-
-    /// Whether the reader wants this message. Its age alone does not show that it is new, because a
-    /// copy may have waited on a link.
-    fn wants(&self, message: &HeldMessage<'_>) -> bool {
-        let Cursor { began, reached, read_before, .. } = &self.cursor;
-        let is_new = match read_before.was_read(&message.origin.tag, message.published()) {
-            WasRead::No => message.published_by_age() >= *began,
-            WasRead::Yes => false,
-            WasRead::Unknown => message.published_by_age() >= *reached,
-        };
-        is_new && self.filter.as_ref().is_none_or(|filter| filter.matches(&message.payload()))
-    }
-
-    /// Reads the next batch for a client from the peer's list of messages, and moves the cursor
-    /// past it. The batch also counts the messages that this client will never get. It is short,
-    /// because the peer handles no input meanwhile.
-    fn read<T>(&mut self, machine: &PeerMachine, copy: Copier<T>) -> Batch<T> {
-        let list = machine.rumors().list();
-        let deliveries = machine.rumors().deliveries();
-        let Range { start, end } = deliveries.numbers();
-
-        // The reader has missed the deliveries that were dropped before it came to them, and the
-        // messages that the peer has failed to fetch since the last batch.
-        let first = self.cursor.position.max(start);
-        let dropped = first.saturating_sub(self.cursor.position.max(self.counts_losses_from));
-        let unfetched = machine.rumors().missed();
-        let mut missed = dropped + unfetched.saturating_sub(self.cursor.unfetched);
-        self.cursor.unfetched = unfetched;
-        self.cursor.position = first;
-
-        let mut messages = Vec::new();
-        let mut bytes = 0;
-        for position in first..end.min(first + MAX_BATCH_POSITIONS) {
-            self.cursor.position = position + 1;
-            // A new message may have to wait for older ones of its publisher. It is then delivered
-            // twice: at once for the readers that began too late to want those, and in its turn for
-            // the others.
-            if !deliveries.is_for(position, self.cursor.began) {
-                continue;
-            }
-            let Some((message, incomplete)) = deliveries.get(list, position) else {
-                // The list has dropped the message. That is no loss if it is older than the reader.
-                missed += u64::from(position >= self.counts_losses_from);
-                continue;
-            };
-
-            // `read_before` recognises the messages that the client has had before a restart of the
-            // peer. It had them all by the time it `reached` this run. Once they are too old to
-            // arrive again, `read_before` is cleared. That shortens the cursor, which is sent with
-            // each message.
-            if message.received().since(self.cursor.reached) > MAX_AGE + AGE_ERROR {
-                self.cursor.read_before = ReadMarks::default();
-            }
-
-            if self.wants(&message) {
-                self.cursor.read.add(&message.origin.tag, message.published());
-                messages.push((self.cursor.clone(), copy(machine, message, incomplete)));
-                bytes += EVENT_BYTES + message.bytes();
-            }
-            if bytes >= MAX_BATCH_BYTES {
-                break;
-            }
+            Start::After(None) => Self { cursor: fresh, continuity: Continuity::Lost },
         }
-
-        self.is_behind = self.cursor.position < end;
-        let missed = if missed == 0 { Missed::Nothing } else { Missed::Some(missed) };
-        Batch { missed, messages }
     }
 }
 
-/// Copies the parts of a message that a client gets, and whether its delivery was incomplete.
-type Copier<T> = fn(&PeerMachine, HeldMessage<'_>, Option<Incomplete>) -> T;
+/// The position of the first delivery whose message the message list has, and which was published
+/// at this time or later. That of the next delivery if there is none.
+fn first_listed_since(machine: &PeerMachine, time: Time) -> u64 {
+    let list = machine.rumors().list();
+    let deliveries = machine.rumors().deliveries();
+    let is_listed_since = |position: &u64| {
+        let listed = deliveries.get(list, *position);
+        listed.is_some_and(|(message, _)| message.published_by_age() >= time)
+    };
+    deliveries.numbers().find(is_listed_since).unwrap_or(deliveries.numbers().end)
+}
+
+/// The delivery at a position, if the message list still has its message.
+fn listed_delivery(machine: &PeerMachine, position: u64) -> Option<Delivered> {
+    let deliveries = machine.rumors().deliveries();
+    let (message, mark) = deliveries.get(machine.rumors().list(), position)?;
+    let arrived = message.received();
+
+    // The list does not keep the neighbour that has passed a message on, and no stream shows that.
+    let message = Delivery { id: *message.id, gossip: message.outgoing(arrived), from: None };
+    Some(Delivered { message, at: arrived, arrived, mark, audience: deliveries.audience(position) })
+}
+
+/// Counts the deliveries from a cursor up to the position `end` whose messages the message list no
+/// longer has. Their topics are unknown.
+fn count_unlisted(machine: &PeerMachine, cursor: &Cursor, end: u64) -> u64 {
+    let list = machine.rumors().list();
+    let deliveries = machine.rumors().deliveries();
+
+    let first_remembered = deliveries.numbers().start.max(cursor.position);
+    let forgotten = first_remembered.min(end).saturating_sub(cursor.position);
+    let dropped = (first_remembered..end).filter(|position| {
+        deliveries.audience(*position).has(cursor.began)
+            && deliveries.get(list, *position).is_none()
+    });
+    forgotten + dropped.count() as u64
+}
+
+/// A gap before the first message of a feed.
+struct FirstGap {
+    missed: Missed,
+    /// The `unfetched` of the cursor once the gap is reported.
+    unfetched: u64,
+}
 
 /// The moment at which a feed was opened.
 struct Opening {
@@ -248,12 +200,22 @@ struct Opening {
     end: u64,
 }
 
+/// A message of a feed.
+pub struct FedMessage<'a> {
+    pub message: &'a KeptMessage,
+    /// The time of its arrival by the wall clock.
+    pub received: Time,
+    /// The cursor behind it.
+    pub cursor: &'a Cursor,
+}
+
 /// The messages of a peer for one client.
 pub struct MessageFeed {
-    peer: PeerHandle,
-    reader: Reader,
-    wakeup: Wakeup,
-    /// Set until the reader has come as far as the list went at the opening.
+    subscriber: Subscriber,
+    cursor: Cursor,
+    /// Set until that gap is taken.
+    first_gap: Option<FirstGap>,
+    /// Set until the reader has come as far as the deliveries went at the opening.
     opening: Option<Opening>,
     /// Set if it wants only new messages. The host counts it meanwhile.
     _entry: Option<Arc<()>>,
@@ -261,39 +223,68 @@ pub struct MessageFeed {
 
 impl MessageFeed {
     /// Opens a client's stream of the messages that match the filter, or of all, from `start` on.
+    /// `room` returns the bytes that the HTTP clients leave of their budget.
     pub async fn open(
-        peer: PeerHandle,
+        peer: &PeerHandle,
         start: Start,
-        filter: Option<Arc<TopicFilter>>,
+        filter: Option<&TopicFilter>,
+        room: fn() -> usize,
     ) -> Result<Self, Stopped> {
+        let selectors = filter.map_or_else(|| vec![Selector::All], Selector::all_of);
+
         // This runs between two inputs of the machine. So no message is delivered after the reader
-        // has taken its position, but before it is registered to be woken.
-        let opened = peer.with_machine(move |machine, waiting, now| {
-            let streams = &mut waiting.message_streams;
-            let wakeup = match &filter {
-                Some(filter) => streams.add_filtered_stream(filter, waiting.deliveries),
-                None => streams.add_stream(Arc::default(), waiting.deliveries),
-            };
-            let opening = Opening { time: now, end: machine.rumors().deliveries().numbers().end };
-            let reader = Reader::new(machine, now, start, filter);
-
-            // A new message normally waits until the older ones of its publisher are fetched. A
-            // reader that does not want those older ones is registered, so that the machine
-            // delivers new messages to it without that wait.
-            let began = reader.cursor.began;
-            let entry =
-                (began != Audience::WITH_HISTORY).then(|| waiting.add_new_subscriber(began));
-            (reader, wakeup, opening, entry)
-        });
-
-        let (reader, wakeup, opening, _entry) = opened.await?;
-        Ok(Self { peer, reader, wakeup, opening: Some(opening), _entry })
+        // has taken its position, but before the mailbox keeps messages for it.
+        peer.with_machine(move |machine, waiting, now| {
+            let beginning = Beginning::of(machine, now, start);
+            let Cursor { position: from, subscriber: earlier, .. } = beginning.cursor;
+            let resumption = Resumption { selectors, from, earlier, room };
+            Self::new(machine, waiting, now, beginning, resumption)
+        })
+        .await
     }
 
-    /// The cursor behind the last batch. None until a batch has reported that the reader has lost
-    /// its position.
+    fn new(
+        machine: &PeerMachine,
+        waiting: &mut PeerWaiters,
+        now: Time,
+        Beginning { mut cursor, continuity }: Beginning,
+        resumption: Resumption,
+    ) -> Self {
+        let positions = machine.rumors().deliveries().numbers();
+        let opening = Some(Opening { time: now, end: positions.end });
+        let listed = Listed { positions, get: &|position| listed_delivery(machine, position) };
+        let clocks = Clocks { now, wall: machine.by_wall(now) };
+        let Resumed { subscriber, id, kept_from } =
+            waiting.mailbox.resume(clocks, resumption, &listed);
+        cursor.subscriber = id;
+
+        // A client that resumes has missed the deliveries that neither the mailbox nor the list has
+        // kept, and the messages that the peer has failed to fetch meanwhile.
+        let unfetched = machine.rumors().missed();
+        let missed = match continuity {
+            Continuity::New => Missed::Nothing,
+            Continuity::Lost => Missed::Unknown,
+            Continuity::Exact => {
+                let unlisted = count_unlisted(machine, &cursor, kept_from);
+                let count = unlisted + unfetched.saturating_sub(cursor.unfetched);
+                if count == 0 { Missed::Nothing } else { Missed::Some(count) }
+            }
+        };
+        let first_gap = (missed != Missed::Nothing).then_some(FirstGap { missed, unfetched });
+
+        // A new message normally waits until the older ones of its publisher are fetched. A reader
+        // that does not want those older ones is registered, so that the machine delivers new
+        // messages to it without that wait.
+        let began = cursor.began;
+        let _entry = (began != Audience::WITH_HISTORY).then(|| waiting.add_new_subscriber(began));
+
+        Self { subscriber, cursor, first_gap, opening, _entry }
+    }
+
+    /// The cursor behind all that was taken. None until a gap before the first message is taken,
+    /// because a client that resumed with this cursor would not be notified of that gap.
     pub fn cursor(&self) -> Option<&Cursor> {
-        (!self.reader.is_lost).then_some(&self.reader.cursor)
+        self.first_gap.is_none().then_some(&self.cursor)
     }
 
     /// Returns the time of the opening, once: when all that was delivered before it has been taken.
@@ -302,42 +293,69 @@ impl MessageFeed {
         self.opening.take_if(|opening| opening.end <= position).map(|opening| opening.time)
     }
 
-    /// Waits until there may be something to [take](Self::take). Cancel safe.
+    /// Waits until there is something to [take](Self::take). Cancel safe.
     pub async fn wait(&mut self) -> Result<(), Stopped> {
-        if self.has_to_read() || self.wakeup.wait().await { Ok(()) } else { Err(Stopped) }
+        let has_mail = poll_fn(|cx| self.subscriber.poll_mail(cx));
+        if self.first_gap.is_some() || has_mail.await { Ok(()) } else { Err(Stopped) }
     }
 
-    /// Whether there is something to take even without a new delivery.
-    fn has_to_read(&self) -> bool {
-        self.reader.is_lost || self.reader.is_behind
-    }
-
-    /// Moves past the messages of other topics, if no wanted one is among them. Returns whether
-    /// there were any.
-    pub fn skip(&mut self) -> bool {
-        if self.has_to_read() {
-            return false;
+    /// Takes the next gap, or else passes the next messages to `show`. Even without any, the cursor
+    /// moves past the messages of other topics.
+    pub fn take(&mut self, portion: Portion, show: &mut dyn FnMut(FedMessage<'_>)) -> Missed {
+        if let Some(FirstGap { missed, unfetched }) = self.first_gap.take() {
+            self.cursor.unfetched = unfetched;
+            return missed;
         }
 
-        let position = self.reader.cursor.position;
-        let Some(next) = self.wakeup.skip_from(position) else { return false };
-        self.reader.cursor.position = next;
-        next != position
+        let Reading { mail, position, clocks } = self.subscriber.read(portion);
+        let missed = match mail {
+            Mail::Skipped(count) => Missed::Some(count),
+            Mail::Unfetched(count) => {
+                self.cursor.unfetched = self.cursor.unfetched.saturating_add(count);
+                Missed::Some(count)
+            }
+            Mail::Messages(messages) => {
+                for item in &messages {
+                    if self.pass(item) {
+                        let received = clocks.by_wall(item.message.arrived);
+                        show(FedMessage { message: &item.message, received, cursor: &self.cursor });
+                    }
+                }
+                Missed::Nothing
+            }
+        };
+
+        self.cursor.position = position;
+        missed
     }
 
-    /// Reads the next messages. The batch may be empty.
-    pub async fn take<T: Send + 'static>(&mut self, copy: Copier<T>) -> Result<Batch<T>, Stopped> {
-        if self.reader.is_lost {
-            self.reader.is_lost = false;
-            return Ok(Batch { missed: Missed::Unknown, messages: Vec::new() });
-        }
-        self.skip();
+    /// Moves the cursor past a message. Returns whether the client gets it.
+    fn pass(&mut self, Positioned { position, message }: &Positioned) -> bool {
+        self.cursor.position = position + 1;
 
-        // The host's task reads with a copy of the reader, and returns that with the batch.
-        let mut reader = self.reader.clone();
-        let read = self.peer.look(move |machine| (reader.read(machine, copy), reader));
-        let (batch, reader) = read.await?;
-        self.reader = reader;
-        Ok(batch)
+        // `read_before` recognises the messages that the client has had before a restart of the
+        // peer. It had them all by the time it `reached` this run. Once they are too old to arrive
+        // again, `read_before` is cleared. That shortens the cursor, which is sent with each
+        // message.
+        if message.arrived.since(self.cursor.reached) > MAX_AGE + AGE_ERROR {
+            self.cursor.read_before = ReadMarks::default();
+        }
+
+        let is_wanted = message.is_for(self.cursor.began) && self.is_new(message);
+        if is_wanted {
+            self.cursor.read.add(message.tag(), message.published());
+        }
+        is_wanted
+    }
+
+    /// Whether a message is new to the client. Its age alone does not show that, because a copy may
+    /// have waited on a link.
+    fn is_new(&self, message: &KeptMessage) -> bool {
+        let Cursor { began, reached, read_before, .. } = &self.cursor;
+        match read_before.was_read(message.tag(), message.published()) {
+            WasRead::No => message.published_by_age() >= *began,
+            WasRead::Yes => false,
+            WasRead::Unknown => message.published_by_age() >= *reached,
+        }
     }
 }

@@ -4,8 +4,10 @@ pub(super) mod backlog;
 pub(super) mod claim_waiters;
 pub(super) mod history;
 pub(super) mod latest;
+pub(crate) mod mailbox;
 #[cfg(feature = "http")]
 pub(crate) mod message_feed;
+pub(super) mod message_reader;
 #[cfg(feature = "http")]
 pub(super) mod read_marks;
 pub(super) mod recent;

@@ -11,9 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use super::backlog::{ChangeBacklog, MessageBacklog};
 use super::claim_waiters::ClaimWaiters;
 use super::history::History;
+use super::mailbox::{Clocks, Mailbox};
 use super::recent::Recent;
 use super::request_queue::{self, RequestQueue};
 use super::subscription::Subscribers;
@@ -40,7 +40,6 @@ use crate::proto::membership::tags::TagMap;
 use crate::proto::message::Role;
 use crate::proto::message::call::CallKind;
 use crate::proto::message::id::MessageId;
-use crate::proto::message::topic::topic_of;
 use crate::proto::peer::PeerMachine;
 
 /// Interval at which posted messages are tried again. Room can arise without any input.
@@ -91,9 +90,8 @@ pub struct PeerWaiters {
     pub operated: SortedMap<RequestId, oneshot::Sender<OperatorReply>>,
     pub replied: SortedMap<RequestId, oneshot::Sender<Result<request_queue::Reply, CallError>>>,
     pub claims: ClaimWaiters,
-    pub subscribers: Subscribers<MessageBacklog>,
-    /// The subscribers to several topics. They get each payload with its topic in front.
-    pub filtered_subscribers: Subscribers<MessageBacklog>,
+    /// The messages that subscribers have not read.
+    pub mailbox: Mailbox,
     pub(in crate::node) history: History,
     /// The time at which the peer was ready for the first time.
     pub ready_since: Option<Time>,
@@ -110,21 +108,16 @@ pub struct PeerWaiters {
     /// The one value that all routers of the HTTP API share.
     #[cfg(feature = "http")]
     pub of_routers: Option<Box<dyn std::any::Any + Send>>,
-    /// Wakes the streams that read messages from the peer's list.
-    #[cfg(feature = "http")]
-    pub message_streams: Wakers,
-    /// Number of deliveries of messages so far.
-    pub deliveries: u64,
     /// Number of registrations and of changes of links so far.
     pub own_events: u64,
     /// Wakes the streams that read `changes`.
     #[cfg(feature = "http")]
     pub change_streams: Wakers,
     pub(in crate::node) tag_keeper: Arc<tokio::sync::Mutex<super::tag_keeper::TagKeeper>>,
-    pub watchers: Subscribers<ChangeBacklog<MemberEvent>>,
-    pub tag_watchers: Subscribers<ChangeBacklog<(Addr, TagMap)>>,
+    pub watchers: Subscribers<MemberEvent>,
+    pub tag_watchers: Subscribers<(Addr, TagMap)>,
     #[cfg(feature = "http")]
-    pub diff_watchers: Subscribers<ChangeBacklog<Arc<MemberDiff>>>,
+    pub diff_watchers: Subscribers<Arc<MemberDiff>>,
     /// The latest changes of the store, since it was first followed.
     pub(in crate::node) changes: Option<Recent<KeyChange>>,
 }
@@ -191,13 +184,13 @@ fn answer<T>(
 /// Sends a change of a member to each kind of subscriber.
 fn notify_watchers(waiting: &PeerWaiters, diff: &Arc<MemberDiff>) {
     for event in diff.events() {
-        waiting.watchers.send(None, &event);
+        waiting.watchers.send(&event);
     }
     if diff.before.tags != diff.after.tags {
-        waiting.tag_watchers.send(None, &(diff.address, diff.after.tags.clone()));
+        waiting.tag_watchers.send(&(diff.address, diff.after.tags.clone()));
     }
     #[cfg(feature = "http")]
-    waiting.diff_watchers.send(None, diff);
+    waiting.diff_watchers.send(diff);
 }
 
 impl Hosted for PeerMachine {
@@ -217,7 +210,10 @@ impl Hosted for PeerMachine {
 
     fn wake_for_callers(waiting: &PeerWaiters, now: Time) -> Option<Time> {
         let retry = (!waiting.posted.is_empty()).then(|| now + POSTED_RETRY);
-        retry.into_iter().chain(waiting.member_values.wake_at()).min()
+        [retry, waiting.member_values.wake_at(), waiting.mailbox.wake_at()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     fn end_turn(&self, waiting: &mut PeerWaiters, now: Time) {
@@ -225,6 +221,7 @@ impl Hosted for PeerMachine {
             waiting.ready_since = Some(now);
         }
         waiting.member_values.end_turn(self, now, waiting.ready_since.is_some());
+        waiting.mailbox.end_turn(Clocks { now, wall: self.by_wall(now) });
     }
 
     /// Returns the next command that the callers have left for the machine: first a new start time
@@ -285,48 +282,24 @@ impl Hosted for PeerMachine {
                     let _ = left.send(report);
                 }
             }
-            ToHost::Delivered(delivered) => deliver(waiting, log, delivered),
+            ToHost::Delivered(delivered) => deliver(waiting, log, &delivered),
             ToHost::Member(diff) => {
                 log.flush();
                 waiting.member_values.apply(clock.now(), &diff);
                 notify_watchers(waiting, &diff);
             }
-            // The peer has failed to fetch this many messages. Their topics are unknown, so each
-            // subscriber gets the count.
-            ToHost::Missed(count) => {
-                #[cfg(feature = "http")]
-                waiting.message_streams.add_gap(waiting.deliveries);
-                waiting.subscribers.update_all(|backlog| backlog.add_missed(count));
-                waiting.filtered_subscribers.update_all(|backlog| backlog.add_missed(count));
-            }
+            ToHost::Missed(count) => waiting.mailbox.add_unfetched(count),
         }
     }
 }
 
-/// Passes a delivered message to its subscribers, and wakes the HTTP streams of its topic. The log
-/// is flushed first, so that it has the delivery before a program sees it.
-fn deliver(waiting: &mut PeerWaiters, log: &mut HostLog, mut delivered: Delivered) {
-    // A subscriber to several topics gets the payload with its topic in front.
-    if !waiting.filtered_subscribers.is_empty() {
+/// Passes a delivered message to its subscribers. The log is flushed first, so that it has the
+/// delivery before a program sees it.
+fn deliver(waiting: &mut PeerWaiters, log: &mut HostLog, delivered: &Delivered) {
+    if waiting.mailbox.is_used() {
         log.flush();
-        waiting.filtered_subscribers.send(None, &delivered);
     }
-
-    // The other subscribers get the payload alone.
-    let whole = delivered.message.gossip.payload.clone();
-    let mut topic = None;
-    if let Some((name, payload)) = topic_of(&whole) {
-        topic = Some(name);
-        delivered.message.gossip.payload = payload;
-    }
-
-    waiting.deliveries += 1;
-    #[cfg(feature = "http")]
-    waiting.message_streams.add_message(topic, waiting.deliveries, whole.len());
-    if !waiting.subscribers.is_empty() {
-        log.flush();
-        waiting.subscribers.send(topic, &delivered);
-    }
+    waiting.mailbox.add(delivered);
 }
 
 /// Passes changes of the store to its followers. `missed` earlier changes were left out, and leave
@@ -356,6 +329,6 @@ fn notify_of_own(waiting: &mut PeerWaiters, log: &mut HostLog, event: &MemberEve
     waiting.own_events += 1;
     if !waiting.watchers.is_empty() {
         log.flush();
-        waiting.watchers.send(None, event);
+        waiting.watchers.send(event);
     }
 }

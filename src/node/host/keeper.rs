@@ -224,7 +224,7 @@ mod tests {
             results.next().unwrap()
         };
         let mut file = KeptFile::<PeerMachine>::new(
-            |_, waiters| waiters.deliveries,
+            |_, waiters| waiters.own_events,
             None,
             |_| Some("text"),
             write,
@@ -233,7 +233,7 @@ mod tests {
         let (inbox, mut ended) = mpsc::channel(1);
         let mut keeper = Keeper::new(vec![file], Platform::default(), inbox);
         let at = |seconds: u64| Time::from_millis(seconds * 1_000);
-        waiters.deliveries = 1;
+        waiters.own_events = 1;
         keeper.write_changed_files(&peer, &waiters, at(10));
         for second in [13, 14] {
             assert_eq!(keeper.wake_at(), Some(at(second)));

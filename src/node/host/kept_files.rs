@@ -75,8 +75,12 @@ mod of_peer {
     pub fn logged(file: LoggedFile) -> KeptFile<PeerMachine> {
         let text = |peer: &PeerMachine| Some(peer.logged_text());
         let write = move |text: &String| file.write(text);
-        let mut kept =
-            KeptFile::<PeerMachine>::new(|_, waiters| waiters.deliveries, None, text, write);
+        let mut kept = KeptFile::<PeerMachine>::new(
+            |_, waiters| waiters.mailbox.deliveries(),
+            None,
+            text,
+            write,
+        );
         kept.delay = LOGGED_DELAY;
         kept
     }

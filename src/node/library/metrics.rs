@@ -9,6 +9,7 @@ use self::MetricKind::{Counter, Gauge};
 use super::handle::{Handle, Stopped, also_on_node};
 use super::peer::{Peer, PeerHandle};
 use super::seed::{Seed, SeedHandle};
+use crate::node::callers::mailbox::Mailbox;
 use crate::node::host::inbox::Hosted;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
@@ -95,11 +96,11 @@ fn number(count: usize) -> u64 {
 }
 
 /// Reads the values of a peer's metrics. Each row has a name, a help text and the value.
-fn of_peer(peer: &PeerMachine, now: Time) -> Sample {
+fn of_peer(peer: &PeerMachine, mailbox: &Mailbox, now: Time) -> Sample {
     let gossip = peer.counters();
     let store = peer.replica().counters();
     Sample {
-        gauges: gauges_of_peer(peer, now),
+        gauges: gauges_of_peer(peer, mailbox, now),
         obstacle: peer.obstacle(),
         incomplete: peer.incomplete_deliveries().collect(),
         counters: vec![
@@ -153,7 +154,7 @@ fn of_peer(peer: &PeerMachine, now: Time) -> Sample {
 }
 
 /// The values of a peer that rise and fall. Each row has a name, a help text and the value.
-fn gauges_of_peer(peer: &PeerMachine, now: Time) -> Vec<Metric> {
+fn gauges_of_peer(peer: &PeerMachine, mailbox: &Mailbox, now: Time) -> Vec<Metric> {
     // The skew is the largest measured offset of a member's or seed's clock. Only a neighbour would
     // report that its clock was corrected, so the offsets of the others expire.
     let neighbours = peer.neighbours();
@@ -204,6 +205,11 @@ fn gauges_of_peer(peer: &PeerMachine, now: Time) -> Vec<Metric> {
             "deliveries_waiting_bytes",
             "Bytes of the deliveries that wait for earlier writes or messages",
             number(peer.waiting_deliveries()),
+        ),
+        Gauge.metric(
+            "subscriber_memory_bytes",
+            "Bytes of the messages that are kept for subscribers",
+            number(mailbox.bytes()),
         ),
         Gauge.metric("store_keys", "Keys of the store", number(store.keys().len())),
         Gauge.metric(
@@ -355,7 +361,11 @@ also_on_node!(
         ///
         /// If the peer has stopped.
         pub async fn metrics(&self) -> Result<Vec<Metric>, Stopped> {
-            Ok(complete(self, self.look_now(of_peer).await?))
+            Ok(complete(
+                self,
+                self.with_machine(|peer, waiting, now| of_peer(peer, &waiting.mailbox, now))
+                    .await?,
+            ))
         }
     }
 );

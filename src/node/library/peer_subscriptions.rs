@@ -2,6 +2,7 @@
 //!
 //! A slow subscriber never blocks the peer. It misses items instead, and receives a count of them.
 
+use std::future::poll_fn;
 use std::iter::from_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,7 +12,8 @@ use futures_core::Stream;
 
 use super::handle::{Stopped, also_on_node};
 use super::peer::{Peer, PeerHandle};
-use crate::node::callers::backlog::{Backlog, ChangeBacklog, MessageBacklog, Received};
+use crate::node::callers::mailbox::Selector;
+use crate::node::callers::message_reader::{MessageReader, Received};
 use crate::node::callers::subscription::Subscription;
 use crate::node::callers::waiters::PeerWaiters;
 use crate::proto::base::address::Addr;
@@ -20,6 +22,7 @@ use crate::proto::machine::delivery::Incomplete;
 #[cfg(feature = "http")]
 use crate::proto::machine::members::MemberDiff;
 use crate::proto::membership::tags::TagMap;
+use crate::proto::message::topic::topic_of;
 
 /// A [`Stream`] of the messages that a peer delivers.
 ///
@@ -27,8 +30,9 @@ use crate::proto::membership::tags::TagMap;
 /// earlier writes. So a read of the store finds those writes, unless the message [is
 /// incomplete](Self::is_incomplete).
 ///
-/// Up to 65,536 unread messages with 32 MiB in all are kept. Further ones are reported as
-/// [`Received::Missed`].
+/// The peer keeps each message until its subscriptions have read it, so a program may be at least
+/// 64 MiB behind. All subscriptions share that memory. When it runs out, the one that is furthest
+/// behind gets [`Received::Missed`] in place of its oldest messages.
 ///
 /// ```
 #[doc = include_str!("../../example_setup.txt")]
@@ -43,12 +47,12 @@ use crate::proto::membership::tags::TagMap;
 /// # Ok(()) }
 /// ```
 #[derive(Debug)]
-pub struct Messages(Subscription<MessageBacklog>);
+pub struct Messages(MessageReader);
 
 impl Messages {
     /// The next message. None once the peer has stopped.
     pub async fn next(&mut self) -> Option<Received> {
-        self.0.next().await
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 
     /// Whether a message of this stream was delivered although earlier writes or messages of its
@@ -63,7 +67,7 @@ impl Messages {
     /// Why a message [is incomplete](Self::is_incomplete). A program that only reads the store need
     /// not mind any reason but [`Incomplete::Writes`].
     pub fn why_incomplete(&self, message: &Delivery) -> Option<Incomplete> {
-        self.0.with_backlog(|backlog| backlog.mark_of(&message.id))
+        self.0.mark_of(&message.id)
     }
 
     /// Waits for one message, and takes all that have arrived by then, up to `limit`. Returns their
@@ -71,8 +75,8 @@ impl Messages {
     pub async fn next_many(&mut self, into: &mut Vec<Received>, limit: usize) -> usize {
         let before = into.len();
         if limit > 0 {
-            into.extend(self.0.next().await);
-            self.0.with_backlog(|rest| into.extend(from_fn(|| rest.pop()).take(limit - 1)));
+            into.extend(self.next().await);
+            into.extend(from_fn(|| self.0.try_next()).take(limit - 1).map(without_topic));
         }
         into.len() - before
     }
@@ -82,8 +86,18 @@ impl Stream for Messages {
     type Item = Received;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_next(cx)
+        self.0.poll_next(cx).map(|next| next.map(without_topic))
     }
+}
+
+/// Removes the topic from the front of a message's payload.
+fn without_topic(mut received: Received) -> Received {
+    if let Received::Message(message) = &mut received
+        && let Some((_, payload)) = topic_of(&message.gossip.payload)
+    {
+        message.gossip.payload = payload;
+    }
+    received
 }
 
 /// A [`Stream`] of the membership events of a peer.
@@ -109,7 +123,7 @@ impl Stream for Messages {
 /// # Ok(()) }
 /// ```
 #[derive(Debug)]
-pub struct MemberEvents(Subscription<ChangeBacklog<MemberEvent>>);
+pub struct MemberEvents(Subscription<MemberEvent>);
 
 impl MemberEvents {
     /// The next event. None once the peer has stopped.
@@ -143,7 +157,7 @@ impl Stream for MemberEvents {
 /// # Ok(()) }
 /// ```
 #[derive(Debug)]
-pub struct TagChanges(Subscription<ChangeBacklog<(Addr, TagMap)>>);
+pub struct TagChanges(Subscription<(Addr, TagMap)>);
 
 impl TagChanges {
     /// The next member whose tags have changed, with its present tags. It may be this peer. A
@@ -169,7 +183,7 @@ impl Stream for TagChanges {
 
 /// The changes of members.
 #[cfg(feature = "http")]
-pub(crate) struct MemberDiffs(Subscription<ChangeBacklog<Arc<MemberDiff>>>);
+pub(crate) struct MemberDiffs(Subscription<Arc<MemberDiff>>);
 
 #[cfg(feature = "http")]
 impl MemberDiffs {
@@ -244,7 +258,7 @@ also_on_node!(
         ///
         /// If the peer has stopped.
         pub async fn member_events(&self) -> Result<MemberEvents, Stopped> {
-            self.follow_members(|waiting| MemberEvents(waiting.watchers.subscribe(None))).await
+            self.follow_members(|waiting| MemberEvents(waiting.watchers.subscribe())).await
         }
 
         /// Short for [`Peer::member_events`].
@@ -263,7 +277,7 @@ also_on_node!(
         ///
         /// If the peer has stopped.
         pub async fn tag_changes(&self) -> Result<TagChanges, Stopped> {
-            self.follow_members(|waiting| TagChanges(waiting.tag_watchers.subscribe(None))).await
+            self.follow_members(|waiting| TagChanges(waiting.tag_watchers.subscribe())).await
         }
     }
 );
@@ -271,7 +285,7 @@ also_on_node!(
 impl PeerHandle {
     #[cfg(feature = "http")]
     pub(crate) async fn member_diffs(&self) -> Result<MemberDiffs, Stopped> {
-        self.follow_members(|waiting| MemberDiffs(waiting.diff_watchers.subscribe(None))).await
+        self.follow_members(|waiting| MemberDiffs(waiting.diff_watchers.subscribe())).await
     }
 
     /// Subscribes, and makes the machine report the changes of members.
@@ -288,10 +302,8 @@ impl PeerHandle {
 
     async fn subscribe_to_new(&self, topic: Option<Arc<str>>) -> Result<Messages, Stopped> {
         self.with_machine(move |_, waiting, now| {
-            let subscription = waiting.subscribers.subscribe(topic);
-            let entry = waiting.add_new_subscriber(now);
-            subscription.with_backlog(|backlog| backlog.skip_old(now, entry));
-            Messages(subscription)
+            let selector = topic.map_or(Selector::WithoutTopic, Selector::Topic);
+            Messages(MessageReader::of_new(waiting, vec![selector], now))
         })
         .await
     }
@@ -301,13 +313,8 @@ impl PeerHandle {
     async fn subscribe(&self, topic: Option<Arc<str>>) -> Result<Messages, Stopped> {
         self.with_machine(move |machine, waiting, now| {
             let earlier = waiting.history.take(machine, &topic, waiting.ready_since, now);
-            let subscription = waiting.subscribers.subscribe(topic);
-            subscription.with_backlog(|backlog| {
-                for delivered in earlier {
-                    backlog.push(delivered);
-                }
-            });
-            Messages(subscription)
+            let selector = topic.map_or(Selector::WithoutTopic, Selector::Topic);
+            Messages(MessageReader::of_all(waiting, selector, earlier))
         })
         .await
     }

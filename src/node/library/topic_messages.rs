@@ -8,8 +8,8 @@ use futures_core::Stream;
 
 use super::handle::{Stopped, also_on_node};
 use super::peer::{Peer, PeerHandle};
-use crate::node::callers::backlog::{MessageBacklog, Received};
-use crate::node::callers::subscription::Subscription;
+use crate::node::callers::mailbox::Selector;
+use crate::node::callers::message_reader::{MessageReader, Received};
 use crate::proto::machine::commands::Delivery;
 use crate::proto::machine::delivery::Incomplete;
 use crate::proto::message::topic::{TopicFilter, topic_of};
@@ -35,7 +35,7 @@ use crate::proto::message::topic::{TopicFilter, topic_of};
 /// # Ok(()) }
 /// ```
 #[derive(Debug)]
-pub struct TopicMessages(Subscription<MessageBacklog>);
+pub struct TopicMessages(MessageReader);
 
 impl TopicMessages {
     /// The next topic and message. The topic of [`Received::Missed`] is empty. None once the peer
@@ -46,7 +46,7 @@ impl TopicMessages {
 
     /// Why a message [is incomplete](crate::Messages::is_incomplete), if it is.
     pub fn why_incomplete(&self, message: &Delivery) -> Option<Incomplete> {
-        self.0.with_backlog(|backlog| backlog.mark_of(&message.id))
+        self.0.mark_of(&message.id)
     }
 }
 
@@ -70,8 +70,7 @@ also_on_node!(
     #[node(Peer)]
     impl PeerHandle {
         /// As [`Peer::new_messages`], for the messages whose topic is one of `topics` or begins
-        /// with one of `prefixes`. The peer checks each message against each such subscription, so
-        /// prefer a few with many topics.
+        /// with one of `prefixes`.
         ///
         /// # Errors
         ///
@@ -81,15 +80,9 @@ also_on_node!(
             topics: &[&str],
             prefixes: &[&str],
         ) -> Result<TopicMessages, Stopped> {
-            let filter = TopicFilter::new(topics, prefixes);
+            let selectors = Selector::all_of(&TopicFilter::new(topics, prefixes));
             self.with_machine(move |_, waiting, now| {
-                let subscription = waiting.filtered_subscribers.subscribe(None);
-                let entry = waiting.add_new_subscriber(now);
-                subscription.with_backlog(|backlog| {
-                    backlog.skip_old(now, entry);
-                    backlog.filter = Some(filter);
-                });
-                TopicMessages(subscription)
+                TopicMessages(MessageReader::of_new(waiting, selectors, now))
             })
             .await
         }

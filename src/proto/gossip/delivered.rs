@@ -94,10 +94,9 @@ impl Deliveries {
         self.first..self.first + self.messages.len() as u64
     }
 
-    /// Whether a delivery is for a subscriber that wants the messages which are published from
-    /// `began` on.
-    pub fn is_for(&self, number: u64, began: Time) -> bool {
-        self.audiences.get(&number).is_none_or(|audience| audience.has(began))
+    /// The subscribers that a delivery is for.
+    pub fn audience(&self, number: u64) -> Audience {
+        self.audiences.get(&number).copied().unwrap_or_default()
     }
 
     /// A message with its flag `incomplete`. None if the list has dropped it.
@@ -112,7 +111,8 @@ impl Deliveries {
         &'a self,
         list: &'a MessageList,
     ) -> impl DoubleEndedIterator<Item = Marked<'a>> {
-        let numbers = self.numbers().filter(|number| self.is_for(*number, Audience::WITH_HISTORY));
+        let numbers =
+            self.numbers().filter(|number| self.audience(*number).has(Audience::WITH_HISTORY));
         numbers.filter_map(|number| self.get(list, number))
     }
 
@@ -192,8 +192,8 @@ impl Deliveries {
         let waited = u64::try_from(turn.now.since(at).as_millis()).unwrap_or(u64::MAX);
         gossip.age = gossip.age.saturating_add(waited);
 
-        // Subscribers that read from the list need the order of the deliveries. The oldest are
-        // forgotten once the list has dropped their messages.
+        // A subscriber that wants old messages gets them from the list, in this order. The oldest
+        // are forgotten once the list has dropped their messages.
         while self.messages.front().is_some_and(|oldest| list.entry(oldest.position).is_none()) {
             self.messages.pop_front();
             self.audiences.remove(&self.first);
@@ -215,6 +215,7 @@ impl Deliveries {
         }
 
         let message = Delivery { id, gossip, from };
-        turn.reply(ToHost::Delivered(Delivered { message, at: turn.now, mark, audience }));
+        let delivered = Delivered { message, at: turn.now, arrived: at, mark, audience };
+        turn.reply(ToHost::Delivered(delivered));
     }
 }

@@ -63,6 +63,8 @@ pub struct Delivered {
     pub message: Delivery,
     /// The time at which the message has its `age`.
     pub at: Time,
+    /// The time of its arrival. It is earlier than `at` if the delivery has waited.
+    pub arrived: Time,
     pub mark: Option<Incomplete>,
     pub audience: Audience,
 }

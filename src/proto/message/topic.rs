@@ -31,14 +31,16 @@ pub fn with_topic(topic: &str, payload: &[u8]) -> Option<Bytes> {
 
 /// Separates the topic from the payload. None if there is no topic.
 pub fn topic_of(whole: &Bytes) -> Option<(&str, Bytes)> {
-    let (length, rest) = whole.strip_prefix(&MARK)?.split_first()?;
-    let topic = str::from_utf8(rest.get(..usize::from(*length))?).ok()?;
-    if topic.is_empty() {
-        return None;
-    }
+    let (topic, payload) = split_topic(whole)?;
+    Some((topic, whole.slice(whole.len() - payload.len()..)))
+}
 
-    let payload = whole.slice(MARK.len() + 1 + topic.len()..);
-    Some((topic, payload))
+/// As [`topic_of`], for borrowed bytes.
+pub(crate) fn split_topic(whole: &[u8]) -> Option<(&str, &[u8])> {
+    let (length, rest) = whole.strip_prefix(&MARK)?.split_first()?;
+    let (topic, payload) = rest.split_at_checked(usize::from(*length))?;
+    let topic = str::from_utf8(topic).ok()?;
+    (!topic.is_empty()).then_some((topic, payload))
 }
 
 /// The topics that a subscriber wants: some by their names, and all that begin with one of the
@@ -58,6 +60,7 @@ impl TopicFilter {
     }
 
     /// Whether a payload has a wanted topic in front.
+    #[cfg_attr(not(feature = "http"), allow(dead_code))]
     pub fn matches(&self, whole: &Bytes) -> bool {
         let Some((topic, _)) = topic_of(whole) else { return false };
         self.names.contains(topic) || self.prefixes.at_prefixes_of(topic).next().is_some()

@@ -3,19 +3,43 @@
 use super::*;
 
 #[tokio::test]
-async fn unread_messages_are_bounded_in_bytes_and_losses_are_reported_at_once() {
+async fn subscriptions_share_64_mib_of_unread_messages_and_get_them_after_the_stop() {
     let peer = start_alone().await;
-    let mut messages = peer.messages().await.unwrap();
-    for _ in 0..40 {
+    let all = [peer.messages().await.unwrap(), peer.new_messages().await.unwrap()];
+    for _ in 0..64 {
         peer.publish(vec![7; 1 << 20]).await.unwrap();
     }
-    let mut all = Vec::new();
-    assert_eq!(timeout(TIMEOUT, messages.next_many(&mut all, 100)).await, Ok(33));
-    assert_eq!(all.pop(), Some(Received::Missed(8)));
-    peer.publish("later").await.unwrap();
-    assert!(matches!(messages.next().await, Some(Received::Message(_))));
+    let metrics = peer.metrics().await.unwrap();
+    let kept = metrics.iter().find(|metric| metric.name == "subscriber_memory_bytes").unwrap();
+    assert_eq!(kept.value >> 20, 64);
+
     peer.leave().await;
-    assert_eq!(messages.next().await, None);
+    for mut messages in all {
+        let mut received = Vec::new();
+        assert_eq!(messages.next_many(&mut received, 100).await, 64);
+        assert!(received.iter().all(|item| matches!(item, Received::Message(_))));
+        assert_eq!(messages.next().await, None);
+    }
+}
+
+#[tokio::test]
+#[ignore = "deep suite"]
+async fn a_subscription_that_is_too_far_behind_misses_its_oldest_messages() {
+    let peer = start_alone().await;
+    let mut stalled = peer.messages().await.unwrap();
+    let mut alerts = peer.messages_of("alerts").await.unwrap();
+    peer.publish_to("alerts", "early").await.unwrap();
+    for number in 0..150 {
+        peer.publish(vec![number; 1 << 20]).await.unwrap();
+    }
+    peer.leave().await;
+
+    assert_eq!(payload_of(alerts.next().await), "early");
+    let Some(Received::Missed(missed)) = stalled.next().await else { panic!("no gap") };
+    assert!(missed <= 150 - 64, "{missed}");
+    for number in missed..150 {
+        assert_eq!(u64::from(payload_of(stalled.next().await)[0]), number);
+    }
 }
 
 #[tokio::test]

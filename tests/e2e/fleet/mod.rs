@@ -11,4 +11,5 @@ mod queries;
 mod recipes;
 mod states;
 mod streams;
+mod subscribers;
 mod tags;

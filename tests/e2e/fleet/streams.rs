@@ -117,24 +117,6 @@ fn synced_separates_the_messages_before_a_resumption_from_later_ones() {
 }
 
 #[test]
-fn a_client_that_does_not_read_delays_nobody_and_learns_how_many_it_missed() {
-    let fleet = Fleet::new();
-    let peer = fleet.start("");
-    let mut reading = peer.follow("/gossip?watch=true", None);
-    let _stalled = peer.follow("/gossip?watch=true", None);
-    peer.publish("t", "first");
-    reading.event();
-    let (start, payload, count) = (reading.last_id.clone(), "x".repeat(1_000_000), 24);
-    for _ in 0..count {
-        peer.publish("t", &payload);
-        assert_eq!(reading.event().0, "");
-    }
-    let held = peer.get("/gossip")["messages"].as_array().unwrap().len();
-    let mut resumed = peer.follow("/gossip?watch=true", Some(&start));
-    assert_eq!(resumed.event(), ("missed".to_owned(), json!({ "missed": count - held })));
-}
-
-#[test]
 fn a_filtered_stream_of_members_carries_its_position() {
     let fleet = Fleet::new();
     let peer = fleet.start("");

@@ -1,0 +1,413 @@
+//! The *mailbox* keeps each delivered message until its subscribers have read it. HTTP streams and
+//! the library's subscriptions both read here (docs/design/subscribers.md).
+//!
+//! A subscriber's filter consists of *selectors*, such as the topic `alerts` or the prefix `room/`.
+//! Each selector that has a subscriber has one queue, and a delivery is appended to the queues that
+//! match it. So a message that nobody wants is not kept, and a thousand subscribers of one topic
+//! share one entry. A subscriber reads on its own thread, under a lock, and not through the inbox
+//! of the machine.
+//!
+//! An HTTP client can *resume*. Its subscriber therefore stays for a while after its stream has
+//! ended. The messages that it has read stay too, because they may have been lost in its
+//! connection.
+//!
+//! After each turn the host brings the mailbox back within its limit. The subscriber that is
+//! furthest behind then skips its oldest messages, and gets their number instead.
+
+// | module | job |
+// | --- | --- |
+// | `kept` | the packed form of a message |
+// | `selector` | the parts of a filter, and the search for those that match |
+// | `queue`, `queues` | the messages of one selector; all queues, and their memory |
+// | `reader` | what one subscriber has not read |
+// | `resuming` | subscribers that begin in the past |
+
+mod kept;
+mod queue;
+mod queues;
+mod reader;
+#[cfg(feature = "http")]
+mod resuming;
+mod selector;
+#[cfg(test)]
+#[cfg(feature = "http")]
+mod tests;
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+
+#[cfg(feature = "http")]
+pub use self::kept::KeptMessage;
+pub use self::queue::Positioned;
+use self::queues::Queues;
+use self::reader::Reader;
+pub use self::reader::{Mail, Portion};
+#[cfg(feature = "http")]
+pub use self::resuming::{Listed, Resumed, Resumption};
+use self::selector::QueueId;
+pub use self::selector::Selector;
+use crate::proto::base::mutex::lock;
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::time::Time;
+use crate::proto::machine::delivery::Delivered;
+
+/// Maximum bytes of the mailbox. It is half of the clients' budget.
+const MAX_MAILBOX_BYTES: usize = 128 << 20;
+/// Bytes that the mailbox may take even while other clients leave none of their budget. Otherwise
+/// they would cause gaps for a subscriber that keeps up.
+const MIN_MAILBOX_BYTES: usize = 16 << 20;
+/// Divisor of the mailbox's limit: messages that were read may take that part. A quarter is 32 MiB,
+/// the most that Linux holds for a client that does not read.
+const READ_PART: u64 = 4;
+/// Divisor of a backlog or a limit: that part is freed at a time, because the search for what has
+/// to give way visits all subscribers.
+const CUT_PART: u64 = 16;
+/// Time for which a subscriber stays after its stream has ended.
+const MAX_ABSENCE: Duration = Duration::from_secs(60);
+/// Maximum bytes of the absent subscribers themselves, without their messages.
+const MAX_ABSENT_BYTES: usize = 16 << 20;
+/// Approximate bytes that each selector of a subscriber takes beside its text.
+pub const SELECTOR_BYTES: usize = 512;
+/// Least time for which a message stays after it was read, if there is room. It covers an absence,
+/// and as much time in the client's connection before that.
+const READ_TIME: Duration = MAX_ABSENCE.saturating_mul(2);
+/// Interval of the checks for the end of those times.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The number of a subscriber in this run of the peer. The first one has 1.
+pub type SubscriberId = u64;
+
+/// The peer's own clock and the wall clock at one moment.
+#[derive(Clone, Copy, Default)]
+pub struct Clocks {
+    pub now: Time,
+    #[cfg_attr(not(feature = "http"), allow(dead_code))]
+    pub wall: Time,
+}
+
+#[cfg(feature = "http")]
+impl Clocks {
+    /// Converts a time of the peer's own clock.
+    pub fn by_wall(self, time: Time) -> Time {
+        time.shifted(self.wall.micros().wrapping_sub(self.now.micros()).cast_signed())
+    }
+}
+
+/// A subscriber whose stream has ended.
+struct Absent {
+    id: SubscriberId,
+    until: Time,
+    /// Its share of `MAX_ABSENT_BYTES`.
+    bytes: usize,
+}
+
+/// The part of the mailbox that the host shares with the subscribers.
+#[derive(Default)]
+struct State {
+    queues: Queues,
+    readers: SortedMap<SubscriberId, Box<Reader>>,
+    ids_used: u64,
+    /// The readers whose streams have ended, in that order.
+    absent: VecDeque<Absent>,
+    absent_bytes: usize,
+    /// The position of the next delivery.
+    end: u64,
+    /// The clocks at the host's last turn.
+    clocks: Clocks,
+    is_closed: bool,
+}
+
+impl State {
+    fn bytes(&self) -> usize {
+        self.queues.bytes() + self.absent_bytes
+    }
+
+    /// The queues of these selectors, sorted.
+    fn open_queues(&mut self, selectors: Vec<Selector>) -> Vec<QueueId> {
+        let opened = selectors.into_iter().map(|selector| self.queues.open(selector, self.end));
+        let mut ids: Vec<_> = opened.collect();
+        ids.sort_unstable();
+        ids
+    }
+
+    fn add_reader(&mut self, queues: Vec<QueueId>, from: u64, is_resumable: bool) -> SubscriberId {
+        self.ids_used += 1;
+        let reader = Reader::new(self.ids_used, queues, from, is_resumable, &mut self.queues);
+        self.readers.insert(self.ids_used, Box::new(reader));
+        self.ids_used
+    }
+
+    fn remove_reader(&mut self, id: SubscriberId) {
+        if let Some(reader) = self.readers.remove(&id) {
+            reader.leave(&mut self.queues);
+        }
+    }
+
+    /// Lets a reader stay for the return of its client.
+    fn add_absent(&mut self, id: SubscriberId) {
+        let Some(reader) = self.readers.get(&id) else { return };
+        let queues = reader.queues.iter().filter_map(|queue| self.queues.get(*queue));
+        let bytes = queues.map(|queue| SELECTOR_BYTES + queue.selector.text_bytes()).sum();
+
+        // The host's last turn may be a whole interval ago.
+        let until = self.clocks.now + SWEEP_INTERVAL + MAX_ABSENCE;
+        self.absent.push_back(Absent { id, until, bytes });
+        self.absent_bytes += bytes;
+        if self.absent_bytes > MAX_ABSENT_BYTES {
+            self.limit_absent();
+        }
+    }
+
+    /// Makes room for further absent readers. Those whose clients have resumed give way first,
+    /// because a client for Python resumes for each new subscription. Then the oldest follow.
+    fn limit_absent(&mut self) {
+        for absent in std::mem::take(&mut self.absent) {
+            if self.readers.get(&absent.id).is_some_and(|reader| reader.has_successor) {
+                self.remove_absent(&absent);
+            } else {
+                self.absent.push_back(absent);
+            }
+        }
+
+        while self.absent_bytes > MAX_ABSENT_BYTES - MAX_ABSENT_BYTES / CUT_PART as usize
+            && let Some(oldest) = self.absent.pop_front()
+        {
+            self.remove_absent(&oldest);
+        }
+    }
+
+    /// Removes the absent readers whose time is over.
+    fn expire_absent(&mut self) {
+        while self.absent.front().is_some_and(|oldest| oldest.until <= self.clocks.now)
+            && let Some(oldest) = self.absent.pop_front()
+        {
+            self.remove_absent(&oldest);
+        }
+    }
+
+    fn remove_absent(&mut self, absent: &Absent) {
+        self.absent_bytes -= absent.bytes;
+        self.remove_reader(absent.id);
+    }
+
+    /// Frees messages until the mailbox fits into `room` bytes, within its own limits.
+    fn make_room(&mut self, room: usize) {
+        let room = room.min(MAX_MAILBOX_BYTES).saturating_sub(self.absent_bytes);
+        let limit = room.max(MIN_MAILBOX_BYTES);
+
+        // Skipped messages count as read, so they are freed in the next round.
+        loop {
+            self.queues.limit_read(limit as u64 / READ_PART);
+            if self.queues.bytes() <= limit || !self.skip_furthest_behind() {
+                return;
+            }
+        }
+    }
+
+    /// Lets the reader that is furthest behind skip some messages, and also those that are nearly
+    /// as far behind. Returns false if no reader is behind.
+    fn skip_furthest_behind(&mut self) -> bool {
+        let behind: Vec<u64> =
+            self.readers.values().map(|reader| reader.bytes_behind(&self.queues)).collect();
+        let furthest = behind.iter().copied().max().unwrap_or(0);
+        let level = furthest - furthest.div_ceil(CUT_PART);
+
+        for (reader, bytes) in self.readers.values_mut().zip(behind) {
+            if bytes > level {
+                reader.skip_oldest(&mut self.queues);
+            }
+        }
+        furthest > 0
+    }
+}
+
+/// The host's side of the mailbox. Dropping it ends all subscriptions, once they are read.
+#[derive(Default)]
+pub struct Mailbox {
+    state: Arc<Mutex<State>>,
+    /// Number of deliveries so far, which is the position of the next one.
+    deliveries: u64,
+    /// The subscribers that have got mail in this turn. They are woken at its end, so that each
+    /// reads many messages at once.
+    to_wake: Vec<Waker>,
+    /// Returns the bytes that the HTTP clients leave of their budget. None before the first stream.
+    room: Option<fn() -> usize>,
+    /// The time of the next check for expiry. None while no subscriber can resume.
+    next_sweep: Option<Time>,
+    /// The time at which read messages expire next.
+    next_read_expiry: Time,
+}
+
+impl Mailbox {
+    /// Whether there may be a subscriber. Without one, a delivery does not even take the lock.
+    pub fn is_used(&self) -> bool {
+        Arc::strong_count(&self.state) > 1 || self.next_sweep.is_some()
+    }
+
+    /// Number of deliveries so far.
+    pub fn deliveries(&self) -> u64 {
+        self.deliveries
+    }
+
+    /// Bytes that it takes.
+    pub fn bytes(&self) -> usize {
+        lock(&self.state).bytes()
+    }
+
+    /// Adds a subscriber that begins with the next delivery, and ends when it is dropped. No
+    /// message may match two of its selectors.
+    pub fn subscribe(&mut self, selectors: Vec<Selector>) -> Subscriber {
+        let mut state = lock(&self.state);
+        state.end = self.deliveries;
+        let queues = state.open_queues(selectors);
+        let id = state.add_reader(queues, self.deliveries, false);
+        Subscriber { state: Arc::clone(&self.state), id }
+    }
+
+    /// Keeps a delivery for the subscribers that want it.
+    pub fn add(&mut self, delivered: &Delivered) {
+        let position = self.deliveries;
+        self.deliveries += 1;
+        if !self.is_used() {
+            return;
+        }
+
+        let State { queues, readers, end, .. } = &mut *lock(&self.state);
+        *end = self.deliveries;
+        queues.push(position, delivered, |subscriber, queue| {
+            if let Some(reader) = readers.get_mut(&subscriber) {
+                reader.note_unread(queue, position);
+                self.to_wake.extend(reader.waker.take());
+            }
+        });
+    }
+
+    /// Notifies each subscriber that this many messages have not reached the peer. Their topics are
+    /// unknown.
+    pub fn add_unfetched(&mut self, count: u64) {
+        for reader in lock(&self.state).readers.values_mut() {
+            reader.note_unfetched(count, self.deliveries);
+            self.to_wake.extend(reader.waker.take());
+        }
+    }
+
+    /// The time at which [`Mailbox::end_turn`] has to be called at the latest.
+    pub fn wake_at(&self) -> Option<Time> {
+        self.next_sweep
+    }
+
+    /// Keeps the limits, and wakes the subscribers that have got mail.
+    pub fn end_turn(&mut self, clocks: Clocks) {
+        if self.is_used() {
+            let now = clocks.now;
+            let mut state = lock(&self.state);
+            state.clocks = clocks;
+
+            if self.next_sweep.is_some_and(|due| due <= now) {
+                state.expire_absent();
+                let can_resume = state.readers.values().any(|reader| reader.is_resumable);
+                self.next_sweep = can_resume.then(|| now + SWEEP_INTERVAL);
+            }
+            if self.next_read_expiry <= now {
+                state.queues.expire_read(self.deliveries);
+                self.next_read_expiry = now + READ_TIME;
+            }
+            state.make_room(self.room.map_or(usize::MAX, |room| room()));
+        }
+
+        for waker in self.to_wake.drain(..) {
+            waker.wake();
+        }
+    }
+}
+
+impl Drop for Mailbox {
+    fn drop(&mut self) {
+        let mut state = lock(&self.state);
+        state.is_closed = true;
+        self.to_wake.extend(state.readers.values_mut().filter_map(|reader| reader.waker.take()));
+        drop(state);
+
+        for waker in self.to_wake.drain(..) {
+            waker.wake();
+        }
+    }
+}
+
+/// The result of one read.
+#[cfg_attr(not(feature = "http"), allow(dead_code))]
+pub struct Reading {
+    pub mail: Mail,
+    /// The position up to which the subscriber has now had all its messages, or their gaps.
+    pub position: u64,
+    pub clocks: Clocks,
+}
+
+/// A subscriber's side of the mailbox.
+pub struct Subscriber {
+    state: Arc<Mutex<State>>,
+    id: SubscriberId,
+}
+
+impl Subscriber {
+    /// Polls until there is something to [read](Self::read). False once the peer has stopped and
+    /// all is read.
+    pub fn poll_mail(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        // Without this, a subscriber with a long backlog would keep other tasks from running.
+        let budget = ready!(tokio::task::coop::poll_proceed(cx));
+
+        let mut state = lock(&self.state);
+        let is_closed = state.is_closed;
+        let Some(reader) = state.readers.get_mut(&self.id) else { return Poll::Ready(false) };
+        if reader.has_mail() || is_closed {
+            budget.made_progress();
+            return Poll::Ready(reader.has_mail());
+        }
+
+        // A waker may own a task with other subscribers, so it is dropped without the lock.
+        let earlier = reader.waker.replace(cx.waker().clone());
+        drop(state);
+        drop(earlier);
+        Poll::Pending
+    }
+
+    /// Takes the next messages or the next gap, without waiting.
+    pub fn read(&mut self, portion: Portion) -> Reading {
+        let State { queues, readers, end, clocks, .. } = &mut *lock(&self.state);
+        let mut reading =
+            Reading { mail: Mail::Messages(Vec::new()), position: *end, clocks: *clocks };
+
+        if let Some(reader) = readers.get_mut(&self.id) {
+            reading.mail = reader.read(portion, queues);
+            reading.position = reader.position().unwrap_or(*end);
+        }
+        reading
+    }
+}
+
+impl Drop for Subscriber {
+    fn drop(&mut self) {
+        let mut state = lock(&self.state);
+        let Some(reader) = state.readers.get_mut(&self.id) else { return };
+        let waker = reader.waker.take();
+
+        if reader.is_resumable {
+            state.add_absent(self.id);
+        } else {
+            state.remove_reader(self.id);
+        }
+
+        // As in `poll_mail`, the waker is dropped without the lock.
+        drop(state);
+        drop(waker);
+    }
+}
+
+impl fmt::Debug for Subscriber {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Subscriber").field("id", &self.id).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,214 @@
+//! The kept messages of one selector, and how far its subscribers have read them.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::SubscriberId;
+use super::kept::KeptMessage;
+use super::selector::Selector;
+use crate::proto::base::sorted::{SortedMap, SortedSet, sort_by_key};
+
+/// Bytes that a message takes in each queue that has it.
+pub(super) const ENTRY_BYTES: usize = size_of::<Entry>();
+
+/// A message with its *position*, which is the number of its delivery in this run of the peer.
+#[derive(Clone)]
+pub struct Positioned {
+    pub position: u64,
+    pub message: Arc<KeptMessage>,
+}
+
+struct Entry {
+    item: Positioned,
+    /// Bytes of all earlier entries, including the dropped ones. So the bytes between two entries
+    /// take one subtraction.
+    bytes_before: u64,
+}
+
+/// Some consecutive messages of a queue.
+pub(super) struct Stretch {
+    pub count: u64,
+    /// The position after that of the last one.
+    pub end: u64,
+}
+
+/// The messages of one selector, in the order of their delivery.
+///
+/// The front has messages that all subscribers have *read*. They stay only for subscribers that can
+/// resume. The others follow, and are never dropped: a subscriber that has to give way is moved
+/// past them first.
+pub(super) struct Queue {
+    pub selector: Selector,
+    entries: VecDeque<Entry>,
+    /// The `bytes_before` of the next entry.
+    bytes_added: u64,
+    /// Bytes of the read messages, as of the last [`Queue::settle`].
+    read_bytes: u64,
+    /// The subscribers that have read all its messages.
+    pub idle: SortedSet<SubscriberId>,
+    /// For the other subscribers: how many of them read on at each position.
+    readers_at: SortedMap<u64, usize>,
+    /// Number of its subscribers that can resume.
+    pub resumable: usize,
+    /// The position from which it has got each delivery as that was made.
+    #[cfg_attr(not(feature = "http"), allow(dead_code))]
+    pub opened: u64,
+    /// The position from which it has each message that the message list has. It moves back when
+    /// the queue is filled from that list.
+    pub filled_from: u64,
+    /// The position after the latest message that it has ever dropped.
+    pub dropped_below: u64,
+    /// The messages before this position were read by the last [`Queue::expire_read`].
+    read_earlier: u64,
+}
+
+impl Queue {
+    /// An empty queue. `opened` is the position of the next delivery.
+    pub fn new(selector: Selector, opened: u64) -> Self {
+        Self {
+            selector,
+            entries: VecDeque::new(),
+            bytes_added: 0,
+            read_bytes: 0,
+            idle: SortedSet::new(),
+            readers_at: SortedMap::new(),
+            resumable: 0,
+            opened,
+            filled_from: opened,
+            dropped_below: 0,
+            read_earlier: 0,
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub fn read_bytes(&self) -> u64 {
+        self.read_bytes
+    }
+
+    pub fn has_subscribers(&self) -> bool {
+        !self.idle.is_empty() || !self.readers_at.is_empty()
+    }
+
+    /// The messages from a position on.
+    pub fn from(&self, position: u64) -> impl Iterator<Item = &Positioned> {
+        self.entries.range(self.index_of(position)..).map(|entry| &entry.item)
+    }
+
+    /// Bytes of the messages from a position on.
+    pub fn bytes_from(&self, position: u64) -> u64 {
+        self.bytes_added - self.bytes_before(self.index_of(position))
+    }
+
+    /// The fewest messages from `position` on that take at least `bytes`. None if there are none.
+    pub fn stretch_of(&self, position: u64, bytes: u64) -> Option<Stretch> {
+        let first = self.index_of(position);
+        let bytes_at_end = self.bytes_before(first) + bytes;
+        let end = self.entries.partition_point(|entry| entry.bytes_before < bytes_at_end);
+
+        let last = self.entries.range(first..end).next_back()?;
+        Some(Stretch { count: (end - first) as u64, end: last.item.position + 1 })
+    }
+
+    /// The index of the first entry at this position or later.
+    fn index_of(&self, position: u64) -> usize {
+        self.entries.partition_point(|entry| entry.item.position < position)
+    }
+
+    fn bytes_before(&self, index: usize) -> u64 {
+        self.entries.get(index).map_or(self.bytes_added, |entry| entry.bytes_before)
+    }
+
+    /// Appends a new delivery. Returns the subscribers that were idle, and now read on there.
+    pub fn push(&mut self, item: Positioned) -> SortedSet<SubscriberId> {
+        if !self.idle.is_empty() {
+            *self.readers_at.entry(item.position).or_default() += self.idle.len();
+        }
+        self.append(item);
+        std::mem::take(&mut self.idle)
+    }
+
+    fn append(&mut self, item: Positioned) {
+        let bytes_before = self.bytes_added;
+        self.bytes_added += (ENTRY_BYTES + item.message.bytes()) as u64;
+        self.entries.push_back(Entry { item, bytes_before });
+    }
+
+    /// Adds the earlier deliveries that were found from a position on, in any order. The queue may
+    /// have some of them already.
+    #[cfg_attr(not(feature = "http"), allow(dead_code))]
+    pub fn fill(&mut self, from: u64, mut items: Vec<Positioned>) {
+        self.filled_from = self.filled_from.min(from);
+        if items.is_empty() {
+            return;
+        }
+
+        items.extend(self.entries.drain(..).map(|entry| entry.item));
+        sort_by_key(&mut items, |item| item.position);
+        items.dedup_by_key(|item| item.position);
+
+        for item in items {
+            self.append(item);
+        }
+    }
+
+    /// Keeps the messages from a position on for one more subscriber.
+    pub fn hold(&mut self, position: u64) {
+        *self.readers_at.entry(position).or_default() += 1;
+    }
+
+    /// Undoes one [`Queue::hold`].
+    pub fn release(&mut self, position: u64) {
+        match self.readers_at.get_mut(&position) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => _ = self.readers_at.remove(&position),
+        }
+    }
+
+    /// The position of the subscriber that is furthest behind. None if all are idle.
+    fn first_unread(&self) -> Option<u64> {
+        self.readers_at.first_key_value().map(|(position, _)| *position)
+    }
+
+    /// Measures the read messages after a change. They are dropped if no subscriber can resume.
+    pub fn settle(&mut self) {
+        let read = self.first_unread().map_or(self.len(), |position| self.index_of(position));
+        self.read_bytes = self.bytes_before(read) - self.bytes_before(0);
+        if self.resumable == 0 {
+            self.limit_read(0);
+        }
+    }
+
+    /// Drops the oldest read messages, until the others take at most so many bytes.
+    pub fn limit_read(&mut self, most_bytes: u64) {
+        while self.read_bytes > most_bytes
+            && let Some(oldest) = self.entries.pop_front()
+        {
+            self.read_bytes -= self.bytes_before(0) - oldest.bytes_before;
+            self.filled_from = self.filled_from.max(oldest.item.position + 1);
+            self.dropped_below = self.dropped_below.max(oldest.item.position + 1);
+        }
+
+        // The room of a long backlog is not kept for ever.
+        if self.entries.capacity() > 4 * (self.len() + 1) {
+            self.entries.shrink_to(2 * self.len());
+        }
+    }
+
+    /// Drops the messages that were read before the last call. `end` is the position of the next
+    /// delivery.
+    ///
+    /// Nothing is dropped while a subscriber is behind. Such a client is slow, so messages may wait
+    /// in its connection for long.
+    pub fn expire_read(&mut self, end: u64) {
+        if let Some(first_unread) = self.first_unread() {
+            self.read_earlier = first_unread;
+            return;
+        }
+
+        self.limit_read(self.bytes_from(self.read_earlier));
+        self.read_earlier = end;
+    }
+}

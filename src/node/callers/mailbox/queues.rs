@@ -1,0 +1,147 @@
+//! All queues of a mailbox, and the memory that they take.
+
+use std::sync::Arc;
+
+use super::kept::{KeptMessage, Packer};
+use super::queue::{ENTRY_BYTES, Positioned, Queue};
+use super::selector::{QueueId, Selector, SelectorIndex};
+use super::{CUT_PART, SubscriberId};
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::machine::delivery::Delivered;
+use crate::proto::message::topic::split_topic;
+
+/// A queue for each selector that has a subscriber.
+#[derive(Default)]
+pub(super) struct Queues {
+    queues: SortedMap<QueueId, Box<Queue>>,
+    index: SelectorIndex,
+    ids_used: u64,
+    packer: Packer,
+    /// Number of the entries of all queues.
+    entries: usize,
+    /// Bytes of the read messages. A message counts in each queue that has it.
+    read_bytes: u64,
+}
+
+impl Queues {
+    /// Bytes of all kept messages. A message counts once, however many queues have it.
+    pub fn bytes(&self) -> usize {
+        self.packer.bytes() + self.entries * ENTRY_BYTES
+    }
+
+    pub fn get(&self, id: QueueId) -> Option<&Queue> {
+        self.queues.get(&id).map(Box::as_ref)
+    }
+
+    /// The queue of a selector. A new one begins at `end`, the position of the next delivery. The
+    /// caller has to add a subscriber to it.
+    pub fn open(&mut self, selector: Selector, end: u64) -> QueueId {
+        self.ids_used += 1;
+        let id = self.index.get_or_insert(&selector, self.ids_used);
+        self.queues.entry(id).or_insert_with(|| Box::new(Queue::new(selector, end)));
+        id
+    }
+
+    /// Changes a queue, and keeps the sums up to date. A queue that is left without a subscriber is
+    /// removed.
+    pub fn change(&mut self, id: QueueId, change: &mut dyn FnMut(&mut Queue)) {
+        let Some(queue) = self.queues.get_mut(&id) else { return };
+        self.entries -= queue.len();
+        self.read_bytes -= queue.read_bytes();
+
+        change(queue);
+
+        if queue.has_subscribers() {
+            queue.settle();
+            self.entries += queue.len();
+            self.read_bytes += queue.read_bytes();
+            return;
+        }
+
+        self.index.remove(&queue.selector);
+        self.queues.remove(&id);
+        if self.queues.is_empty() {
+            self.packer.forget_publishers();
+        }
+    }
+
+    fn change_all(&mut self, change: &mut dyn FnMut(&mut Queue)) {
+        for id in self.queues.keys().copied().collect::<Vec<_>>() {
+            self.change(id, change);
+        }
+    }
+
+    /// Appends a delivery to each queue that wants it. `now_behind` is called for each subscriber
+    /// that had read all messages of such a queue.
+    pub fn push(
+        &mut self,
+        position: u64,
+        delivered: &Delivered,
+        mut now_behind: impl FnMut(SubscriberId, QueueId),
+    ) {
+        let mut packed = None;
+        for id in self.index.matching(topic_in(&delivered.message.gossip.payload)) {
+            let Some(queue) = self.queues.get_mut(&id) else { continue };
+            let message = Arc::clone(packed.get_or_insert_with(|| self.packer.pack(delivered)));
+
+            self.entries += 1;
+            for subscriber in queue.push(Positioned { position, message }) {
+                now_behind(subscriber, id);
+            }
+        }
+    }
+
+    /// Drops read messages if they take more than `most_bytes`. The queues with the most give way,
+    /// so a busy topic does not displace a quiet one.
+    pub fn limit_read(&mut self, most_bytes: u64) {
+        if self.read_bytes <= most_bytes {
+            return;
+        }
+
+        // Each round visits all queues. So some room is made in advance.
+        while self.read_bytes > most_bytes - most_bytes / CUT_PART {
+            let largest = self.queues.values().map(|queue| queue.read_bytes()).max().unwrap_or(0);
+            let level = largest - largest.div_ceil(CUT_PART);
+            self.change_all(&mut |queue| queue.limit_read(level));
+        }
+    }
+
+    /// Drops the messages that were read before the last call.
+    pub fn expire_read(&mut self, end: u64) {
+        self.change_all(&mut |queue| queue.expire_read(end));
+    }
+}
+
+/// The search for earlier deliveries, for a subscriber that does not begin with the next one.
+#[cfg_attr(not(feature = "http"), allow(dead_code))]
+impl Queues {
+    /// Adds the deliveries from a position on that were found for a queue. The caller has to add
+    /// a subscriber at that position next.
+    pub fn fill(&mut self, id: QueueId, from: u64, found: Vec<Positioned>) {
+        let Some(queue) = self.queues.get_mut(&id) else { return };
+        self.entries -= queue.len();
+        queue.fill(from, found);
+        self.entries += queue.len();
+    }
+
+    /// The one among `ids` that wants a message with this payload. `ids` is sorted.
+    pub fn wanting(&self, whole_payload: &[u8], ids: &[QueueId]) -> Option<QueueId> {
+        self.index.matching(topic_in(whole_payload)).find(|id| ids.binary_search(id).is_ok())
+    }
+
+    /// The copy of an earlier delivery that some queue has, or else a new one.
+    pub fn find_or_pack(&mut self, position: u64, delivered: &Delivered) -> Arc<KeptMessage> {
+        let topic = topic_in(&delivered.message.gossip.payload);
+        let queues = self.index.matching(topic).filter_map(|id| self.queues.get(&id));
+        let mut candidates = queues.filter_map(|queue| queue.from(position).next());
+
+        match candidates.find(|item| item.position == position) {
+            Some(item) => Arc::clone(&item.message),
+            None => self.packer.pack(delivered),
+        }
+    }
+}
+
+fn topic_in(whole_payload: &[u8]) -> Option<&str> {
+    split_topic(whole_payload).map(|(topic, _)| topic)
+}

@@ -1,0 +1,245 @@
+//! What one subscriber has not read yet.
+
+use std::task::Waker;
+
+use super::queue::{Positioned, Queue};
+use super::queues::Queues;
+use super::selector::QueueId;
+use super::{CUT_PART, SubscriberId};
+use crate::proto::base::sorted::SortedMap;
+
+/// The next thing that a subscriber gets.
+pub enum Mail {
+    /// Messages in the order of their delivery. Empty if there is nothing to read.
+    Messages(Vec<Positioned>),
+    /// So many of its messages were left out, because it was too far behind.
+    Skipped(u64),
+    /// So many messages of unknown topics have not reached this peer.
+    Unfetched(u64),
+}
+
+/// The most that a subscriber reads at once. The first message is taken whatever its size.
+#[derive(Clone, Copy)]
+pub struct Portion {
+    pub messages: usize,
+    pub bytes: usize,
+}
+
+/// The messages of one queue that a subscriber has not read.
+#[derive(Clone, Copy)]
+struct Unread {
+    queue: QueueId,
+    /// The position from which the queue keeps them.
+    next: u64,
+    /// Number of earlier ones that were left out, and that the subscriber has to be notified of.
+    skipped: u64,
+}
+
+/// Messages that have not reached this peer.
+struct Unfetched {
+    count: u64,
+    /// The position of the first delivery after their loss was noticed.
+    before: u64,
+}
+
+/// The state of one subscriber in the mailbox.
+pub(super) struct Reader {
+    id: SubscriberId,
+    /// Its queues, sorted. No message is in two of them.
+    pub queues: Vec<QueueId>,
+    /// The queues in which it is behind, by the position of its first unread or skipped message
+    /// there. It is `idle` in the others, so a read costs nothing for a quiet topic.
+    unread: SortedMap<u64, Unread>,
+    unfetched: Option<Unfetched>,
+    pub is_resumable: bool,
+    /// Whether a later stream has resumed with one of its ids.
+    pub has_successor: bool,
+    pub waker: Option<Waker>,
+}
+
+impl Reader {
+    /// Adds a subscriber to these queues, which begins at the position `from`.
+    pub fn new(
+        id: SubscriberId,
+        queues: Vec<QueueId>,
+        from: u64,
+        is_resumable: bool,
+        all: &mut Queues,
+    ) -> Self {
+        let mut reader = Self {
+            id,
+            queues,
+            unread: SortedMap::new(),
+            unfetched: None,
+            is_resumable,
+            has_successor: false,
+            waker: None,
+        };
+
+        for queue_id in reader.queues.clone() {
+            all.change(queue_id, &mut |queue| {
+                queue.resumable += usize::from(is_resumable);
+                reader.go_on_from(from, queue_id, queue);
+            });
+        }
+        reader
+    }
+
+    /// Removes the subscriber from its queues.
+    pub fn leave(&self, all: &mut Queues) {
+        let held: SortedMap<QueueId, u64> =
+            self.unread.values().map(|unread| (unread.queue, unread.next)).collect();
+
+        for queue_id in &self.queues {
+            all.change(*queue_id, &mut |queue| {
+                queue.resumable -= usize::from(self.is_resumable);
+                match held.get(queue_id) {
+                    Some(next) => queue.release(*next),
+                    None => _ = queue.idle.remove(&self.id),
+                }
+            });
+        }
+    }
+
+    /// Enters the subscriber in a queue, at its first message from a position on, or as idle.
+    fn go_on_from(&mut self, position: u64, queue_id: QueueId, queue: &mut Queue) {
+        let next = queue.from(position).next().map(|item| item.position);
+        match next {
+            Some(next) => {
+                queue.hold(next);
+                self.note_unread(queue_id, next);
+            }
+            None => _ = queue.idle.insert(self.id),
+        }
+    }
+
+    /// Notes that a queue keeps its messages from a position on for this subscriber.
+    pub fn note_unread(&mut self, queue: QueueId, next: u64) {
+        self.unread.insert(next, Unread { queue, next, skipped: 0 });
+    }
+
+    /// Notes that messages have not reached this peer. `end` is the position of the next delivery.
+    /// Gaps that the subscriber has not come to yet are reported together, at the first of them.
+    pub fn note_unfetched(&mut self, count: u64, end: u64) {
+        let gap = self.unfetched.get_or_insert(Unfetched { count: 0, before: end });
+        gap.count = gap.count.saturating_add(count);
+    }
+
+    pub fn has_mail(&self) -> bool {
+        !self.unread.is_empty() || self.unfetched.is_some()
+    }
+
+    /// The position of its first unread or skipped message. None if it has read all.
+    pub fn position(&self) -> Option<u64> {
+        self.unread.first_key_value().map(|(position, _)| *position)
+    }
+
+    /// Takes the next gap, or else the messages up to the next gap.
+    pub fn read(&mut self, portion: Portion, all: &mut Queues) -> Mail {
+        let position = self.position().unwrap_or(u64::MAX);
+        if let Some(gap) = self.unfetched.take_if(|gap| gap.before <= position) {
+            return Mail::Unfetched(gap.count);
+        }
+
+        if let Some(first) = self.unread.get(&position).copied()
+            && first.skipped > 0
+        {
+            self.unread.remove(&position);
+            all.change(first.queue, &mut |queue| {
+                queue.release(first.next);
+                self.go_on_from(first.next, first.queue, queue);
+            });
+            return Mail::Skipped(first.skipped);
+        }
+
+        let mut batch = Batch { messages: Vec::new(), room: portion };
+        while self.read_run(&mut batch, all) {}
+        Mail::Messages(batch.messages)
+    }
+
+    /// Adds a *run* to a batch: the next messages of one queue, up to a message of another queue or
+    /// a gap. Returns whether it has added any.
+    fn read_run(&mut self, batch: &mut Batch, all: &mut Queues) -> bool {
+        let Some(first) = self.unread.values().next().copied() else { return false };
+        let Some(queue) = all.get(first.queue) else { return false };
+        if first.skipped > 0 {
+            return false;
+        }
+
+        let other_queue = self.unread.keys().nth(1).copied().unwrap_or(u64::MAX);
+        let gap = self.unfetched.as_ref().map_or(u64::MAX, |gap| gap.before);
+        let end = other_queue.min(gap);
+
+        let mut last = None;
+        for item in queue.from(first.next) {
+            if item.position >= end || !batch.add(item) {
+                break;
+            }
+            last = Some(item.position);
+        }
+        let Some(last) = last else { return false };
+
+        self.unread.pop_first();
+        all.change(first.queue, &mut |queue| {
+            queue.release(first.next);
+            self.go_on_from(last + 1, first.queue, queue);
+        });
+        true
+    }
+
+    /// Bytes of its unread messages.
+    pub fn bytes_behind(&self, all: &Queues) -> u64 {
+        self.unread.values().map(|unread| unread.bytes(all)).sum()
+    }
+
+    /// Leaves out the oldest part of its unread messages, to make room. That spares the queues in
+    /// which it is less behind than on average, so a flood does not cost it a quiet topic.
+    pub fn skip_oldest(&mut self, all: &mut Queues) {
+        let average = self.bytes_behind(all) / self.unread.len().max(1) as u64;
+
+        for unread in self.unread.values_mut() {
+            let bytes = unread.bytes(all);
+            if bytes < average {
+                continue;
+            }
+
+            all.change(unread.queue, &mut |queue| {
+                let Some(oldest) = queue.stretch_of(unread.next, bytes.div_ceil(CUT_PART)) else {
+                    return;
+                };
+                queue.release(unread.next);
+                queue.hold(oldest.end);
+                unread.next = oldest.end;
+                unread.skipped += oldest.count;
+            });
+        }
+    }
+}
+
+impl Unread {
+    fn bytes(&self, all: &Queues) -> u64 {
+        all.get(self.queue).map_or(0, |queue| queue.bytes_from(self.next))
+    }
+}
+
+/// The messages of one read so far.
+struct Batch {
+    messages: Vec<Positioned>,
+    room: Portion,
+}
+
+impl Batch {
+    /// Adds a message if there is room for it. Returns whether there was.
+    fn add(&mut self, item: &Positioned) -> bool {
+        let bytes = item.message.bytes();
+        let fits = self.messages.is_empty() || bytes <= self.room.bytes;
+        if self.room.messages == 0 || !fits {
+            return false;
+        }
+
+        self.room.messages -= 1;
+        self.room.bytes = self.room.bytes.saturating_sub(bytes);
+        self.messages.push(item.clone());
+        true
+    }
+}

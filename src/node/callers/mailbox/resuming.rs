@@ -1,0 +1,134 @@
+//! Subscribers that begin in the past: a client that resumes, or that wants the old messages too.
+//!
+//! A client that returns in time finds its messages in its queues. For any other one, the queues
+//! are first filled with what the message list still has. Then it reads like each other subscriber.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::queue::Positioned;
+use super::selector::{QueueId, Selector};
+use super::{Clocks, Mailbox, SWEEP_INTERVAL, State, Subscriber, SubscriberId};
+use crate::proto::base::mutex::lock;
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::machine::delivery::Delivered;
+
+/// The start of a subscriber that can resume.
+pub struct Resumption {
+    /// No message may match two of them.
+    pub selectors: Vec<Selector>,
+    /// The position of its first delivery.
+    pub from: u64,
+    /// The subscriber of the stream that it continues, or 0.
+    pub earlier: SubscriberId,
+    /// Returns the bytes that the HTTP clients leave of their budget.
+    pub room: fn() -> usize,
+}
+
+/// The deliveries whose messages the message list may still have.
+pub struct Listed<'a> {
+    pub positions: Range<u64>,
+    /// Returns the delivery at a position, if the list has its message.
+    pub get: &'a dyn Fn(u64) -> Option<Delivered>,
+}
+
+/// A subscriber that can resume.
+pub struct Resumed {
+    pub subscriber: Subscriber,
+    pub id: SubscriberId,
+    /// The mailbox has kept its messages from this position on. Of the earlier ones it gets only
+    /// those that the message list has had.
+    pub kept_from: u64,
+}
+
+/// Earlier deliveries for each queue that lacks them.
+type Found = SortedMap<QueueId, Vec<Positioned>>;
+
+impl Mailbox {
+    /// Adds a subscriber that stays for a while after it is dropped.
+    pub fn resume(
+        &mut self,
+        clocks: Clocks,
+        resumption: Resumption,
+        listed: &Listed<'_>,
+    ) -> Resumed {
+        let Resumption { selectors, from, earlier, room } = resumption;
+        self.room = Some(room);
+        self.next_sweep.get_or_insert(clocks.now + SWEEP_INTERVAL);
+
+        let mut state = lock(&self.state);
+        state.clocks = clocks;
+        state.end = self.deliveries;
+
+        let mut earlier_queues = None;
+        if let Some(reader) = state.readers.get_mut(&earlier) {
+            reader.has_successor = true;
+            earlier_queues = Some(reader.queues.clone());
+        }
+        let queues = state.open_queues(selectors);
+
+        // A client that adds a topic has lost nothing of it, because it has not followed it.
+        let kept_from = match &earlier_queues {
+            Some(earlier_queues) => state.last_drop_in(earlier_queues),
+            None => state.last_drop_in(&queues).max(state.last_opening_in(&queues)),
+        };
+
+        let mut found = Found::new();
+        state.find_listed(&queues, from, listed, &mut found);
+        state.find_in_other_queues(&queues, from, &earlier_queues.unwrap_or_default(), &mut found);
+        for id in &queues {
+            state.queues.fill(*id, from, found.remove(id).unwrap_or_default());
+        }
+
+        let id = state.add_reader(queues, from, true);
+        let subscriber = Subscriber { state: Arc::clone(&self.state), id };
+        Resumed { subscriber, id, kept_from }
+    }
+}
+
+impl State {
+    /// The position after the latest message that one of these queues has dropped.
+    fn last_drop_in(&self, ids: &[QueueId]) -> u64 {
+        let queues = ids.iter().filter_map(|id| self.queues.get(*id));
+        queues.map(|queue| queue.dropped_below).max().unwrap_or(0)
+    }
+
+    /// The position at which the newest of these queues was opened.
+    fn last_opening_in(&self, ids: &[QueueId]) -> u64 {
+        let queues = ids.iter().filter_map(|id| self.queues.get(*id));
+        queues.map(|queue| queue.opened).max().unwrap_or(0)
+    }
+
+    /// Searches the message list for the deliveries from a position on that these queues lack.
+    fn find_listed(&mut self, ids: &[QueueId], from: u64, listed: &Listed<'_>, found: &mut Found) {
+        let queues = ids.iter().filter_map(|id| self.queues.get(*id));
+        let end = queues.map(|queue| queue.filled_from).max().unwrap_or(0);
+
+        for position in from.max(listed.positions.start)..end.min(listed.positions.end) {
+            let Some(delivered) = (listed.get)(position) else { continue };
+            if let Some(id) = self.queues.wanting(&delivered.message.gossip.payload, ids) {
+                let message = self.queues.find_or_pack(position, &delivered);
+                found.entry(id).or_default().push(Positioned { position, message });
+            }
+        }
+    }
+
+    /// Searches the queues of a client's `earlier` stream for the deliveries from a position on
+    /// that its new ones want. The client may have replaced `room/1` by the prefix `room/`.
+    fn find_in_other_queues(
+        &self,
+        ids: &[QueueId],
+        from: u64,
+        earlier: &[QueueId],
+        found: &mut Found,
+    ) {
+        let replaced = earlier.iter().filter(|id| ids.binary_search(id).is_err());
+        for queue in replaced.filter_map(|id| self.queues.get(*id)) {
+            for item in queue.from(from) {
+                if let Some(id) = self.queues.wanting(item.message.whole_payload(), ids) {
+                    found.entry(id).or_default().push(item.clone());
+                }
+            }
+        }
+    }
+}

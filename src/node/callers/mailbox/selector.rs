@@ -1,0 +1,79 @@
+//! The parts of a subscriber's filter, and the search for those that match a topic.
+
+use std::sync::Arc;
+
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::message::topic::TopicFilter;
+
+/// A set of messages, by their topics.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Selector {
+    #[cfg_attr(not(feature = "http"), allow(dead_code))]
+    All,
+    WithoutTopic,
+    Topic(Arc<str>),
+    /// The messages whose topic begins with this text.
+    Prefix(Arc<str>),
+}
+
+impl Selector {
+    /// The selectors of a filter. No message matches two of them, because a topic or a prefix is
+    /// left out if a shorter prefix covers it.
+    pub(crate) fn all_of(filter: &TopicFilter) -> Vec<Self> {
+        let covering = |text: &str| filter.prefixes.at_prefixes_of(text).count();
+        let names = filter.names.iter().filter(|name| covering(name) == 0);
+        let prefixes = filter.prefixes.keys().filter(|prefix| covering(prefix) == 1);
+        names.cloned().map(Self::Topic).chain(prefixes.cloned().map(Self::Prefix)).collect()
+    }
+
+    /// Bytes of its topic or prefix.
+    pub(super) fn text_bytes(&self) -> usize {
+        match self {
+            Self::All | Self::WithoutTopic => 0,
+            Self::Topic(text) | Self::Prefix(text) => text.len(),
+        }
+    }
+}
+
+/// The number of a queue.
+pub(super) type QueueId = u64;
+
+/// The queue of each selector.
+#[derive(Default)]
+pub(super) struct SelectorIndex {
+    all: Option<QueueId>,
+    without_topic: Option<QueueId>,
+    topics: SortedMap<Arc<str>, QueueId>,
+    prefixes: SortedMap<Arc<str>, QueueId>,
+}
+
+impl SelectorIndex {
+    /// The queue of a selector. A selector without one gets `new`.
+    pub fn get_or_insert(&mut self, selector: &Selector, new: QueueId) -> QueueId {
+        *match selector {
+            Selector::All => self.all.get_or_insert(new),
+            Selector::WithoutTopic => self.without_topic.get_or_insert(new),
+            Selector::Topic(topic) => self.topics.entry(Arc::clone(topic)).or_insert(new),
+            Selector::Prefix(prefix) => self.prefixes.entry(Arc::clone(prefix)).or_insert(new),
+        }
+    }
+
+    pub fn remove(&mut self, selector: &Selector) {
+        match selector {
+            Selector::All => self.all = None,
+            Selector::WithoutTopic => self.without_topic = None,
+            Selector::Topic(topic) => _ = self.topics.remove(topic),
+            Selector::Prefix(prefix) => _ = self.prefixes.remove(prefix),
+        }
+    }
+
+    /// The queues that want a message with this topic, or without one.
+    pub fn matching<'a>(&'a self, topic: Option<&'a str>) -> impl Iterator<Item = QueueId> {
+        let exact = match topic {
+            Some(topic) => self.topics.get(topic).copied(),
+            None => self.without_topic,
+        };
+        let by_prefix = topic.into_iter().flat_map(|topic| self.prefixes.at_prefixes_of(topic));
+        self.all.into_iter().chain(exact).chain(by_prefix.copied())
+    }
+}

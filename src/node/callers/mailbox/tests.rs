@@ -1,0 +1,463 @@
+//! Tests of the mailbox, with a host that is only a clock.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Wake;
+
+use bytes::Bytes;
+use proptest::prelude::*;
+
+use super::*;
+use crate::proto::base::signature::{SIGNATURE, Signature};
+use crate::proto::machine::delivery::{Audience, Delivery, Incomplete};
+use crate::proto::message::Gossip;
+use crate::proto::message::id::MessageId;
+use crate::proto::message::topic::{TopicFilter, with_topic};
+
+const MIB: usize = 1 << 20;
+const PORTION: Portion = Portion { messages: 100, bytes: 64 << 10 };
+
+/// The signed delivery at a position.
+fn delivered(position: u64, payload: Bytes) -> Delivered {
+    let gossip = Gossip {
+        origin: ([127, 0, 0, 1], 6000).into(),
+        life: 1_000,
+        number: position + 1,
+        offset: 5,
+        age: 9,
+        payload,
+        signature: Some(Box::new(Signature::from_bytes(&[7; SIGNATURE]))),
+    };
+    Delivered {
+        message: Delivery { id: MessageId([1; 32]), gossip, from: None },
+        at: Time::from_millis(2_002),
+        arrived: Time::from_millis(2_000),
+        mark: None,
+        audience: Audience::All,
+    }
+}
+
+fn selectors(names: &[&str], prefixes: &[&str]) -> Vec<Selector> {
+    Selector::all_of(&TopicFilter::new(names, prefixes))
+}
+
+/// A mailbox with the time of its host.
+struct Host {
+    mailbox: Mailbox,
+    now: Time,
+    /// The payloads that the message list has, by their position.
+    listed: SortedMap<u64, Bytes>,
+    room: fn() -> usize,
+}
+
+impl Host {
+    fn new() -> Self {
+        let now = Time::from_millis(1_000_000);
+        Self { mailbox: Mailbox::default(), now, listed: SortedMap::new(), room: || usize::MAX }
+    }
+
+    /// Delivers messages with one topic in one turn. The message list drops them at once.
+    fn deliver(&mut self, topic: &str, count: usize, bytes: usize) {
+        let payload = with_topic(topic, &vec![0; bytes]).unwrap();
+        for _ in 0..count {
+            self.mailbox.add(&delivered(self.mailbox.deliveries(), payload.clone()));
+        }
+        self.end_turn();
+    }
+
+    /// Delivers a message that the message list keeps.
+    fn deliver_listed(&mut self, topic: &str) {
+        self.listed.insert(self.mailbox.deliveries(), with_topic(topic, b"").unwrap());
+        self.deliver(topic, 1, 0);
+    }
+
+    fn end_turn(&mut self) {
+        self.mailbox.end_turn(Clocks { now: self.now, wall: self.now });
+    }
+
+    /// Lets time pass, with only the turns that the mailbox asks for.
+    fn wait(&mut self, seconds: u64) {
+        let end = self.now + Duration::from_secs(seconds);
+        while let Some(due) = self.mailbox.wake_at().filter(|due| *due <= end) {
+            self.now = due;
+            self.end_turn();
+        }
+        self.now = end;
+    }
+
+    fn subscribe(&mut self, topics: &[&str]) -> Subscriber {
+        self.mailbox.subscribe(selectors(topics, &[]))
+    }
+
+    fn resume(&mut self, selectors: Vec<Selector>, from: u64, earlier: SubscriberId) -> Resumed {
+        let get = |position| Some(delivered(position, self.listed.get(&position)?.clone()));
+        let listed = Listed { positions: 0..self.mailbox.deliveries(), get: &get };
+        let resumption = Resumption { selectors, from, earlier, room: self.room };
+        self.mailbox.resume(Clocks { now: self.now, wall: self.now }, resumption, &listed)
+    }
+
+    /// Opens a stream of one topic that begins with the next delivery.
+    fn stream(&mut self, topic: &str) -> Resumed {
+        self.resume(selectors(&[topic], &[]), self.mailbox.deliveries(), 0)
+    }
+}
+
+/// All that a subscriber has got.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Got {
+    positions: Vec<u64>,
+    skipped: u64,
+}
+
+impl Got {
+    fn whole(positions: impl IntoIterator<Item = u64>) -> Self {
+        Self { positions: positions.into_iter().collect(), skipped: 0 }
+    }
+
+    /// Reads once. Returns whether there was anything.
+    fn read(&mut self, subscriber: &mut Subscriber, portion: Portion) -> bool {
+        match subscriber.read(portion).mail {
+            Mail::Messages(items) if items.is_empty() => return false,
+            Mail::Messages(items) => self.positions.extend(items.iter().map(|item| item.position)),
+            Mail::Skipped(count) | Mail::Unfetched(count) => self.skipped += count,
+        }
+        true
+    }
+}
+
+fn read_all(subscriber: &mut Subscriber) -> Got {
+    let mut got = Got::default();
+    while got.read(subscriber, PORTION) {}
+    got
+}
+
+#[test]
+fn a_kept_message_gives_the_delivery_back() {
+    let mut host = Host::new();
+    let mut subscriber = host.mailbox.subscribe(vec![Selector::WithoutTopic]);
+    for bytes in [0, 100, 4_096, 4_097] {
+        for is_signed in [false, true] {
+            let mut sent = delivered(3, vec![9; bytes].into());
+            sent.message.gossip.signature.take_if(|_| !is_signed);
+            sent.message.from = is_signed.then(|| ([127, 0, 0, 2], 7).into());
+            sent.mark = is_signed.then_some(Incomplete::Writes);
+            host.mailbox.add(&sent);
+
+            let Mail::Messages(items) = subscriber.read(PORTION).mail else { panic!("a gap") };
+            let kept = &items[0].message;
+            assert_eq!((kept.to_delivery(), kept.mark()), (sent.message, sent.mark));
+            assert_eq!(kept.published_by_age(), Time::from_millis(2_002 - 9));
+        }
+    }
+}
+
+#[test]
+fn a_subscriber_may_be_64_mib_of_small_messages_behind() {
+    let mut host = Host::new();
+    let mut stream = host.stream("t");
+    let whole_bytes = with_topic("t", &[0; 100]).unwrap().len();
+    let count = 64 * MIB / (100 + 200);
+    host.deliver("t", count, 100);
+
+    let overhead = host.mailbox.bytes() / count - whole_bytes;
+    assert!(overhead <= 200, "{overhead} bytes beside each payload");
+    assert_eq!(read_all(&mut stream.subscriber), Got::whole(0..count as u64));
+}
+
+#[test]
+fn subscribers_share_one_copy_until_the_last_has_read_it() {
+    let mut host = Host::new();
+    let mut subscribers: Vec<_> = (0..100).map(|_| host.subscribe(&["a/b"])).collect();
+    subscribers.push(host.mailbox.subscribe(selectors(&[], &["a/"])));
+    host.deliver("a/b", 10, MIB);
+
+    for subscriber in &mut subscribers {
+        assert_eq!(host.mailbox.bytes() / MIB, 10);
+        assert_eq!(read_all(subscriber), Got::whole(0..10));
+    }
+    assert_eq!(host.mailbox.bytes() / 1_000, 0);
+}
+
+#[test]
+fn a_message_that_no_subscriber_wants_is_not_kept() {
+    let mut host = Host::new();
+    host.deliver("t", 10, 100);
+    assert!(!host.mailbox.is_used() && host.mailbox.wake_at().is_none());
+
+    let _subscriber = host.subscribe(&["other"]);
+    host.deliver("t", 10, 100);
+    assert_eq!(host.mailbox.bytes(), 0);
+}
+
+#[test]
+fn the_subscriber_that_is_furthest_behind_gets_the_gap() {
+    let mut host = Host::new();
+    let topics = ["a", "b", "c", "d", "e"];
+    let mut furthest = host.subscribe(&topics);
+    let mut slow = host.subscribe(&["slow"]);
+
+    // The slow one has the oldest messages and the longest queue, but less in all.
+    host.deliver("slow", 50, MIB);
+    for _ in 0..40 {
+        topics.iter().for_each(|topic| host.deliver(topic, 1, MIB));
+        assert!(host.mailbox.bytes() <= MAX_MAILBOX_BYTES);
+    }
+
+    assert_eq!(read_all(&mut slow), Got::whole(0..50));
+    let got = read_all(&mut furthest);
+    assert_eq!(got.positions.len() as u64 + got.skipped, 200);
+    assert!(got.positions.len() >= 64 && got.positions.ends_with(&[248, 249]), "{got:?}");
+}
+
+#[test]
+fn a_flood_costs_no_message_of_a_quiet_topic() {
+    let mut host = Host::new();
+    let mut stalled = host.subscribe(&["alerts", "flood"]);
+    let Resumed { subscriber: mut before, id, .. } = host.stream("alerts");
+
+    // The first alert is lost in the connection, and the client is away for the second one.
+    host.deliver("alerts", 1, 10);
+    read_all(&mut before);
+    drop(before);
+    host.deliver("alerts", 1, 10);
+    (0..300).for_each(|_| host.deliver("flood", 1, MIB));
+    host.wait(60);
+
+    let mut resumed = host.resume(selectors(&["alerts"], &[]), 0, id);
+    assert_eq!((resumed.kept_from, read_all(&mut resumed.subscriber)), (0, Got::whole(0..2)));
+    let got = read_all(&mut stalled);
+    assert!(got.skipped > 0 && got.positions.starts_with(&[0, 1]), "{got:?}");
+}
+
+#[test]
+fn read_messages_of_other_streams_do_not_displace_unread_ones() {
+    let mut host = Host::new();
+    let mut slow = host.stream("slow");
+    host.deliver("slow", 80, MIB);
+
+    let mut fast = ["a", "b", "c"].map(|topic| (topic, host.stream(topic)));
+    for _ in 0..100 {
+        for (topic, stream) in &mut fast {
+            host.deliver(topic, 1, MIB);
+            assert_eq!(read_all(&mut stream.subscriber).positions.len(), 1);
+        }
+    }
+    assert_eq!(read_all(&mut slow.subscriber), Got::whole(0..80));
+}
+
+#[test]
+fn the_mailbox_gives_way_to_other_clients() {
+    static ROOM: AtomicUsize = AtomicUsize::new(usize::MAX);
+    let mut host = Host { room: || ROOM.load(Ordering::Relaxed), ..Host::new() };
+    let mut stream = host.stream("t");
+    host.deliver("t", 100, MIB);
+    assert_eq!(host.mailbox.bytes() / MIB, 100);
+
+    for (room, most) in [(40 * MIB, 40 * MIB), (0, MIN_MAILBOX_BYTES)] {
+        ROOM.store(room, Ordering::Relaxed);
+        host.end_turn();
+        assert!((most / 2..=most).contains(&host.mailbox.bytes()), "{}", host.mailbox.bytes());
+    }
+    let got = read_all(&mut stream.subscriber);
+    assert_eq!(got.positions, Vec::from_iter(got.skipped..100));
+}
+
+#[test]
+fn all_memory_is_freed_after_the_last_stream() {
+    let mut host = Host::new();
+    let id = host.stream("t").id;
+    host.deliver("t", 10, 100);
+    host.wait(70);
+    assert_eq!((host.mailbox.bytes(), host.mailbox.is_used()), (0, false));
+
+    // The client is too late, and has to be notified of that.
+    assert_eq!(host.resume(selectors(&["t"], &[]), 0, id).kept_from, 10);
+}
+
+#[test]
+fn read_messages_expire_unless_the_client_is_slow() {
+    let mut host = Host::new();
+    let mut stream = host.stream("t");
+    host.deliver("t", 2, MIB);
+    stream.subscriber.read(PORTION);
+    host.wait(3_600);
+    assert_eq!(host.mailbox.bytes() / MIB, 2);
+
+    read_all(&mut stream.subscriber);
+    host.wait(READ_TIME.as_secs() - 1);
+    assert!(host.mailbox.bytes() > MIB);
+    host.wait(READ_TIME.as_secs() + 10);
+    assert_eq!(host.mailbox.bytes() / 1_000, 0);
+    assert_eq!(host.resume(selectors(&["t"], &[]), 1, stream.id).kept_from, 2);
+}
+
+#[test]
+fn absent_subscribers_are_bounded() {
+    let mut host = Host::new();
+    for number in 0..2 * MAX_ABSENT_BYTES / SELECTOR_BYTES {
+        host.stream(&number.to_string());
+    }
+    assert!(lock(&host.mailbox.state).readers.len() <= MAX_ABSENT_BYTES / SELECTOR_BYTES);
+}
+
+#[test]
+fn a_client_that_resumes_often_displaces_no_absent_one() {
+    let mut host = Host::new();
+    let absent = host.stream("alerts").id;
+    host.deliver("alerts", 1, 10);
+
+    let mut earlier = 0;
+    for _ in 0..2 * MAX_ABSENT_BYTES / SELECTOR_BYTES {
+        earlier = host.resume(selectors(&["other"], &[]), 1, earlier).id;
+    }
+
+    let mut resumed = host.resume(selectors(&["alerts"], &[]), 0, absent);
+    assert_eq!(read_all(&mut resumed.subscriber), Got::whole([0]));
+}
+
+#[test]
+fn a_late_subscriber_gets_what_the_list_has_and_shares_it() {
+    let mut host = Host::new();
+    ["a/1", "b", "a/2"].iter().for_each(|topic| host.deliver_listed(topic));
+    let mut first = host.resume(selectors(&["a/2"], &[]), 0, 0);
+    host.deliver_listed("a/2");
+    let mut second = host.resume(selectors(&[], &["a/"]), 0, 0);
+
+    let last_copies = [&mut first, &mut second].map(|resumed| {
+        let Mail::Messages(items) = resumed.subscriber.read(PORTION).mail else { panic!("a gap") };
+        let positions: Vec<_> = items.iter().map(|item| item.position).collect();
+        (positions, Arc::as_ptr(&items[items.len() - 2].message))
+    });
+    let copy = last_copies[0].1;
+    assert_eq!(last_copies, [(vec![2, 3], copy), (vec![0, 2, 3], copy)]);
+}
+
+#[test]
+fn a_client_that_resumes_with_other_topics_loses_nothing_of_its_earlier_ones() {
+    let mut host = Host::new();
+    let id = host.stream("room/1").id;
+    host.deliver("room/1", 2, 10);
+    host.deliver("unwanted", 1, 10);
+    host.deliver_listed("room/2");
+
+    let mut resumed = host.resume(selectors(&["news"], &["room/"]), 0, id);
+    assert_eq!((resumed.kept_from, read_all(&mut resumed.subscriber)), (0, Got::whole([0, 1, 3])));
+}
+
+#[test]
+fn messages_that_have_not_reached_the_peer_are_reported_in_their_place() {
+    let mut host = Host::new();
+    let mut subscriber = host.subscribe(&["t"]);
+    host.deliver("t", 2, 10);
+    host.mailbox.add_unfetched(7);
+    host.deliver("t", 1, 10);
+
+    let mut got = Got::default();
+    for (messages, skipped) in [(2, 0), (2, 7), (3, 7)] {
+        got.read(&mut subscriber, PORTION);
+        assert_eq!((got.positions.len(), got.skipped), (messages, skipped));
+    }
+}
+
+#[derive(Default)]
+struct WakeCount(AtomicUsize);
+
+impl Wake for WakeCount {
+    fn wake(self: Arc<Self>) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+#[test]
+fn a_subscriber_is_woken_once_by_a_turn_with_its_messages_and_reads_on_after_the_stop() {
+    let mut host = Host::new();
+    let mut subscriber = host.subscribe(&["t"]);
+    let count = Arc::new(WakeCount::default());
+    let waker = Waker::from(Arc::clone(&count));
+    let cx = &mut Context::from_waker(&waker);
+
+    assert!(subscriber.poll_mail(cx).is_pending());
+    host.deliver("other", 100, 10);
+    assert_eq!(count.0.load(Ordering::Relaxed), 0);
+    host.deliver("t", 100, 10);
+    assert_eq!(count.0.load(Ordering::Relaxed), 1);
+
+    drop(host);
+    assert_eq!(subscriber.poll_mail(cx), Poll::Ready(true));
+    assert_eq!(read_all(&mut subscriber), Got::whole(100..200));
+    assert_eq!(subscriber.poll_mail(cx), Poll::Ready(false));
+}
+
+const TOPICS: [&str; 4] = ["a", "a/1", "a/2", "b"];
+
+/// A subscriber of the drawn test, with the positions that it has to get.
+struct Judged {
+    subscriber: Subscriber,
+    filter: TopicFilter,
+    wanted: Vec<u64>,
+    got: Got,
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    Deliver { topic: &'static str, count: usize, bytes: usize },
+    Subscribe { names: Vec<&'static str>, prefixes: Vec<&'static str> },
+    Read { index: usize, messages: usize },
+    Drop { index: usize },
+}
+
+fn any_step() -> impl Strategy<Value = Step> {
+    let topic = || proptest::sample::select(&TOPICS[..]);
+    let topics = move |most| proptest::collection::vec(topic(), 0..=most);
+    prop_oneof![
+        4 => (topic(), 1..40_usize, prop_oneof![Just(10), Just(MIB)])
+            .prop_map(|(topic, count, bytes)| Step::Deliver { topic, count, bytes }),
+        2 => (topics(3), topics(1)).prop_map(|(names, prefixes)| Step::Subscribe { names, prefixes }),
+        4 => (0..6_usize, 1..50_usize).prop_map(|(index, messages)| Step::Read { index, messages }),
+        1 => (0..6_usize).prop_map(|index| Step::Drop { index }),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn each_wanted_message_is_read_once_in_order_or_counted(
+        steps in proptest::collection::vec(any_step(), 1..80),
+    ) {
+        let mut host = Host::new();
+        let mut all: Vec<Judged> = Vec::new();
+        for step in steps {
+            match step {
+                Step::Deliver { topic, count, bytes } => {
+                    let first = host.mailbox.deliveries();
+                    host.deliver(topic, count, bytes);
+                    let payload = with_topic(topic, b"").unwrap();
+                    for judged in all.iter_mut().filter(|judged| judged.filter.matches(&payload)) {
+                        judged.wanted.extend(first..host.mailbox.deliveries());
+                    }
+                }
+                Step::Subscribe { names, prefixes } => all.push(Judged {
+                    subscriber: host.mailbox.subscribe(selectors(&names, &prefixes)),
+                    filter: TopicFilter::new(&names, &prefixes),
+                    wanted: Vec::new(),
+                    got: Got::default(),
+                }),
+                Step::Read { index, messages } if index < all.len() => {
+                    let Judged { subscriber, got, .. } = &mut all[index];
+                    got.read(subscriber, Portion { messages, bytes: usize::MAX });
+                }
+                Step::Drop { index } if index < all.len() => drop(all.remove(index)),
+                Step::Read { .. } | Step::Drop { .. } => {}
+            }
+            prop_assert!(host.mailbox.bytes() <= MAX_MAILBOX_BYTES);
+        }
+
+        for Judged { mut subscriber, wanted, mut got, .. } in all {
+            while got.read(&mut subscriber, PORTION) {}
+            prop_assert!(got.positions.is_sorted_by(|one, next| one < next));
+            prop_assert!(got.positions.iter().all(|position| wanted.contains(position)));
+            prop_assert_eq!(got.positions.len() as u64 + got.skipped, wanted.len() as u64);
+        }
+        prop_assert_eq!(host.mailbox.bytes(), 0);
+    }
+}
