@@ -74,9 +74,6 @@ const AGE_STEP: Duration = Duration::from_secs(60);
 /// How far apart two peers may cross an `AGE_STEP` boundary. Each has its own estimate of the
 /// origin's clock.
 const STEP_SKEW: Duration = Duration::from_secs(2);
-/// Time for which an origin is spared after its backlog has ended. Streams read its messages from
-/// the list.
-const READING_TIME: Duration = Duration::from_secs(2);
 
 /// A message in the list.
 #[derive(Clone, Copy, Debug)]
@@ -161,7 +158,7 @@ pub(super) fn cost_of(payload: usize) -> usize {
 }
 
 /// As [`cost_of`], but a small message counts as much as it takes of the limit on their number.
-pub(crate) fn share_of(payload: usize) -> usize {
+pub(super) fn share_of(payload: usize) -> usize {
     cost_of(payload).max(MAX_BYTES / MAX_MESSAGES)
 }
 
@@ -198,16 +195,6 @@ pub enum Offer {
     Known(u64),
     /// Not accepted.
     Refused(Rejection),
-}
-
-/// The backlog of an origin: its messages that are still owed to a neighbour, or wait for their
-/// delivery (`room`).
-#[derive(Clone, Copy, Debug)]
-struct Needed {
-    /// The lowest number that is still needed. `u64::MAX` once the backlog has ended.
-    first: u64,
-    /// The time at which there last was a backlog.
-    at: Time,
 }
 
 /// The origin whose messages a full list drops in place of needed ones.
@@ -247,8 +234,9 @@ pub struct MessageList {
     quota_cutoff: Option<Time>,
     /// Messages dropped for lack of room since the last [`MessageList::take_dropped`].
     dropped: u64,
-    /// The origins that have a backlog, or had one within `READING_TIME`.
-    needed: SortedMap<Tag, Needed>,
+    /// For each origin with a backlog, the lowest number that is still needed. A *backlog* is its
+    /// messages that are owed to a neighbour, or wait for their delivery (`room`).
+    needed: SortedMap<Tag, u64>,
     substitute: Substitute,
     /// The indexes for links with a shorter history, the most recently used one first.
     recent: Vec<RecentIndex>,
@@ -484,31 +472,22 @@ impl MessageList {
 
     /// Sets the lowest number of each origin that is still needed. Returns whether some origin is
     /// spared.
-    pub(super) fn set_needed(&mut self, now: Time, needed: SortedMap<Tag, u64>) -> bool {
-        // An origin whose backlog has ended is spared a little longer, because streams still read
-        // its messages.
-        self.needed.retain(|_, backlog| {
-            backlog.first = u64::MAX;
-            now.since(backlog.at) < READING_TIME
-        });
-        self.needed.extend(needed.into_iter().map(|(tag, first)| (tag, Needed { first, at: now })));
-
+    pub(super) fn set_needed(&mut self, needed: SortedMap<Tag, u64>) -> bool {
+        self.needed = needed;
         self.substitute = Substitute::default();
         !self.needed.is_empty()
     }
 
-    /// Whether the origin of the oldest message has a backlog, or had one within `READING_TIME`.
+    /// Whether the origin of the oldest message has a backlog.
     fn oldest_has_backlog(&self) -> bool {
         let oldest = self.entry(self.first_position());
         oldest.is_some_and(|oldest| self.needed.contains_key(&oldest.origin.tag))
     }
 
-    /// Whether the oldest message is part of a backlog, or subscribers may still read it.
+    /// Whether the oldest message is part of a backlog.
     fn is_oldest_needed(&self) -> bool {
         let Some(oldest) = self.entry(self.first_position()) else { return false };
-        let Some(backlog) = self.needed.get(&oldest.origin.tag) else { return false };
-        let is_only_read = backlog.first == u64::MAX;
-        is_only_read || backlog.first <= oldest.number()
+        self.needed.get(&oldest.origin.tag).is_some_and(|first| *first <= oldest.number())
     }
 
     /// The log position of a message that a full list can drop in place of a needed one. It is the
@@ -532,7 +511,7 @@ impl MessageList {
 
     /// Measures the messages of an origin that are not needed.
     fn spare_of(&self, origin_index: usize, origin: &OriginState) -> Spare {
-        let first_needed = self.needed.get(&origin.tag).map_or(u64::MAX, |backlog| backlog.first);
+        let first_needed = self.needed.get(&origin.tag).copied().unwrap_or(u64::MAX);
         let count = self.held_below(origin, first_needed);
         let weight = if self.held > MAX_MESSAGES { count } else { origin.cost_of(0..count) };
         Spare { weight, origin_index, count }
@@ -778,16 +757,6 @@ impl MessageList {
         held.filter_map(|held| self.entry(self.log.full_position(*held)))
     }
 
-    /// Whether a needed message may be dropped soon, because later ones take three quarters of a
-    /// limit. `needed` is the share of all needed messages.
-    pub(crate) fn is_at_risk(&self, tag: &Tag, number: u64, position: u64, needed: usize) -> bool {
-        let Some(origin) = self.origin_of(tag) else { return false };
-        let later = self.share_between(tag, number..u64::MAX) + self.origins.bytes_of_later(origin);
-        later > MAX_BYTES_OF_PEER / 4 * 3
-            || needed > MAX_BYTES / 4 * 3
-            || self.next_position() - position > 3 * MAX_POSITIONS
-    }
-
     /// Where the new messages of an origin begin: the number after that of its last message from
     /// before `since`. None unless the message with the number `old` is held, and is from before
     /// `since`.
@@ -827,7 +796,7 @@ impl MessageList {
 
     /// The bytes that an origin's held messages with these numbers take of their publisher's quota,
     /// by the tighter one of its two limits.
-    pub(crate) fn share_between(&self, tag: &Tag, numbers: Range<u64>) -> usize {
+    pub(super) fn share_between(&self, tag: &Tag, numbers: Range<u64>) -> usize {
         let held = self.held_between(tag, numbers);
         held.bytes.max(held.count * share_of(0))
     }

@@ -15,7 +15,6 @@
 //! | a quarter | the peer asks for offers. Another quarter may be under way as pushes |
 //! | half | it defers offers, if the messages wait for their delivery |
 //! | all but a margin | it defers offers, if they are owed |
-//! | three quarters | it delivers waiting messages as incomplete (`peer::order`) |
 //! | all | a publisher is `Busy`, and the list drops messages |
 
 use std::time::Duration;
@@ -76,7 +75,7 @@ impl Plumtree {
         let room = self.room(now);
         let waiting = room.undelivered.iter().map(|(tag, waiting)| (*tag, waiting.first));
         let needed = lowest_of(room.kept(None).chain(waiting));
-        let spares_any = self.list.set_needed(now, needed);
+        let spares_any = self.list.set_needed(needed);
         if spares_any || self.links.owes_any() {
             watch_backlogs(now, &mut self.timers);
         }
