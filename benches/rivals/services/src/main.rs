@@ -3,6 +3,7 @@
 //! `benches/all services` runs it. The arguments are the folder with `seed` and `peer`, and optionally the number of rounds
 //! and the names of rows. It needs Debian's `etcd-server`, `nats-server`, `openssl` and `protobuf-compiler`.
 
+mod bursts;
 mod etcd;
 mod locks;
 mod nats;
@@ -43,13 +44,16 @@ enum Row {
         counts: bool,
     },
     Watchers,
+    Burst,
 }
 
 const LOCKS: &[(Kind, &str)] = &[(Kind::Lock, "a second")];
 const PUTS: &[(Kind, &str)] =
     &[(Kind::Put(1), "a second, one disk"), (Kind::Put(2), "a second, two disks")];
 
-const ROWS: [(&str, Row); 12] = [
+const BURST: &str = "messages of a burst that a slow subscriber gets whole";
+
+const ROWS: [(&str, Row); 13] = [
     ("lock", Row::Requests { kinds: LOCKS, clients: 16, used: 1 }),
     ("lock-spread", Row::Requests { kinds: LOCKS, clients: 16, used: MEMBERS }),
     ("lock-alone", Row::Requests { kinds: LOCKS, clients: 1, used: 1 }),
@@ -62,6 +66,7 @@ const ROWS: [(&str, Row); 12] = [
     ("watchers", Row::Watchers),
     ("messages", Row::Messages { has_jetstream: false }),
     ("jetstream", Row::Messages { has_jetstream: true }),
+    ("burst", Row::Burst),
 ];
 
 async fn rate(cluster: Cluster, kind: Kind, clients: usize, used: usize) -> f64 {
@@ -100,6 +105,10 @@ async fn ours(launch: &Launch, row: Row) -> Figures {
             locks::turns::<client::Client>(&cluster.peer_addresses(), counts, TIME).await
         }
         Row::Watchers => return watchers::of_peer(&Cluster::start(launch, 1).await).await,
+        Row::Burst => {
+            let launch = Launch { options: &["--log-level", "warn"], ..launch.clone() };
+            return vec![(bursts::of_peers(&launch).await, BURST)];
+        }
     };
     vec![(rate, "a second")]
 }
@@ -121,6 +130,7 @@ async fn theirs(launch: &Launch, row: Row) -> Figures {
             locks::turns::<etcd::Session>(&servers, counts, TIME).await
         }
         Row::Watchers => return watchers::of_etcd(&Etcd::start(&launch.scratch, 1).await).await,
+        Row::Burst => return vec![(bursts::of_nats(&launch.scratch).await, BURST)],
     };
     vec![(rate, "a second")]
 }

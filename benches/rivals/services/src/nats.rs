@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 /// Time in which the servers start and link up, and then that in which the subscriptions spread.
-const SETTLING: Duration = Duration::from_millis(1_500);
+pub const SETTLING: Duration = Duration::from_millis(1_500);
 /// Number of messages that a stream keeps. A peer keeps as many of one publisher.
 const KEPT: u64 = 16_384;
 
@@ -31,7 +31,7 @@ pub async fn with_processor_time(pids: &[u32], rate: impl Future<Output = f64>) 
     vec![(rate, "a second"), (cores / rate * 1e6, "µs of all servers for a message")]
 }
 
-async fn connect(server: SocketAddr, commands: &str) -> TcpStream {
+pub async fn connect(server: SocketAddr, commands: &str) -> TcpStream {
     let mut stream = TcpStream::connect(server).await.unwrap();
     stream
         .write_all(format!("CONNECT {{\"verbose\":false}}\r\n{commands}").as_bytes())
@@ -76,8 +76,12 @@ fn tls_option(scratch: &Path) -> String {
     format!("-c {}", settings.display())
 }
 
-/// The messages of 128 bytes that reach all subscribers in a second, and their cost.
-pub async fn rate(scratch: &Path, count: usize, time: Duration, has_jetstream: bool) -> Figures {
+/// Starts a cluster. Returns its processes, and the addresses for clients.
+pub async fn start(
+    scratch: &Path,
+    count: usize,
+    has_jetstream: bool,
+) -> (Servers, Vec<SocketAddr>) {
     let mut servers = free_addresses(2 * count);
     let links: Vec<_> =
         servers.split_off(count).iter().map(|link| format!("nats://{link}")).collect();
@@ -90,6 +94,18 @@ pub async fn rate(scratch: &Path, count: usize, time: Duration, has_jetstream: b
     });
     let running = Servers::start(scratch, "nats-server", arguments);
     sleep(SETTLING).await;
+    (running, servers)
+}
+
+/// The commands that publish `PAYLOADS` messages of 128 bytes. `reply` is empty, or the subject for
+/// their acknowledgements and a space.
+pub fn batch(reply: &str) -> String {
+    format!("PUB t {reply}128\r\n~{}\r\n", "p".repeat(127)).repeat(PAYLOADS)
+}
+
+/// The messages of 128 bytes that reach all subscribers in a second, and their cost.
+pub async fn rate(scratch: &Path, count: usize, time: Duration, has_jetstream: bool) -> Figures {
+    let (running, servers) = start(scratch, count, has_jetstream).await;
     if has_jetstream {
         let stream = json!({ "name": "s", "subjects": ["t"], "storage": "memory", "num_replicas": count, "max_msgs": KEPT });
         call(servers[0], "STREAM.CREATE.s", stream).await;
@@ -107,8 +123,7 @@ pub async fn rate(scratch: &Path, count: usize, time: Duration, has_jetstream: b
     }
     let (mut answers, mut publisher) = connect(servers[0], "SUB ack 1\r\n").await.into_split();
     tokio::spawn(async move { tokio::io::copy(&mut answers, &mut tokio::io::sink()).await });
-    let reply = if has_jetstream { "ack " } else { "" };
-    let batch = format!("PUB t {reply}128\r\n~{}\r\n", "p".repeat(127)).repeat(PAYLOADS);
+    let batch = batch(if has_jetstream { "ack " } else { "" });
     sleep(SETTLING).await;
     let publish = async || {
         publisher.write_all(batch.as_bytes()).await.unwrap();
