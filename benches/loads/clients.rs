@@ -12,6 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::drawn_load::{Load, Publisher, Subscriber, Writer};
+use super::programs::topic_of;
 
 /// Maximum number of payloads in one request, and their bytes.
 const LIST: usize = 500;
@@ -19,13 +20,36 @@ const LIST_BYTES: usize = 900_000;
 /// Time after which a stream is broken off.
 const STREAM_TIME: Duration = Duration::from_secs(5);
 /// Time without a message after which a subscriber gives up.
-const STUCK: Duration = Duration::from_secs(40);
+pub const STUCK: Duration = Duration::from_secs(40);
 
 pub struct Shared {
     pub load: Load,
     pub began: Instant,
     /// Number of the messages that all peers have accepted.
     pub accepted: AtomicU64,
+}
+
+/// What a publisher has written at the start of a payload, and the flag of its delivery.
+pub struct Stamp {
+    pub peer: usize,
+    pub index: u64,
+    /// The time from the start to its request.
+    pub requested: Duration,
+    pub is_flagged: bool,
+}
+
+impl Stamp {
+    /// The stamp in a line of a stream, if that has a message.
+    pub fn in_line(line: &str) -> Option<Self> {
+        let (_, payload) = line.split_once('~')?;
+        let mut numbers = payload.split(' ').map(|word| word.parse::<u64>().unwrap());
+        Some(Self {
+            peer: numbers.next()? as usize,
+            index: numbers.next()?,
+            requested: Duration::from_millis(numbers.next()?),
+            is_flagged: line.contains("\"incomplete\":true"),
+        })
+    }
 }
 
 #[derive(Default)]
@@ -58,9 +82,9 @@ async fn publish(shared: Arc<Shared>, publisher: Publisher) {
         };
         let payloads: Vec<String> = (next..publisher.due_by(now)).take(most).map(payload).collect();
         if !payloads.is_empty() {
-            let (_, answer) = client
-                .ask("POST", "/gossip", &format!("{{\"payloads\":[{}]}}", payloads.join(",")))
-                .await;
+            let topic = topic_of(publisher.peer);
+            let body = format!("{{\"topic\":\"{topic}\",\"payloads\":[{}]}}", payloads.join(","));
+            let (_, answer) = client.ask("POST", "/gossip", &body).await;
             let accepted =
                 serde_json::from_slice::<Value>(&answer).unwrap()["accepted"].as_u64().unwrap_or(0);
             next += accepted;
@@ -102,13 +126,10 @@ async fn read_stream(shared: &Shared, report: &mut Report, last_id: &mut String)
         assert!(stream.read_line(&mut line).await.unwrap() > 0, "the peer has ended a stream");
         if let Some(text) = line.strip_prefix("id:") {
             text.trim().clone_into(&mut id);
-        } else if let Some((_, payload)) = line.split_once('~') {
-            let mut words = payload.split(' ');
-            let [peer, index, millis] =
-                [(); 3].map(|()| words.next().unwrap().parse::<u64>().unwrap());
-            report.subscriber.receive(peer as usize, index, line.contains("\"incomplete\":true"));
+        } else if let Some(stamp) = Stamp::in_line(&line) {
+            report.subscriber.receive(stamp.peer, stamp.index, stamp.is_flagged);
             report.ended = shared.began.elapsed();
-            report.latest = report.latest.max(report.ended - Duration::from_millis(millis));
+            report.latest = report.latest.max(report.ended - stamp.requested);
             last_id.clone_from(&id);
         }
     }

@@ -9,6 +9,7 @@
 mod clients;
 #[path = "../../tests/support/drawn_load.rs"]
 mod drawn_load;
+mod programs;
 
 use std::net::SocketAddr;
 use std::process::{Command, ExitCode, Stdio};
@@ -27,6 +28,7 @@ use tokio::time::sleep;
 
 use self::clients::Shared;
 use self::drawn_load::Load;
+use self::programs::{Outcome, Program};
 
 const DRAWS: u64 = 50;
 const SECOND: Duration = Duration::from_secs(1);
@@ -35,20 +37,17 @@ const CHILD: &str = "LOAD";
 
 fn main() -> ExitCode {
     if let Ok(name) = std::env::var(CHILD) {
-        let named = Load::named().into_iter().find(|(other, _)| *other == name);
-        let load = named.map_or_else(
-            || Load::draw(name.parse().expect("a load's name or number")),
-            |(_, load)| load,
-        );
+        let (load, programs) = load_of(&name);
         make_bridge().expect("root, and the program ip");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        println!("{}", runtime.block_on(run(load)));
+        println!("{}", runtime.block_on(run(load, programs)));
         return ExitCode::SUCCESS;
     }
     let mut names: Vec<String> =
         std::env::args().skip(1).filter(|word| word != "--bench").collect();
     if names.is_empty() {
         names.extend(Load::named().iter().map(|(name, _)| (*name).to_owned()));
+        names.extend(programs::named().iter().map(|(name, ..)| (*name).to_owned()));
         names.extend((0..DRAWS).map(|number| number.to_string()));
     }
     let results: Vec<(String, Value)> = names.into_iter().map(run_in_child).collect();
@@ -60,7 +59,7 @@ fn main() -> ExitCode {
         }
     }
     let faults = |result: &Value| {
-        ["lacking", "out of order", "flagged", "locks lost"]
+        ["lacking", "out of order", "flagged", "locks lost", "programs lack", "gaps of programs"]
             .map(|kind| result[kind].as_u64().unwrap())
             .iter()
             .sum::<u64>()
@@ -71,6 +70,21 @@ fn main() -> ExitCode {
         .unwrap();
     println!("the worst is {name}: {worst}");
     if faults(worst) == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// The load with this name or number, and the programs that subscribe beside it.
+fn load_of(name: &str) -> (Load, Vec<Program>) {
+    let plain = Load::named().into_iter().map(|(name, load)| (name, load, Vec::new()));
+    if let Some((_, load, programs)) =
+        plain.chain(programs::named()).find(|(other, ..)| *other == name)
+    {
+        return (load, programs);
+    }
+
+    let number = name.parse().expect("a load's name or number");
+    let load = Load::draw(number);
+    let programs = programs::draw(number, &load);
+    (load, programs)
 }
 
 fn run_in_child(name: String) -> (String, Value) {
@@ -140,7 +154,7 @@ fn hold_back(load: &Load, pids: &[u32]) {
     }
 }
 
-async fn run(load: Load) -> Value {
+async fn run(load: Load, programs: Vec<Program>) -> Value {
     let (cluster, spaces) = start(&load).await;
     let pids: Vec<u32> = cluster.peers.iter().map(|peer| peer.process.pid()).collect();
     let used = || pids.iter().copied().map(processor_time).sum::<f64>();
@@ -150,6 +164,11 @@ async fn run(load: Load) -> Value {
     hold_back(&load, &pids);
     let (before, all) = (used(), load.messages());
     let shared = Arc::new(Shared { load, began: Instant::now(), accepted: 0.into() });
+    let mut running = Vec::new();
+    for program in programs {
+        let run = program.run(Arc::clone(&shared));
+        running.extend(spaces[program.peer].host.run(async { [tokio::spawn(run)] }).await);
+    }
     let mut subscribers = Vec::new();
     for (peer, space) in spaces[..pids.len()].iter().enumerate() {
         let shared = Arc::clone(&shared);
@@ -159,10 +178,15 @@ async fn run(load: Load) -> Value {
     for subscriber in subscribers {
         reports.push(subscriber.await.unwrap());
     }
+    let mut outcomes = Vec::new();
+    for program in running {
+        outcomes.push(program.await.unwrap());
+    }
     let at_end = used();
     sleep(2 * SECOND).await;
     let holder = spaces[0].host.run(try_get(HTTP, "/claims/lock")).await;
     let sum = |count: &dyn Fn(&clients::Report) -> u64| reports.iter().map(count).sum::<u64>();
+    let of_programs = |count: fn(&Outcome) -> u64| outcomes.iter().map(count).sum::<u64>();
     let took = reports.iter().map(|report| report.ended).max().unwrap();
     json!({
         "a second": (all as f64 / took.as_secs_f64()).round(),
@@ -170,8 +194,10 @@ async fn run(load: Load) -> Value {
         "latest ms": reports.iter().map(|report| report.latest.as_millis() as u64).max(),
         "% of a core afterwards": ((used() - at_end) * 50.0).round(),
         "lacking": sum(&|report| all - report.subscriber.received),
-        "out of order": sum(&|report| report.subscriber.out_of_order),
+        "out of order": sum(&|report| report.subscriber.out_of_order) + of_programs(|outcome| outcome.subscriber.out_of_order),
         "flagged": sum(&|report| report.subscriber.flagged),
+        "programs lack": of_programs(|outcome| outcome.lacking),
+        "gaps of programs": of_programs(|outcome| outcome.gaps),
         "locks lost": u64::from(holder.is_none()),
     })
 }
