@@ -13,7 +13,7 @@ from urllib.parse import quote, urlencode
 
 from ._answer import Answer, Garbled
 from ._connection import Broken, Connection, Limit, Shortage, Silence, TimedOut
-from ._errors import Error, Unavailable, Uncertain, error_of
+from ._errors import Error, Refused, Unavailable, Uncertain, error_of
 from ._pool import Pool
 from ._process import PerProcess
 from ._steps import Cancelled, Result, Steps, pause, run
@@ -24,6 +24,9 @@ FAREWELL = 2.0
 # The refusals after which a connection is used again. Before others, the peer may not have read the whole request,
 # and then closes the connection. And after a 503, a new connection lets a balancer choose another peer.
 _ORDINARY_REFUSALS = (404, 409, 412, 507)
+# Bytes of a body above which it is not sent. No peer accepts that many, and one that gets far more closes the
+# connection while the client still sends.
+_LONGEST_BODY = 2 << 20
 
 Query = Mapping[str, Any]
 
@@ -158,6 +161,10 @@ class Peer:
         given = {name: json.dumps(value) if isinstance(value, bool) else value for name, value in query.items()}
         target = f"{path}?{urlencode({name: value for name, value in given.items() if value is not None}, True)}"
         content = b"" if body is None else json.dumps(body, allow_nan=False, ensure_ascii=False).encode()
+        if len(content) > _LONGEST_BODY:
+            text = f"the request is too long: {len(content)} bytes; a value or message has at most 1 MiB"
+            raise Refused(text, 413, {"error": text})
+
         fields = {**self._headers, **headers, **({} if method == "GET" else {"Content-Length": len(content)})}
         head = [f"{method} {target.rstrip('?')} HTTP/1.1", *(f"{name}: {value}" for name, value in fields.items())]
         return "\r\n".join([*head, "", ""]).encode() + content

@@ -65,6 +65,12 @@ class ConnectionTest(PeerCase):
             self.assertRaisesRegex(rumormill.Refused, "needs a peer of release 0.1.5", held.give_up_lost_writes)
             proxy.refusal = None
 
+    def test_a_value_far_beyond_the_limit_names_it(self) -> None:
+        client = self.peer.connect()
+        with self.assertRaisesRegex(rumormill.Refused, "at most 1 MiB") as refused:
+            client.put("key", "x" * (50 << 20))
+        self.assertEqual([refused.exception.status, client.put("key", "x" * ((1 << 20) - 2))], [413, True])
+
 
 class AnswerTest(unittest.TestCase):
     def test_the_address_is_blamed_for_another_program(self) -> None:
