@@ -32,7 +32,8 @@ _PROBE_INTERVAL = 1.0
 _PROBE_TIMEOUT = 2.0
 # Time for the answer to the request of `_keep_refusal`, in seconds. The peer holds it back while a member is silent.
 _FIRST_REFUSAL = 0.5
-# Time in which a free lock is normally granted, in seconds. A cancelled task does not hang up before that.
+# Time in which a free lock is normally granted, in seconds. Behind a proxy, a cancelled task does not hang up before
+# that, because the grant would be dropped.
 _PROMPT_GRANT = 0.25
 # Number of locks for which a client waits at the peer, with a connection each: one for so many files of the process,
 # and at most a quarter of the waits that a peer admits.
@@ -189,7 +190,7 @@ def _claim(peer: Peer, name: str, ttl: float, wait: float, limit: Limit) -> Step
     sent, query = now(), {"ttl": ttl_text(ttl), "wait": duration_text(wait)}
     undo = Undo(lambda answer: Grant(peer, name, answer, ttl, sent).release())
     if wait > 0:
-        undo.hang_up_at = sent + _PROMPT_GRANT
+        undo.hang_up_at = sent + _PROMPT_GRANT if peer.has_proxy else sent
     answer = yield from peer.send("PUT", _path_of(name), query, limit=limit, undo=undo)
     grant = Grant(peer, name, answer, ttl, sent)
     try:

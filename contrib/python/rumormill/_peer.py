@@ -134,6 +134,8 @@ class Peer:
         self._pool = PerProcess(Pool)
         # Once a request has succeeded, a broken connection is not the fault of the address.
         self._has_served = False
+        #: Whether the last answer has named a proxy. A peer sends neither `Server` nor `Via`.
+        self.has_proxy = False
 
     @property
     def pool(self) -> Pool:
@@ -210,6 +212,7 @@ class Peer:
         try:
             yield from connection.send(request)
             yield from _read(connection, answer)
+            self.has_proxy = "server" in answer.headers or "via" in answer.headers
             is_reusable = not answer.will_close and (answer.status < 300 or answer.status in _ORDINARY_REFUSALS)
             if answer.status >= 300:
                 raise error_of(answer, path, is_write, has_session="causal-metadata" in (body or query))

@@ -17,6 +17,8 @@ class Proxy:
         self.refusal: tuple[int, str] | None = None
         #: The pause before each 100 bytes of an answer, in seconds.
         self.pause = 0.0
+        #: Lines that are added to the head of each answer, as a proxy for HTTP does.
+        self.headers = b""
         #: The number of connections so far.
         self.connections = 0
         #: The sockets of the clients that are connected.
@@ -58,5 +60,5 @@ class Proxy:
         with contextlib.suppress(OSError):
             while data := peer.recv(100 if self.pause else 1 << 16):
                 time.sleep(self.pause)
-                client.sendall(data)
+                client.sendall(data.replace(b" OK\r\n", b" OK\r\n" + self.headers, 1))
             client.shutdown(socket.SHUT_RDWR)

@@ -210,6 +210,31 @@ class CancelTest(PeerCase):
         await asyncio.wait([waiter])
         self.assertEqual([waiter.cancelled(), await take(client, "job", wait=0)], [True, "released"])
 
+    @mock.patch("rumormill._lock._PROMPT_GRANT", 10 * TIMEOUT)
+    @mock.patch("rumormill._peer.FAREWELL", 10 * TIMEOUT)
+    @in_loop
+    async def test_a_cancelled_waiter_hangs_up_at_once(self, client: aio.Client) -> None:
+        async with client.lock("job", ttl=600):
+            # Any wait for a grant would make this test hang.
+            with self.assertRaises(asyncio.TimeoutError):
+                await asyncio.wait_for(take(aio.connect(self.peer.address), "job"), 0.02)
+        self.assertEqual(await take(client, "job", wait=0), "released")
+
+    @mock.patch("rumormill._lock._PROMPT_GRANT", TIMEOUT)
+    @mock.patch("rumormill._peer.FAREWELL", TIMEOUT)
+    @in_loop
+    async def test_behind_a_proxy_a_cancelled_waiter_takes_its_grant_and_releases_it(self, other: aio.Client) -> None:
+        proxy = Proxy(self)
+        client, proxy.headers = aio.connect(proxy.address), b"Server: nginx\r\n"
+        await take(client, "job")
+        # The proxy drops the answer for a client that has hung up.
+        proxy.pause = 0.2
+        waiter = asyncio.ensure_future(
+            Cancelling(take(client, "job"), lambda count: count == 1 and until("granted", lambda: self.is_held("job")))
+        )
+        await asyncio.wait([waiter])
+        self.assertEqual([waiter.cancelled(), await take(other, "job", wait=0)], [True, "released"])
+
     @in_loop
     async def test_a_cancellation_after_a_long_wait_releases_the_grant(self, client: aio.Client) -> None:
         def is_due(count: int) -> bool:
