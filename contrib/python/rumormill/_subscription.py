@@ -61,21 +61,31 @@ class MessageFeed(Feed[Any]):
 
     def backlog(self) -> list[Message | Gap]:
         """The unread items that may be dropped, oldest first."""
-        return list(self.items)[ALWAYS_KEPT:]
+        # Without the GIL, a copy of `items` would fail as soon as the program takes one.
+        with self._writing:
+            backlog = self._take_backlog()
+            self.items.extend(backlog)
+        if backlog:
+            self.wakeup.notify()
+        return backlog
 
     def drop_oldest(self, count: int) -> None:
         """Replaces this many items of the backlog by a gap."""
         with self._writing:
-            newest_first, after_gap = [], self._after_gap
-            with contextlib.suppress(IndexError):
-                while len(self.items) > ALWAYS_KEPT:
-                    newest_first.append(self.items.pop())
+            after_gap = self._after_gap
             # The reader may have caught up.
-            if newest_first:
-                for item in [Gap(), *reversed(newest_first[:-count])]:
+            if backlog := self._take_backlog():
+                for item in [Gap(), *backlog[count:]]:
                     self._append(item)
             self._after_gap |= after_gap
         self.wakeup.notify()
+
+    def _take_backlog(self) -> list[Message | Gap]:
+        newest_first = []
+        with contextlib.suppress(IndexError):
+            while len(self.items) > ALWAYS_KEPT:
+                newest_first.append(self.items.pop())
+        return newest_first[::-1]
 
     def _append(self, item: Message | Gap) -> None:
         if isinstance(item, Gap):

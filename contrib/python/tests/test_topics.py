@@ -15,6 +15,7 @@ from proxy import Proxy
 from rumormill import Gap, aio
 from rumormill._fanout import Fanout, _Ids
 from rumormill._peer import Peer
+from rumormill._subscription import ALWAYS_KEPT, MessageFeed
 from rumormill._topics import Topics
 
 
@@ -201,6 +202,23 @@ class PartTest(unittest.TestCase):
             short = topics.shortened()
             self.assertEqual([short.covers(topics), short._is_too_long()], [True, False])
             self.assertEqual(short.covers(Topics.of("other", ())), len(names[0]) == 1)
+
+    def test_a_backlog_is_measured_beside_its_reader(self) -> None:
+        """Only a Python without the GIL runs both at once."""
+        feed = MessageFeed(mock.Mock(), Topics.of("news", ()), wants_gaps=False, retry_for=0)
+        messages = [rumormill.Message(str(number), "", "", False, False) for number in range(50_000)]
+        feed.items.extend(messages)
+        self.assertEqual(feed.backlog(), messages[ALWAYS_KEPT:])
+
+        def read() -> rumormill.Message:
+            feed.wakeup.wait_for(feed.has_news)
+            message: rumormill.Message = feed.items.popleft()
+            return message
+
+        reader = in_thread(lambda: [read() for _ in messages])
+        while not reader.done():
+            feed.backlog()
+        self.assertEqual(reader.result(), messages)
 
     @mock.patch("rumormill._fanout._KEPT_IDS", 50)
     def test_a_busy_origin_displaces_only_its_own_ids(self) -> None:
