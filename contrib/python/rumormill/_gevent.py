@@ -34,11 +34,16 @@ def thread_id() -> int:
     return id(gevent.getcurrent()) if gevent else threading.get_ident()
 
 
+def original(module: ModuleType, name: str) -> Any:
+    """A function of the standard library, as it was before any patch of gevent."""
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey.get_original(module.__name__, name) if monkey else getattr(module, name)
+
+
 def for_caller(module: ModuleType, name: str) -> Any:
     """A function of the standard library: the patched one for a greenlet, and the original for a real thread."""
-    if (gevent := _gevent()) and not _has_to_yield(gevent):
-        return gevent.monkey.get_original(module.__name__, name)
-    return getattr(module, name)
+    is_real_thread = (gevent := _gevent()) and not _has_to_yield(gevent)
+    return original(module, name) if is_real_thread else getattr(module, name)
 
 
 class _GreenletLock:

@@ -5,11 +5,16 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from ._connection import Limit, TimedOut
+from ._budget import Share
+from ._connection import Limit
 from ._errors import Error, Refused, Unavailable
 from ._gevent import thread_id
 from ._steps import Result, Steps, until
 from ._waiting import FOR_EVER, Wakeup, now
+
+# Share of its time limit for which a request may wait behind others that fail. The rest is for the answer: a write
+# without time for its answer would be uncertain.
+_LONGEST_WAIT = 2 / 3
 
 
 def _running_loop() -> Any:
@@ -20,73 +25,101 @@ def _running_loop() -> Any:
 class Place:
     """One caller in a line.
 
-    To leave, it sets `has_left` and then calls `Line.leave`. If a signal's exception ends that call, the next caller
-    removes the place.
+    To leave, it sets `has_left` and then calls `Line.leave`. If a signal's exception ends that call, a waiter removes
+    the place.
     """
 
     def __init__(self) -> None:
         self.thread, self.loop, self.wakeup = thread_id(), _running_loop(), Wakeup(is_calm=True)
         self.has_turn = self.has_left = False
 
+    def is_gone(self) -> bool:
+        # The tasks of a stopped loop may never run again.
+        return self.has_left or (self.loop is not None and not self.loop.is_running())
+
+
+class _OneTurn:
+    """Room for one caller, outside of the budget."""
+
+    def __init__(self) -> None:
+        self.users: set[Place] = set()
+        self.add, self.discard = self.users.add, self.users.discard
+
+    def has_room(self) -> bool:
+        return not self.users
+
 
 class Line:
-    """Gives a turn to `width` callers at a time, in the order of their arrival."""
+    """Gives callers a turn while `turns` has room, in the order of their arrival."""
 
-    def __init__(self, width: int) -> None:
-        self._width = width
-        self.places: list[Place] = []
+    def __init__(self, turns: Share[Place] | _OneTurn) -> None:
+        self._turns, self._last_loop = turns, None
+        self._waiting: list[Place] = []
+
+    def places(self) -> list[Place]:
+        return [*self._waiting.copy(), *self._turns.users.copy()]
+
+    def is_empty(self) -> bool:
+        return not self._waiting and not self._turns.users
 
     def wait(self, own: Place, end: float = FOR_EVER) -> Steps[bool]:
         """Enters the line. Returns whether the turn has come before the time `end`."""
 
         def is_done() -> bool:
-            if not own.has_turn:
-                self._advance()
+            self._advance()
+            if self._waiting[:1] == [own]:
+                for place in filter(Place.is_gone, self._turns.users.copy()):
+                    self.leave(place)
             return own.has_turn or own.has_left
 
         # A loop that stops tells nobody, so the caller behind its tasks has to look.
-        if any(ahead.loop not in (None, own.loop) for ahead in self.places[-1:]):
+        if self._last_loop not in (None, own.loop):
             own.wakeup = Wakeup()
-        self.places.append(own)
+        self._last_loop = own.loop or self._last_loop
+
+        self._waiting.append(own)
         while (yield from until(own.wakeup, is_done, end)) and not own.has_turn:
             # The task has lost its place while its loop was stopped.
             own.loop, own.has_left = _running_loop(), False
-            self.places.append(own)
+            self._waiting.append(own)
         return own.has_turn
 
     def leave(self, own: Place) -> None:
-        self._remove(own)
+        if not own.has_turn:
+            self._stop_waiting(own)
+        self._turns.discard(own)
         self._advance()
 
-    def _remove(self, place: Place) -> None:
+    def _advance(self) -> None:
+        while first := self._waiting[:1]:
+            (place,) = first
+            if not place.has_turn and not place.is_gone():
+                if not self._turns.has_room():
+                    return
+                self._turns.add(place)
+                place.has_turn = True
+
+            # This comes second, because the caller may have left just as it got its turn.
+            if place.is_gone():
+                place.has_left = True
+                self._turns.discard(place)
+            place.wakeup.notify()
+            self._stop_waiting(place)
+
+    def _stop_waiting(self, place: Place) -> None:
         try:
-            self.places.remove(place)
+            self._waiting.remove(place)
         except ValueError as error:
             # Another thread was faster. An error with a further frame is the program's own, from a signal handler.
             if error.__traceback__ and error.__traceback__.tb_next:
                 raise
-
-    def _advance(self) -> None:
-        while True:
-            for place in self.places[: self._width]:
-                # The tasks of a stopped loop may never run again.
-                if place.has_left or (place.loop and not place.loop.is_running()):
-                    self._remove(place)
-                    place.has_left = True
-                    place.wakeup.notify()
-                    break
-                if not place.has_turn:
-                    place.has_turn = True
-                    place.wakeup.notify()
-            else:
-                return
 
 
 class Waiters(Line):
     """The callers of one client that wait for one lock."""
 
     def __init__(self) -> None:
-        super().__init__(1)
+        super().__init__(_OneTurn())
         #: Whether this client has released the lock since the last attempt. That ends the pause before the next one.
         self.is_released, self.wakeup = False, Wakeup(is_calm=True)
 
@@ -95,38 +128,38 @@ class Waiters(Line):
         self.wakeup.notify()
 
 
-class Lane:
-    """Runs up to `width` requests of one kind at a time.
+class Requests(Line):
+    """The requests of one kind. They wait only while their share of the budget has no room.
 
-    The wait for a turn needs no timer, because each request ahead has a limit. It counts against a request's own limit
-    only if the peer hangs. So a long line fails as a whole when its first requests time out, and otherwise not at all.
+    That wait needs no timer, because each request ahead has a limit. It counts against a request's own limit only while
+    those ahead fail. So a line that succeeds may be of any length, and a line that fails has an end.
     """
 
-    def __init__(self, width: int) -> None:
-        self._line = Line(width)
-        self._answered_at = 0.0
-        #: The text of the last timeout, unless the peer has answered since.
-        self._timeout: str | None = None
+    _served_at = 0.0
+    #: The text of the last failure, unless the peer has served a request since.
+    _failure: str | None = None
 
     def run(self, request: Steps[Result], limit: Limit) -> Steps[Result]:
         own, arrival = Place(), now()
         try:
-            yield from self._line.wait(own)
-            queued, timeout = max(self._answered_at - arrival, 0), self._timeout
-            limit.end += queued if timeout else now() - arrival
-            if timeout and limit.end <= now():
-                raise Unavailable(f"this request was not sent, because those before it have failed: {timeout}")
+            yield from self.wait(own)
+
+            failure, waited = self._failure, now() - arrival
+            queued = max(self._served_at - arrival, 0) if failure else waited
+            if failure and waited - queued > _LONGEST_WAIT * (limit.end - arrival):
+                raise Unavailable(f"this request was not sent, because those before it have failed: {failure}")
+            limit.end += queued
+
             try:
                 result = yield from request
-            except Error as error:
-                error._queued = queued
-                if isinstance(error.__cause__, TimedOut):
-                    self._timeout = str(error)
-                elif isinstance(error, Refused):
-                    self._answered_at, self._timeout = now(), None
+            except Refused:
+                self._served_at, self._failure = now(), None
                 raise
-            self._answered_at, self._timeout = now(), None
+            except Error as error:
+                error._queued, self._failure = queued, str(error)
+                raise
+            self._served_at, self._failure = now(), None
             return result
         finally:
             own.has_left = True
-            self._line.leave(own)
+            self.leave(own)

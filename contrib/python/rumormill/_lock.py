@@ -13,7 +13,6 @@ from ._errors import Error, LockLost, LockTaken, Refused, Unavailable, Uncertain
 from ._line import Place, Waiters
 from ._owner import Owner
 from ._peer import FAREWELL, Peer, Query, Undo, duration_text, ttl_text
-from ._process import file_limit
 from ._renewals import Lease
 from ._steps import Cancelled, Steps, run, until
 from ._waiting import FIRST_PAUSE, FOR_EVER, Wakeup, backoff, deadline, now
@@ -35,12 +34,11 @@ _FIRST_REFUSAL = 0.5
 # Time in which a free lock is normally granted, in seconds. Behind a proxy, a cancelled task does not hang up before
 # that, because the grant would be dropped.
 _PROMPT_GRANT = 0.25
-# Number of locks for which a client waits at the peer, with a connection each: one for so many files of the process,
-# and at most a quarter of the waits that a peer admits.
-_FILES_PER_WAIT = 8
-_MOST_WAITS = 256
-# Requests a second with which a client tries all further locks.
+# Requests a second with which a client tries the locks for which the budget has no connection.
 _TRIES_A_SECOND = 200
+
+_POLLS = "this client has no connection to spare, so it only polls locks such as %r; wait for fewer, or raise ulimit -n"
+_LATE = "this client renews locks such as %r late, and may lose them; hold fewer, or raise their ttl or ulimit -n"
 
 
 def _path_of(name: str) -> str:
@@ -113,7 +111,7 @@ class Grant(Lease):
         self._peer.pool.locks.add(self)
         if self.incomplete and keeps_refusal:
             # This request has to be sent, however long those before it take.
-            yield from self._peer.pool.tries.run(self._keep_refusal(), Limit(FOR_EVER))
+            yield from self._peer.pool.requests("refusals").run(self._keep_refusal(), Limit(FOR_EVER))
 
     @contextlib.contextmanager
     def block(self) -> Iterator[None]:
@@ -135,14 +133,13 @@ class Grant(Lease):
     def release(self) -> Steps[None]:
         self._lose()
         if self._owner.is_here:
-            pool, limit, query = self._peer.pool, Limit(FAREWELL), {"token": self.token, **self._outcome}
-            pool.locks.remove(self)
+            self._peer.pool.locks.remove(self)
             try:
-                request = self._peer.send("DELETE", _path_of(self.name), query, limit=limit, is_urgent=True)
-                yield from pool.releases.run(request, limit)
+                path, query = _path_of(self.name), {"token": self.token, **self._outcome}
+                yield from self._peer.ask("DELETE", path, query, limit=Limit(FAREWELL), is_urgent=True)
             except Error as error:
                 log.info("the lock %r ends with its ttl: %s", self.name, error)
-            if waiters := pool.waiters.get(self.name):
+            if waiters := self._peer.pool.waiters.get(self.name):
                 waiters.note_release()
 
     def renew(self, timeout: float) -> Steps[None]:
@@ -158,6 +155,8 @@ class Grant(Lease):
         return LockLost(f"the lock {self.name!r} is lost")
 
     def renew_with(self, others: Sequence[Grant]) -> None:
+        if now() > self.due + self.period:
+            self._peer.pool.warn_once(_LATE, self.name)
         try:
             if not self.is_lost():
                 run(self.renew(max(self._valid_until - now(), FIRST_PAUSE)))
@@ -203,27 +202,22 @@ def _claim(peer: Peer, name: str, ttl: float, wait: float, limit: Limit) -> Step
     return grant
 
 
-def _most_waits() -> int:
-    return min(file_limit() // _FILES_PER_WAIT, _MOST_WAITS)
-
-
 def _attempt(peer: Peer, name: str, ttl: float, wait: float) -> Steps[Grant]:
     """Waits at the peer if the client has a connection to spare. Otherwise it only tries the lock."""
     pool, limit = peer.pool, _WhileAlive(peer, wait)
-    try:
-        pool.waits.add(limit)
-        if len(pool.waits) <= _most_waits():
+    if pool.waits.has_room():
+        try:
+            pool.waits.add(limit)
             return (yield from _claim(peer, name, ttl, wait, limit))
-    finally:
-        pool.waits.discard(limit)
+        finally:
+            pool.waits.discard(limit)
+
     limit = _WhileAlive(peer, 0)
     try:
-        return (yield from pool.tries.run(_claim(peer, name, ttl, 0, limit), limit))
+        return (yield from pool.requests("tries").run(_claim(peer, name, ttl, 0, limit), limit))
     except LockTaken:
-        if wait > 0 and not pool.has_warned_of_waits:
-            pool.has_warned_of_waits = True
-            text = "this client waits for more than %d locks, so it only polls further ones such as %r; "
-            log.warning(text + "wait for fewer, or raise ulimit -n", _most_waits(), name)
+        if wait > 0:
+            pool.warn_once(_POLLS, name)
         raise
 
 
@@ -256,7 +250,7 @@ def take(peer: Peer, name: str, ttl: float, wait: float | None) -> Steps[Grant]:
     waiters = lines.setdefault(name, Waiters())
     try:
         # A signal handler must not wait behind the call that it has interrupted.
-        if own.loop or all(place.thread != own.thread for place in waiters.places.copy()):
+        if own.loop or all(place.thread != own.thread for place in waiters.places()):
             # If the time ends here, one try follows, whose refusal names the holder.
             yield from waiters.wait(own, end)
         return (yield from _take_in_turn(peer, name, ttl, end, waiters))
@@ -264,5 +258,5 @@ def take(peer: Peer, name: str, ttl: float, wait: float | None) -> Steps[Grant]:
         own.has_left = True
         waiters.leave(own)
         # A caller that enters just now keeps this line for itself, and the peer orders it with later ones.
-        if not waiters.places and lines.get(name) is waiters:
+        if waiters.is_empty() and lines.get(name) is waiters:
             lines.pop(name, None)

@@ -46,7 +46,7 @@ async def finish(steps: Steps[None]) -> None:
 class _Finisher:
     """One thread for the ends of all cancelled calls. The process waits for it before it exits.
 
-    It resumes them in turns and blocks for none, because one may wait in a lane behind another.
+    It resumes them in turns and blocks for none, because one may wait in line behind another.
     """
 
     def __init__(self) -> None:

@@ -183,15 +183,20 @@ class Peer:
             advice = "the peer may have stopped, or does not run with this address as its --http"
         return (Uncertain if is_write else Unavailable)(f"{self.address} has not answered: {error}; {advice}")
 
-    def ask(self, method: str, path: str, query: Query, body: Any = None, limit: Limit | None = None) -> Steps[Any]:
-        """As `send`, once it is the turn of this request of the program."""
-        pool, limit = self.pool, limit or Silence()
-        request, has_copies = self.send(method, path, query, body, limit), query.get("copies", 1) != 1
-        if "claim" in query:
-            request = pool.fenced.run(request, limit)
-            return pool.fenced_copies.run(request, limit) if has_copies else request
-        lane = pool.reads if method == "GET" else pool.copied_writes if has_copies else pool.writes
-        return lane.run(request, limit)
+    def ask(
+        self,
+        method: str,
+        path: str,
+        query: Query,
+        body: Any = None,
+        limit: Limit | None = None,
+        undo: Undo | None = None,
+        is_urgent: bool = False,
+    ) -> Steps[Any]:
+        """As `send`, once the budget has room. Requests that may be slow for different reasons differ in their kind."""
+        route, is_fenced, has_copies = path.split("/")[1], "claim" in query, query.get("copies", 1) != 1
+        requests, limit = self.pool.requests((method, route, is_fenced, has_copies, is_urgent)), limit or Silence()
+        return requests.run(self.send(method, path, query, body, limit, undo, is_urgent), limit)
 
     def send(
         self,
@@ -205,7 +210,7 @@ class Peer:
     ) -> Steps[Any]:
         """Sends a request once, and returns the JSON of its answer. By default it waits until the peer is silent.
 
-        The caller bounds the number of such requests. An urgent one may use the connections kept for renewals.
+        The caller has its place in the budget. An urgent request may use the connections kept for renewals.
         """
         request, answer, is_write = self._request(method, path, query, body, {}), Answer(), method != "GET"
         connection, is_reusable = (yield from self._connect(limit or Silence(), is_urgent)), False
@@ -234,7 +239,7 @@ class Peer:
     def is_alive(self, limit: Limit) -> Steps[bool]:
         """Whether the peer answers. No load of other clients delays this request."""
         try:
-            yield from self.pool.releases.run(self.send("GET", "/health", {}, limit=limit), limit)
+            yield from self.ask("GET", "/health", {}, limit=limit)
         except Error:
             return False
         return True

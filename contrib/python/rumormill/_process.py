@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import os
+import select
 import sys
 import threading
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar
+
+from ._gevent import original
 
 if sys.platform != "win32":
     import resource
@@ -20,8 +23,19 @@ _MANY_FILES = 1 << 20
 def file_limit() -> int:
     """The number of files that this process may have open."""
     if sys.platform != "win32" and (limit := resource.getrlimit(resource.RLIMIT_NOFILE)[0]) > 0:
-        return limit
+        return min(limit, _MANY_FILES)
     return _MANY_FILES
+
+
+def free_files(most: int) -> int:
+    """The number of further files that this process can open, up to `most`."""
+    if not hasattr(select, "poll"):
+        return most
+    # The system uses the highest descriptors last. One call finds those that are not open, and needs no file itself.
+    limit, poll = file_limit(), original(select, "poll")()
+    for descriptor in range(max(limit - most, 0), limit):
+        poll.register(descriptor, select.POLLIN)
+    return sum(bool(events & select.POLLNVAL) for _, events in poll.poll(0))
 
 
 class PerProcess(Generic[_State]):

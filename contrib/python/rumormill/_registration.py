@@ -7,7 +7,7 @@ import json
 from collections.abc import Sequence
 from typing import Any
 
-from ._connection import Limit, Silence
+from ._connection import Limit
 from ._errors import Error, Unavailable, Uncertain
 from ._owner import Owner
 from ._peer import FAREWELL, Peer, Undo, key_path, retry, ttl_text
@@ -33,11 +33,8 @@ class Registration(Lease):
         self._is_renewing = False
 
     def begin(self, retry_for: float) -> Steps[None]:
-        def write() -> Steps[Any]:
-            limit, undo = Silence(), Undo(lambda _: self._delete())
-            return self._peer.pool.writes.run(self._peer.send("PUT", self._path, {}, self._body, limit, undo), limit)
-
-        yield from retry(write, retry_for)
+        undo = Undo(lambda _: self._delete())
+        yield from retry(lambda: self._peer.ask("PUT", self._path, {}, self._body, undo=undo), retry_for)
 
     def start_renewals(self) -> None:
         self._peer.pool.registrations.add(self)
@@ -50,10 +47,8 @@ class Registration(Lease):
             yield from self._delete()
 
     def _delete(self) -> Steps[None]:
-        limit = Limit(FAREWELL)
-        request = self._peer.send("DELETE", self._path, {}, limit=limit, is_urgent=True)
         with contextlib.suppress(Error):
-            yield from self._peer.pool.unregistrations.run(request, limit)
+            yield from self._peer.ask("DELETE", self._path, {}, limit=Limit(FAREWELL), is_urgent=True)
 
     def renew_with(self, others: Sequence[Registration]) -> None:
         batch, size = [self], self._bytes

@@ -1,19 +1,17 @@
-"""The few threads that renew all locks and registrations of a client."""
+"""The threads that renew the locks and registrations of a client."""
 
 from __future__ import annotations
 
-import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
+from ._budget import Share
 from ._errors import log
 from ._process import Worker
-from ._waiting import LONGEST_PAUSE, Wakeup, now
+from ._waiting import FOR_EVER, LONGEST_PAUSE, Wakeup, now
 
 # Share of its ttl by which a renewal may be early, so that many are done together.
 _EARLY = 1 / 12
-# Share of its ttl by which a renewal is late when its thread passes some leases to a further one.
-_LATE = 1 / 12
 
 
 class Lease:
@@ -21,8 +19,8 @@ class Lease:
 
     def __init__(self, what: str, ttl: float) -> None:
         self.what, self.ttl, self.is_over = what, ttl, False
-        #: The time of the next renewal.
-        self.due = 0.0
+        #: The time between two renewals, and the time of the next one.
+        self.period, self.due = ttl / 3, 0.0
 
     def renew_with(self, others: Sequence[Any]) -> None:
         """Renews this lease, and perhaps some others of its kind that are due. Calls `plan` for each."""
@@ -31,20 +29,23 @@ class Lease:
     def plan(self, failure: Exception | None = None) -> None:
         if failure:
             log.info("%s is not renewed yet: %s", self.what, failure)
-        self.due = now() + (min(self.ttl / 10, LONGEST_PAUSE) if failure else self.ttl / 3)
+        self.due = now() + (min(self.ttl / 10, LONGEST_PAUSE) if failure else self.period)
 
 
 class _Renewer:
-    """One thread and its leases."""
+    """One thread and its leases. It has a connection of the budget while it has leases, and so waits in no line."""
 
-    def __init__(self, relieve: Callable[[_Renewer], bool]) -> None:
+    def __init__(self, share: Share[_Renewer]) -> None:
         self.leases: set[Lease] = set()
-        self._relieve = relieve
-        self._worker, self._wakeup = Worker("renewals"), Wakeup()
+        self.shortest_period = FOR_EVER
+        self._share, self._worker, self._wakeup = share, Worker("renewals"), Wakeup()
         self._has_news = False
 
-    def add(self, *leases: Lease) -> None:
-        self.leases.update(leases)
+    def add(self, lease: Lease) -> None:
+        self.leases.add(lease)
+        self.shortest_period = min(self.shortest_period, lease.period)
+        self._share.add(self)
+
         self._has_news = True
         self._wakeup.notify()
         self._worker.ensure(self.leases, self._step)
@@ -52,17 +53,20 @@ class _Renewer:
     def remove(self, lease: Lease) -> None:
         self.leases.discard(lease)
         if not self.leases:
+            # A lease that another thread adds just now is renewed all the same.
+            self._share.discard(self)
             self._wakeup.notify()
 
     def _step(self) -> None:
         self._has_news = False
-        self.leases.difference_update([lease for lease in self.leases.copy() if lease.is_over])
+        for lease in self.leases.copy():
+            if lease.is_over:
+                self.remove(lease)
+
         leases, time = self.leases.copy(), now()
         if due := [lease for lease in leases if lease.due <= time]:
             # The lease that would end first leads.
-            first = min(due, key=lambda lease: lease.due + lease.ttl * 2 / 3)
-            if len(due) > 1 and time > first.due + _LATE * first.ttl and self._relieve(self):
-                return
+            first = min(due, key=lambda lease: lease.due + lease.ttl - lease.period)
             others = [lease for lease in leases - {first} if lease.due - _EARLY * lease.ttl <= time]
             try:
                 first.renew_with(sorted(others, key=lambda lease: lease.due))
@@ -74,51 +78,29 @@ class _Renewer:
 
 
 class Renewals:
-    """Spreads leases of one kind over some threads. Each thread needs one connection, and waits in no lane.
+    """Gives each thread the leases for `rate` renewals a second, and more only if the budget has no room.
 
-    The renewal of a lock takes a round trip to the seeds, so a thread manages only 12 a second if those are 80 ms away.
-    A thread that falls behind passes half of its leases to a further one, up to `most_threads`.
+    Threads start with their leases. Once renewals are late, a busy process could not start further ones in time.
     """
 
-    def __init__(self, threads: int, most_threads: Callable[[], int] | None = None) -> None:
-        self._usual, self._most_threads = threads, most_threads
-        self._renewers = [_Renewer(self._relieve) for _ in range(threads)]
-        # Only the threads of renewals take the mutex, so no signal handler can wait for it.
-        self._relieving, self._has_warned = threading.Lock(), False
+    def __init__(self, share: Share[_Renewer], rate: float) -> None:
+        self._share, self._rate = share, rate
 
     def threads(self) -> int:
-        return len([renewer for renewer in self._renewers if renewer.leases])
+        return len(self._share.users)
 
     def add(self, lease: Lease) -> None:
+        def places_of(renewer: _Renewer) -> float:
+            return self._rate * min(renewer.shortest_period, lease.period) - len(renewer.leases)
+
+        renewer = max(self._share.users.copy(), key=places_of, default=None)
+        if renewer is None or (places_of(renewer) < 1 and self._share.has_room()):
+            renewer = _Renewer(self._share)
+
         lease.plan()
-        running = [renewer for renewer in self._renewers[self._usual :] if renewer.leases]
-        min(self._renewers[: self._usual] + running, key=lambda renewer: len(renewer.leases)).add(lease)
+        renewer.add(lease)
 
     def remove(self, lease: Lease) -> None:
-        for renewer in self._renewers:
-            renewer.remove(lease)
-
-    def _relieve(self, late: _Renewer) -> bool:
-        """Returns whether another thread has taken leases. Only the thread of `late` calls it, between two renewals."""
-        if not self._most_threads:
-            return False
-        with self._relieving:
-            helper = min(self._renewers, key=lambda renewer: len(renewer.leases))
-            if helper.leases and len(self._renewers) < self._most_threads():
-                self._renewers.append(helper := _Renewer(self._relieve))
-            surplus = max(len(late.leases) - len(helper.leases), 0) // 2
-            moved = sorted(late.leases.copy(), key=lambda lease: lease.due)[1::2][:surplus]
-            if not moved:
-                if helper.leases and not self._has_warned:
-                    self._has_warned = True
-                    text = "this client renews its locks late, although it uses all %d connections for that; "
-                    log.warning(text + "hold fewer, give them a longer ttl, or raise ulimit -n", len(self._renewers))
-                return False
-            try:
-                helper.add(*moved)
-            except RuntimeError:
-                # The process can start no further thread.
-                helper.leases.difference_update(moved)
-                return False
-            late.leases.difference_update(moved)
-            return True
+        for renewer in self._share.users.copy():
+            if lease in renewer.leases:
+                renewer.remove(lease)

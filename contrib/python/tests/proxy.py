@@ -24,7 +24,7 @@ class Proxy:
         #: The sockets of the clients that are connected.
         self.clients: list[socket.socket] = []
         self._port = case.peer.reserved.getsockname()[1]
-        self._listener = socket.create_server(("127.0.0.1", 0))
+        self._listener = socket.create_server(("127.0.0.1", 0), backlog=1024)
         self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
         case.addCleanup(self.cut)
         case.addCleanup(self._listener.shutdown, socket.SHUT_RDWR)

@@ -227,14 +227,13 @@ class RenewalTest(PeerCase):
     def test_many_locks_are_kept_although_each_renewal_is_slow(self) -> None:
         proxy = Proxy(self)
         client = rumormill.connect(proxy.address)
-        with mock.patch("rumormill._pool.file_limit", lambda: 1024), contextlib.ExitStack() as stack:
+        with mock.patch("rumormill._budget.file_limit", lambda: 1024), contextlib.ExitStack() as stack:
             locks = [stack.enter_context(client.lock(str(number), ttl=6)) for number in range(160)]
             # An answer has at least two parts, so 8 connections need 8 s for one round.
             proxy.pause = 0.2
             locks[-1].wait(9)
             lost, proxy.pause = [held.name for held in locks if held.lost], 0
             self.assertEqual(lost, [])
-            self.assertLessEqual(client._peer.pool.locks.threads(), 64)
 
     def test_a_spoilt_or_double_registration_costs_no_other_its_renewal(self) -> None:
         client, spoilt = self.peer.connect(), [0.0]
@@ -250,7 +249,7 @@ class RenewalTest(PeerCase):
         client = self.peer.connect()
         with self.assertLogs("rumormill", "INFO") as log, client.register("here", 1, ttl=600):
             self.peer.kill()
-            renewer = client._peer.pool.registrations._renewers[0]
+            (renewer,) = client._peer.pool.registrations._share.users
             (lease,) = renewer.leases
             lease.due = 0
             renewer.add(lease)

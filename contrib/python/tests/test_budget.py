@@ -1,0 +1,117 @@
+"""While the process has files to spare, no call waits for another. Beyond that, calls share them."""
+
+import asyncio
+from collections import Counter
+from unittest import mock
+
+import rumormill
+from network import TIMEOUT, PeerCase, until
+from proxy import Proxy
+from rumormill import aio
+from test_aio import in_loop
+
+
+def with_files(files: int) -> str:
+    """The start of a script that may open this many files."""
+    limit = f"resource.setrlimit(resource.RLIMIT_NOFILE, ({files}, {files}))"
+    return f"import asyncio, contextlib, resource, rumormill.aio\n{limit}"
+
+
+class RoomTest(PeerCase):
+    def start_calls(self, calls: str) -> Proxy:
+        """Runs the calls at once in a process with 1,024 files. The peer answers none of them."""
+        proxy = Proxy(self)
+        self.peer.freeze()
+        self.run_client(
+            f"{with_files(1024)}\nclient = rumormill.aio.connect({proxy.address!r})\n"
+            # No call ends by its time limit, and so makes room for another.
+            f"rumormill._connection.TIMEOUT = {10 * TIMEOUT}\n"
+            f"async def main(): print(); await asyncio.gather({calls})\nasyncio.run(main())"
+        )
+        return proxy
+
+    def test_200_writes_and_a_publish_wait_for_no_other_call(self) -> None:
+        proxy = self.start_calls("*(client.put('key', 1) for _ in range(200)), client.publish('news', 'text')")
+        until("all are sent", lambda: Counter(line.split()[0] for line in proxy.requests) == {"PUT": 200, "POST": 1})
+
+    def test_writes_that_lack_their_copies_wait_for_no_other_call(self) -> None:
+        # Ten writes a second, of which each takes 5 s.
+        proxy = self.start_calls("*(client.put('key', 1, copies=2) for _ in range(50))")
+        until("all are sent", lambda: len(proxy.requests) == 50)
+
+    def test_300_locks_are_kept_while_eight_threads_compute(self) -> None:
+        script = """
+            def compute():
+                while True: pass
+            with contextlib.ExitStack() as stack:
+                locks = [stack.enter_context(client.lock(str(number))) for number in range(300)]
+                for _ in range(8): threading.Thread(target=compute, daemon=True).start()
+                locks[-1].wait(11)
+                print(sum(held.lost for held in locks))
+                os._exit(0)
+        """
+        self.assertEqual(self.output_of(script, with_files(1024)), ["0"])
+
+    def test_idle_subscriptions_keep_few_threads_however_many_files_there_are(self) -> None:
+        script = """
+            rooms = [client.subscribe(f"room/{number}") for number in range(200)]
+            print(threading.active_count() <= 10)
+        """
+        self.assertEqual(self.output_of(script, with_files(1024)), ["True"])
+
+
+class BeyondTest(PeerCase):
+    def test_the_files_that_the_program_has_open_are_not_in_the_budget(self) -> None:
+        script = """
+            own_files = [open("/dev/null") for _ in range(900)]
+            client = rumormill.aio.connect(address, retry_for=0)
+            async def main(): print(set(await asyncio.gather(*(client.get("key") for _ in range(2000)))))
+            asyncio.run(main())
+        """
+        self.assertEqual(self.output_of(script, with_files(1024)), ["{None}"])
+
+    def test_all_clients_of_a_process_have_one_budget(self) -> None:
+        script = """
+            clients = [rumormill.aio.connect(address, retry_for=0) for _ in range(5)]
+            async def read(client): await asyncio.gather(*(client.get("key") for _ in range(200)))
+            async def main():
+                for client in clients: await read(client)
+                await asyncio.gather(*map(read, clients))
+                print(len([open("/dev/null") for _ in range(100)]))
+            asyncio.run(main())
+        """
+        self.assertEqual(self.output_of(script, with_files(256)), ["100"])
+
+    @mock.patch("rumormill._budget.Budget.free", lambda *_: 0)
+    @mock.patch("rumormill._line._LONGEST_WAIT", 1 / 15)
+    @in_loop
+    async def test_a_wait_behind_writes_that_lack_their_copies_has_an_end(self, _: aio.Client) -> None:
+        client = aio.connect(self.peer.address, retry_for=0)
+        writes = asyncio.gather(*(client.put(str(n), 1, copies=2) for n in range(200)), return_exceptions=True)
+        self.assertEqual(Counter(map(type, await writes)), {rumormill.Uncertain: 8, rumormill.Unavailable: 192})
+        self.assertEqual(len(await client.items()), 8)
+
+    @mock.patch("rumormill._budget.Budget.free", lambda *_: 0)
+    @mock.patch("rumormill._line._LONGEST_WAIT", 0)
+    @in_loop
+    async def test_a_wait_behind_calls_that_succeed_does_not_count(self, _: aio.Client) -> None:
+        client = aio.connect(self.peer.address, retry_for=0)
+        self.assertEqual(await asyncio.gather(*(client.put("key", 1) for _ in range(200))), [True] * 200)
+
+    def test_a_renewal_under_way_keeps_no_second_connection_from_other_calls(self) -> None:
+        proxy = Proxy(self)
+        with rumormill.connect(proxy.address) as client, client.lock("job", ttl=600):
+            pool = client._peer.pool
+            renewal = pool.take(is_urgent=True)
+            assert renewal
+            self.assertEqual([client.items(), client.items(), proxy.connections], [{}, {}, 2])
+            pool.keep(renewal)
+
+    def test_a_late_renewal_is_a_warning(self) -> None:
+        client = self.peer.connect()
+        with self.assertLogs("rumormill", "WARNING") as log, client.lock("job", ttl=600) as held:
+            (renewer,) = client._peer.pool.locks._share.users
+            held._grant.due -= 2 * held._grant.period
+            renewer.add(held._grant)
+            until("it is logged", lambda: log.records)
+        self.assertRegex(log.output[0], "renews locks such as 'job' late.*ulimit -n")
