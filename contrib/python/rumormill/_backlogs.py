@@ -29,7 +29,7 @@ _ITEM_BYTES = 512
 _PLACE_BYTES = 8
 
 
-def _bytes_of(item: Message | Gap) -> int:
+def bytes_of(item: Message | Gap) -> int:
     return _ITEM_BYTES + (sys.getsizeof(item.payload, len(item.payload)) if isinstance(item, Message) else 0)
 
 
@@ -41,7 +41,7 @@ class ReadAhead:
         self._bytes = 0
 
     def count(self, message: Message, _places: int) -> None:
-        self._sizes.append(_bytes_of(message))
+        self._sizes.append(bytes_of(message))
         self._bytes += self._sizes[-1]
 
     def is_full(self, feed: MessageFeed) -> bool:
@@ -59,7 +59,7 @@ class Backlogs:
 
     def count(self, message: Message, places: int) -> None:
         """Counts a message that was added to this many queues, and keeps the limit."""
-        size = _bytes_of(message) + _PLACE_BYTES * places
+        size = bytes_of(message) + _PLACE_BYTES * places
         self._room -= size
         if self._room < 0:
             with self._measuring:
@@ -70,7 +70,7 @@ class Backlogs:
         """Returns the bytes that remain. A message in several backlogs is one object, and counts once."""
         backlogs = {feed: backlog for feed in self.feeds.copy() if (backlog := feed.backlog())}
         items = {id(item): item for backlog in backlogs.values() for item in backlog}
-        sizes = {key: _bytes_of(item) for key, item in items.items()}
+        sizes = {key: bytes_of(item) for key, item in items.items()}
         total = sum(sizes.values()) + _PLACE_BYTES * sum(map(len, backlogs.values()))
         if total <= _MOST_BYTES:
             return total

@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import itertools
 import json
+from collections import Counter
 
-from ._backlogs import Backlogs, ReadAhead
+from ._backlogs import Backlogs, ReadAhead, bytes_of
 from ._data import Message
 from ._subscription import MessageFeed
 from ._topics import Topics
 
 # Number of messages whose ids are kept. A restarted peer may send its messages again.
 _KEPT_IDS = 200_000
+# Bytes of messages within one second from which a subscription is busy. Those are about 800 small ones.
+_BUSY_BYTES = 512 << 10
+# That second in the unit of the peer's clock. By its own clock, a starved thread would take a flood for a trickle.
+_SECOND = 1_000_000
 
 
 class _Ids:
@@ -20,6 +25,12 @@ class _Ids:
     def __init__(self) -> None:
         self._of: dict[str, dict[str, None]] = {}
         self._count = 0
+
+    def copy(self) -> _Ids:
+        ids = _Ids()
+        ids._of = {origin: of_origin.copy() for origin, of_origin in self._of.items()}
+        ids._count = self._count
+        return ids
 
     def add(self, message: Message) -> bool:
         """Returns whether the message is new."""
@@ -47,6 +58,15 @@ class Fanout:
         self._by_prefix: dict[str, set[MessageFeed]] = {}
         self._unfiltered: set[MessageFeed] = set()
         self._had, self._unread = _Ids(), unread
+        #: The busy subscriptions of the last message, if there are others that they could hold up.
+        self.busy: list[MessageFeed] = []
+        self._second_began, self._bytes = 0, Counter[MessageFeed]()
+
+    def successor(self, unread: Backlogs | ReadAhead) -> Fanout:
+        """One without subscriptions, which repeats no message of this one."""
+        fanout = Fanout(unread)
+        fanout._had = self._had.copy()
+        return fanout
 
     def add(self, feed: MessageFeed) -> None:
         self.feeds.add(feed)
@@ -80,6 +100,16 @@ class Fanout:
             for feed in feeds:
                 feed.add(message)
             self._unread.count(message, len(feeds))
+            if clock is not None and len(feeds) < len(self.feeds):
+                self._find_busy(feeds, bytes_of(message), clock)
+
+    def _find_busy(self, feeds: list[MessageFeed], size: int, clock: int) -> None:
+        if abs(clock - self._second_began) > _SECOND:
+            self._second_began = clock
+            self._bytes.clear()
+        for feed in feeds:
+            self._bytes[feed] += size
+        self.busy = [feed for feed in feeds if self._bytes[feed] >= _BUSY_BYTES]
 
     def _feeds_of(self, topic: str) -> set[MessageFeed]:
         feeds = self._unfiltered.union(self._by_name.get(topic, ()))

@@ -1,7 +1,8 @@
 """The streams of messages of a client. A hub is one stream, with its thread and its subscriptions.
 
-A stream that falls too far behind the peer loses messages of all its topics, also of the quiet ones. So the first few
-subscriptions get a hub each. All further ones share one, which bounds the files and threads.
+A stream that falls too far behind the peer loses messages of all its topics, also of the quiet ones. But a stream for
+each subscription would cost thousands of idle threads. So subscriptions share one hub once the reserve of the budget is
+used. If some of those become busy, they move to a hub of their own, which resumes where the shared one was.
 
 The peer filters the stream, and a request cannot be changed. So a new subscription ends the connection, and the thread
 resumes the stream with the new topics. The peer first sends what the older subscriptions still lack, and then the event
@@ -19,6 +20,7 @@ import json
 from collections import deque
 
 from ._backlogs import Backlogs, ReadAhead
+from ._budget import RESERVE, Share
 from ._connection import Connection
 from ._data import Gap
 from ._errors import Refused, is_from_earlier_release, log
@@ -32,42 +34,35 @@ from ._waiting import FOR_EVER, Wakeup, backoff, now
 
 # Time in seconds after which the topics of closed subscriptions are taken out of the filter, all at once.
 _NARROW_AFTER = 1.0
-# Number of subscriptions with a stream of their own. Most programs have no more, and 256 files leave room for these.
-_OWN_STREAMS = 8
+# Number of hubs up to which even a quiet subscription gets its own. It then never has to move while a flood begins.
+_OWN_STREAMS = RESERVE
 # Time in seconds after which a paused stream looks whether the program has read on. A reader wakes no thread.
 _LOOK_AGAIN = 0.1
 
 
 class Hubs:
-    """Assigns each subscription of a client to a hub."""
+    """The hubs of one client."""
 
     def __init__(self, peer: Peer) -> None:
-        self._backlogs = Backlogs()
-        self._shared = Hub(peer, self._backlogs)
-        self._own = [Hub(peer, ReadAhead()) for _ in range(_OWN_STREAMS)]
-        self._owners: dict[Hub, MessageFeed] = {}
+        self._shared = Hub(peer, Share(peer.pool), Backlogs(), is_shared=True)
 
     def join(self, feed: MessageFeed) -> None:
-        # `setdefault` takes a free hub in one step, so threads and signal handlers need no mutex.
-        hub = next((hub for hub in self._own if self._owners.setdefault(hub, feed) is feed), self._shared)
-        if hub is self._shared:
-            self._backlogs.feeds.add(feed)
-        hub.join(feed)
+        has_own = len(self._shared.share.users) < _OWN_STREAMS
+        hub = self._shared.sibling(is_shared=False) if has_own else self._shared
+        hub.join([feed])
 
     def leave(self, feed: MessageFeed) -> None:
-        if feed.hub:
-            feed.hub.leave(feed)
-        self._backlogs.feeds.discard(feed)
-        for hub in self._own:
-            if self._owners.get(hub) is feed:
-                self._owners.pop(hub, None)
+        if feed.leave_hub:
+            feed.leave_hub(feed)
+        self._shared.backlogs.feeds.discard(feed)
 
 
 class Hub:
     """The part that the program's threads share with the thread of the stream."""
 
-    def __init__(self, peer: Peer, unread: Backlogs | ReadAhead) -> None:
-        self.peer, self.unread = peer, unread
+    def __init__(self, peer: Peer, share: Share[Hub], backlogs: Backlogs, is_shared: bool) -> None:
+        self.peer, self.share, self.backlogs = peer, share, backlogs
+        self.unread = backlogs if is_shared else ReadAhead()
         self.worker, self.wakeup = Worker("subscriptions"), Wakeup()
         self.feeds: set[MessageFeed] = set()
         #: The changes of `feeds` that the thread has yet to take.
@@ -78,21 +73,34 @@ class Hub:
         self.synced: Connection | None = None
         self.interrupted: Connection | None = None
 
-    def join(self, feed: MessageFeed) -> None:
-        feed.hub = self
-        self.feeds.add(feed)
-        self.joined.append(feed)
+    def sibling(self, is_shared: bool) -> Hub:
+        return Hub(self.peer, self.share, self.backlogs, is_shared)
+
+    def join(self, feeds: list[MessageFeed], reader: _Reader | None = None) -> None:
+        for feed in feeds:
+            feed.leave_hub = self.leave
+        self.feeds.update(feeds)
+        self.share.add(self)
+        if self.unread is self.backlogs:
+            self.backlogs.feeds.update(feeds)
+        else:
+            self.backlogs.feeds.difference_update(feeds)
+
+        self.joined.extend(feeds)
         self._interrupt(self.synced)
-        self.worker.ensure(self.feeds, lambda: _Reader(self).run())
+        self.worker.ensure(self.feeds, lambda: (reader or _Reader(self, Fanout(self.unread))).run())
+
         # A subscription may be closed while it moves between two hubs.
-        if feed.is_closed:
-            self.leave(feed)
+        for feed in feeds:
+            if feed.is_closed:
+                feed.close()
 
     def leave(self, feed: MessageFeed) -> None:
         if feed in self.feeds:
             self.left.append(feed)
             self.feeds.discard(feed)
         if not self.feeds:
+            self.share.discard(self)
             self._interrupt(self.connection)
 
     def _interrupt(self, connection: Connection | None) -> None:
@@ -105,10 +113,9 @@ class Hub:
 class _Reader:
     """The state of the stream, from the first subscription until none is left."""
 
-    def __init__(self, hub: Hub) -> None:
-        self._hub, self._fanout, self._pauses = hub, Fanout(hub.unread), backoff()
-        self._filter, self._narrow_at = Topics(), FOR_EVER
-        self._last_id: str | None = None
+    def __init__(self, hub: Hub, fanout: Fanout, last_id: str | None = None) -> None:
+        self._hub, self._fanout, self._last_id = hub, fanout, last_id
+        self._filter, self._narrow_at, self._pauses = Topics(), FOR_EVER, backoff()
 
     def run(self) -> None:
         hub = self._hub
@@ -161,7 +168,7 @@ class _Reader:
             new, self._last_id = new[1:], None
         for feed in new:
             self._hub.leave(feed)
-            Hub(self._hub.peer, self._hub.unread).join(feed)
+            self._hub.sibling(is_shared=False).join([feed])
         self._remove_closed()
         self._update_filter()
         is_one_topic = len(self._filter.names) == 1 and not self._filter.prefixes
@@ -176,12 +183,32 @@ class _Reader:
                 self._handle(event)
                 if event and "clock" not in query and hub.synced is not hub.connection:
                     self._begin(0)
+                if self._fanout.busy and hub.share.has_room():
+                    self._move_busy()
+                    return
                 self._wait_for_room()
                 self._remove_closed()
                 if not self._fanout.feeds:
                     return
                 if hub.synced is hub.connection and (hub.joined or (now() > self._narrow_at and self._update_filter())):
                     return
+
+    def _move_busy(self) -> None:
+        """Lets a new hub go on from here for the busy subscriptions, so they lose and repeat no message."""
+        feeds, self._fanout.busy = self._fanout.busy, []
+        hub = self._hub.sibling(is_shared=len(feeds) > 1)
+        try:
+            hub.join(feeds, _Reader(hub, self._fanout.successor(hub.unread), self._last_id))
+        except RuntimeError:
+            # The process can start no further thread.
+            hub.share.discard(hub)
+            self._hub.join(feeds)
+            return
+
+        for feed in feeds:
+            self._hub.leave(feed)
+        self._remove_closed()
+        self._update_filter()
 
     def _wait_for_room(self) -> None:
         hub = self._hub

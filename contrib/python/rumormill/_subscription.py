@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import threading
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from ._data import Gap, Message
@@ -24,7 +25,7 @@ ALWAYS_KEPT = 64
 
 
 class Source(Protocol):
-    """What fills feeds with messages: one stream of the peer, or all streams of a client."""
+    """All streams of a client."""
 
     def join(self, feed: MessageFeed) -> None: ...
 
@@ -39,8 +40,8 @@ class MessageFeed(Feed[Any]):
         self.topics = topics
         self._wants_gaps = wants_gaps
         self._hubs = hubs
-        #: The stream that `_hubs` has chosen for this feed.
-        self.hub: Source | None = None
+        #: Takes this feed off the stream that fills it at present.
+        self.leave_hub: Callable[[MessageFeed], None] | None = None
         #: The time of its start by the peer's clock. Earlier messages are not for it.
         self.since = 0
         self._after_gap = False

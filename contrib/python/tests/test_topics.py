@@ -9,6 +9,7 @@ import uuid
 from typing import Any
 from unittest import mock
 
+import httpx
 import rumormill
 from network import TIMEOUT, NetworkCase, PeerCase, in_thread, until
 from proxy import Proxy
@@ -171,6 +172,51 @@ class OwnStreamTest(PeerCase):
             client.publish("quiet", "text")
             for subscription in quiet:
                 self.assertIsNotNone(subscription.next(TIMEOUT))
+
+
+class BusyTest(PeerCase):
+    def flood(self, topic: str) -> list[str]:
+        payloads = [str(number) for number in range(3000)]
+        for first in range(0, len(payloads), 1000):
+            body = {"topic": topic, "payloads": payloads[first : first + 1000]}
+            httpx.post(f"http://{self.peer.address}/gossip", json=body, trust_env=False, timeout=TIMEOUT)
+        return payloads
+
+    def test_a_busy_topic_holds_up_no_other_subscription_and_loses_nothing(self) -> None:
+        def deliver(fanout: Fanout, text: str) -> None:
+            # The stream of the busy topic falls behind for good.
+            if '"message":"2900"' in text:
+                done.wait()
+            real_deliver(fanout, text)
+
+        client, done, real_deliver = self.peer.connect(), threading.Event(), Fanout.deliver
+        self.addCleanup(done.set)
+        *_, busy, twin, alarms = [
+            client.subscribe(topic, gaps=True) for topic in [*"abcdefghi", "busy", "busy", "fire"]
+        ]
+        with mock.patch.object(Fanout, "deliver", deliver):
+            payloads = self.flood("busy")
+            self.assertEqual(client.publish("fire", "text"), getattr(alarms.next(TIMEOUT), "id", "none"))
+            self.assertLessEqual(len(busy._feed.items), 2900)
+
+        done.set()
+        client.publish("busy", "last")
+        for subscription in [busy, twin]:
+            received = [getattr(subscription.next(TIMEOUT), "payload", "gap") for _ in range(3001)]
+            self.assertEqual(received, [*payloads, "last"])
+
+    @mock.patch("rumormill._hub._OWN_STREAMS", 0)
+    def test_a_subscription_stays_on_the_shared_stream_without_room_or_a_thread(self) -> None:
+        client = self.peer.connect()
+        with client.subscribe("quiet"), client.subscribe("busy", gaps=True) as busy:
+            for lack in [
+                mock.patch("rumormill._budget.Share.has_room", return_value=False),
+                mock.patch("threading.Thread.start", side_effect=RuntimeError),
+            ]:
+                with lack as attempts:
+                    payloads = self.flood("busy")
+                    self.assertEqual([getattr(busy.next(TIMEOUT), "payload", "gap") for _ in payloads], payloads)
+                self.assertTrue(attempts.called)
 
 
 @mock.patch("rumormill._hub._OWN_STREAMS", 0)
