@@ -1,9 +1,10 @@
-"""The chat and the fixture of docs/python.md, as they are printed."""
+"""The chat and the fixture of docs/python.md, and the readme of the package, as they are printed."""
 
 import os
 import socket
 import subprocess
 import sys
+from pathlib import Path
 
 import httpx
 from network import PROGRAMS, TIMEOUT, NetworkCase, file_of_page, until
@@ -60,6 +61,12 @@ class PageTest(NetworkCase):
             self.assertEqual(
                 [line for line in lines if line != GAP], ["joined", "before", "away"][: 2 if room % 10 else 3]
             )
+
+    def test_the_readme_of_the_package_runs_and_its_licence_is_that_of_the_repository(self) -> None:
+        package = Path(__file__).parents[1]
+        example = (package / "README.md").read_text().split("```python\n")[1].split("```")[0]
+        self.assertEqual(self.output_of(example.replace("127.0.0.1:8000", self.peer.address)), ["hello"])
+        self.assertEqual((package / "LICENSE").read_text(), (package.parents[1] / "LICENSE").read_text())
 
     def test_the_fixture_gives_each_test_an_empty_network(self) -> None:
         test = (
