@@ -1,4 +1,4 @@
-//! The messages that versions 11 to 15 have added keep their bytes, and their meaning in earlier versions.
+//! The messages that versions 11 to 16 have added keep their bytes, and their meaning in earlier versions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
