@@ -19,28 +19,38 @@ pub(crate) struct Terms {
     start: Duration,
     /// The bytes a second with which a rival is credited before it is measured.
     assumed_rate: u64,
-    /// The most bytes a second with which it is credited afterwards.
+    /// The least and the most with which it is credited, whatever was measured.
+    least_rate: u64,
     best_rate: u64,
 }
 
 impl Terms {
-    /// The rival sends its own data beside the transfer. A mistake costs a frame of writes at most.
-    /// The start covers a sync, or a lost packet.
-    pub const BESIDE: Self =
-        Self { start: Duration::from_millis(250), assumed_rate: ASSUMED_RATE, best_rate: u64::MAX };
+    /// The rival sends its own data beside the transfer, so a mistake costs little. Only such a
+    /// transfer can measure it, so it counts as fast until then. The start covers a sync, or a lost
+    /// packet.
+    pub const BESIDE: Self = Self {
+        start: Duration::from_millis(250),
+        assumed_rate: u64::MAX,
+        least_rate: 0,
+        best_rate: u64::MAX,
+    };
     /// The rival sends the same messages again. A busy uplink would only get busier, so the sender
     /// has to be slow by any measure.
-    pub const COPY: Self = Self { start: SILENCE, assumed_rate: THIN_RATE, best_rate: THIN_RATE };
+    pub const COPY: Self =
+        Self { start: SILENCE, assumed_rate: 0, least_rate: THIN_RATE, best_rate: THIN_RATE };
 
-    /// The rival begins a snapshot anew, so all parts so far are lost. One that arrives at
-    /// `ASSUMED_RATE` never gives way. The slow link may be this peer's own, so each of the earlier
-    /// `restarts` doubles the time that the sender gets.
+    /// The rival begins a snapshot anew, so all parts so far are lost. One that arrives at half of
+    /// `THIN_RATE` gives way only to a measured rival, and one at `ASSUMED_RATE` to none.
+    ///
+    /// The slow link may be this peer's own, because a sender that paces its packets leaves no
+    /// queue for a ping to show. So each of the earlier `restarts` doubles the sender's time.
     pub fn restart(restarts: u32) -> Self {
         let factor = 2_u32.saturating_pow(restarts);
         let outrunning = |rate| rate * u64::from(SLOW_FACTOR) / u64::from(factor);
         Self {
             start: SILENCE * factor,
-            assumed_rate: outrunning(THIN_RATE),
+            assumed_rate: 0,
+            least_rate: outrunning(THIN_RATE / 2),
             best_rate: outrunning(ASSUMED_RATE),
         }
     }
@@ -89,8 +99,9 @@ impl Transfer {
     pub fn slow_at(&self, terms: Terms, rival_rate: Option<u64>) -> Time {
         // A rival needs time for a few bytes too, so that a thin one outruns nothing at once.
         let bytes = (self.bytes + self.partial).max(LARGE as u64 / 2);
-        let credited = rival_rate.unwrap_or(terms.assumed_rate).min(terms.best_rate);
-        let slow_rate = credited / u64::from(SLOW_FACTOR);
+        let rival_rate = rival_rate.unwrap_or(terms.assumed_rate);
+        let slow_rate =
+            rival_rate.clamp(terms.least_rate, terms.best_rate) / u64::from(SLOW_FACTOR);
         self.since + terms.start + duration_of(bytes, slow_rate)
     }
 }

@@ -185,11 +185,11 @@ fn a_replica_fetches_beside_a_slow_source_only_if_its_own_link_has_no_queue() {
 }
 
 impl Stage {
-    /// Lets time pass, in which a frame of the neighbour at `conn` arrives at 100 kbit/s.
-    fn trickle(&mut self, conn: Conn, time: Duration) {
+    /// Lets time pass, in which a frame of the neighbour at `conn` arrives at this rate.
+    fn trickle(&mut self, conn: Conn, time: Duration, kbit: usize) {
         for step in 1..=time.as_millis() as usize / 100 {
             self.pass(Duration::from_millis(100));
-            self.give(Input::Arriving { conn, bytes: step * 1_250 });
+            self.give(Input::Arriving { conn, bytes: step * kbit * 25 / 2 });
         }
     }
 
@@ -228,11 +228,29 @@ fn a_slow_snapshot_gives_way_only_if_the_own_link_has_no_queue() {
         stage.answer_ping(rival, Duration::ZERO);
 
         assert!(stage.offer_snapshot(slow));
-        stage.trickle(slow, Duration::from_millis(1_500));
+        stage.trickle(slow, Duration::from_millis(1_500), 100);
         assert!(!stage.offer_snapshot(rival));
         stage.answer_ping(rival, delay);
         assert_eq!(stage.offer_snapshot(rival), gives_way, "{delay:?}");
     }
+}
+
+#[test]
+fn an_unmeasured_neighbour_outruns_writes_at_4_mbit_but_no_snapshot_at_800_kbit() {
+    let mut stage = Stage::new(4, 0);
+    let source = stage.link_with_signals(1);
+    let rival = stage.link_with_signals(2);
+    assert!(matches!(answer(&mut stage, source), Some(Exchange::Accept(_))));
+    stage.trickle(source, Duration::from_millis(400), 4_000);
+    answer(&mut stage, rival);
+    stage.hear(rival, Message::Pong(stage.now.micros()));
+    assert!(matches!(answer(&mut stage, rival), Some(Exchange::Accept(_))));
+
+    assert!(stage.offer_snapshot(source));
+    stage.trickle(source, Duration::from_secs(8), 800);
+    stage.offer_snapshot(rival);
+    stage.answer_ping(rival, Duration::ZERO);
+    assert!(!stage.offer_snapshot(rival));
 }
 
 #[test]
@@ -244,7 +262,7 @@ fn each_restart_of_a_snapshot_doubles_the_time_of_its_sender() {
 
     let mut restarts = 0;
     for _ in 0..10 {
-        stage.trickle(source, Duration::from_millis(1_500));
+        stage.trickle(source, Duration::from_millis(1_500), 100);
         stage.hear(rival, Message::Ping(0));
         stage.offer_snapshot(rival);
         stage.answer_ping(rival, Duration::ZERO);
