@@ -220,13 +220,26 @@ impl SnapshotTransfers {
         self.end_serving(|_, serving| now.since(serving.transfer.progress) >= FETCH_TIMEOUT);
         self.begun.retain(|_, at| now.since(*at) < MIN_SERVE_INTERVAL);
 
-        // A transfer that an unmeasured neighbour would outrun may take long, and keeps no other waiting.
-        let is_fast = |transfer: &Transfer| now < transfer.slow_at(Terms::restart(0), None);
-        let fast = self.serving.values().filter(|serving| is_fast(&serving.transfer));
-        let has_place = fast.count() < MAX_SERVED && self.serving.len() < 2 * MAX_SERVED;
-        let replaces_own = self.serving.contains_key(&conn);
-        let has_just_begun = self.begun.contains_key(&conn);
-        (has_place || replaces_own) && !has_just_begun
+        if self.begun.contains_key(&conn) {
+            return false;
+        }
+        if self.serving.contains_key(&conn) {
+            return true;
+        }
+
+        // A transfer that any neighbour would outrun may take long, and keeps no other waiting.
+        let slow = self.serving.iter().map(|(link, serving)| (*link, &serving.transfer));
+        let slow = slow.filter(|(_, transfer)| transfer.slow_at(Terms::restart(0), None) <= now);
+        if self.serving.len() - slow.clone().count() >= MAX_SERVED {
+            return false;
+        }
+
+        // Of too many slow ones, that with the least progress ends. So the others reach their end.
+        let last = slow.min_by_key(|(_, transfer)| transfer.bytes).map(|(link, _)| link);
+        if self.serving.len() >= 2 * MAX_SERVED {
+            self.end_serving(|link, _| Some(link) == last);
+        }
+        true
     }
 }
 

@@ -174,11 +174,16 @@ fn a_slow_snapshot_fetcher_does_not_block_other_fetchers() {
     }
     assert!(serve(later(1), 5, seen.clone()).is_none(), "both transfers have just begun");
 
-    // Slow transfers hold no place. But each keeps a copy of the store, so they are bounded too.
+    // Slow transfers hold no place. But each keeps a copy of the store, so the last one gives way.
     for conn in [5, 7] {
         assert!(serve(later(2), conn, seen.clone()).is_some());
     }
-    assert!(serve(later(9), 9, seen.clone()).is_none());
+    for conn in [1, 3, 5] {
+        assert!(serve(later(3), conn, None).is_some());
+    }
+    assert!(serve(later(9), 9, seen.clone()).is_some());
+    let are_served = [1, 3, 5, 7].map(|conn| serve(later(9), conn, None).is_some());
+    assert_eq!(are_served, [true, true, true, false]);
 }
 
 #[test]
