@@ -303,12 +303,14 @@ impl Downlink {
     }
 
     /// Ends the fetches over a link up to the answer with the serial `served`, and calls `on_ended`
-    /// with each. Their durations update the rates.
+    /// with each. Their durations update the rates. If the link `is_far`, they show its distance
+    /// and not the downlink.
     pub fn end_fetches(
         &mut self,
         now: Time,
         conn: Conn,
         served: u64,
+        is_far: bool,
         mut on_ended: impl FnMut(&Fetch),
     ) {
         // All links share the downlink, so it has been busy since the oldest fetch over any of them
@@ -327,7 +329,9 @@ impl Downlink {
                 if fetch.bytes as u64 >= LONG_TRANSFER {
                     link.measure(fetch.bytes as u64, now.since(fetch.since));
                 }
-                self.rate.add(now, busy_since.unwrap_or(now).min(fetch.since), fetch.bytes);
+                if !is_far {
+                    self.rate.add(now, busy_since.unwrap_or(now).min(fetch.since), fetch.bytes);
+                }
             }
         }
     }

@@ -115,7 +115,7 @@ fn a_relay_compares_its_only_measured_neighbour_with_its_own_downlink() {
     downlink.begin_fetch(1, fetch);
     rig.now = rig.now + 10 * MILLISECOND;
     downlink.message_arrived(rig.now, 1, true);
-    downlink.end_fetches(rig.now, 1, 1, |_| {});
+    downlink.end_fetches(rig.now, 1, 1, false, |_| {});
     assert_eq!(rig.slow_links(), [0]);
 }
 

@@ -108,7 +108,7 @@ impl Plumtree {
 
     /// Ends the fetches over a link that the neighbour has served: those up to the serial `served`.
     fn end_fetches(&mut self, now: Time, flow: &mut Flow, conn: Conn, served: u64) {
-        flow.downlink.end_fetches(now, conn, served, |fetch| {
+        flow.downlink.end_fetches(now, conn, served, flow.uplink.is_far(conn), |fetch| {
             // The queues of the other links were paused, so that this batch of small messages is
             // passed on in one offer. It is whole now, so those pauses end `now`.
             if fetch.is_bulk {
