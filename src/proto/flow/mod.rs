@@ -22,7 +22,7 @@
 //!
 //! # Verdicts
 //!
-//! Each time limit also allows for `ROUND_TRIPS` round trips of the link.
+//! Each time limit also allows for some round trips of the link.
 //!
 //! | verdict | evidence | threshold | consequence | test |
 //! | --- | --- | --- | --- | --- |

@@ -130,6 +130,11 @@ impl MissedMessages {
     pub fn expect_since(&mut self, now: Time, ago: Duration) {
         let since = now.saturating_sub(ago.min(MAX_AGE));
         self.since = Some(self.since.map_or(since, |known| known.min(since)));
+
+        // The messages that have counted as history may be younger than that.
+        for dropped in self.origins.values_mut() {
+            dropped.last_of_history = 0;
+        }
     }
 
     /// The number below which some neighbour has dropped the messages of an origin, or they are
