@@ -154,9 +154,9 @@ impl Outflow {
         self.under_way() < LONG_TRANSFER && self.waited(now) > SILENCE + self.round_trips()
     }
 
-    /// Whether the link takes seconds for a few kilobytes, or has done so and not recovered. It then gets only
-    /// offers: it would take a minute for its window, and most of that would be copies of what the
-    /// neighbour has by then.
+    /// Whether the link takes seconds for a few kilobytes, or has done so and not recovered. It
+    /// then gets only offers: it would take a minute for its window, and most of that would be
+    /// copies of what the neighbour has by then.
     pub fn crawls(&self, now: Time) -> bool {
         self.was_overdue || self.is_overdue(now)
     }

@@ -89,9 +89,9 @@ impl Uplink {
                 }
             }
 
-            // A link *crawls* if it takes seconds for a few kilobytes, and then gets no pushes. Only
-            // a receipt in time or at a fair rate ends that. If most links crawl (`is_choked`), they also
-            // take turns, with one transfer at a time.
+            // A link *crawls* if it takes seconds for a few kilobytes, and then gets no pushes.
+            // Only a receipt in time or at a fair rate ends that. If most links crawl
+            // (`is_choked`), they also take turns, with one transfer at a time.
             if !was_late || rate >= LARGE as u64 {
                 link.was_overdue = false;
             } else if now.since(mark.at) > SILENCE + link.round_trips() {

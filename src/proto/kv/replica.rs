@@ -354,8 +354,7 @@ impl Replication {
     }
 
     /// Forgets the neighbour of a link that has ended. If this replica was fetching writes or a
-    /// snapshot from it, the other neighbours are invited to offer theirs. So this comes before
-    /// `Flow::link_down`.
+    /// snapshot from it, the other neighbours are invited to offer theirs.
     pub(crate) fn link_down(&mut self, conn: Conn) {
         self.feeds.link_down(conn);
         let was_source = self.sources.link_down(conn);

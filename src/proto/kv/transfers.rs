@@ -32,7 +32,8 @@ pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum time between the beginnings of two snapshots over one link, because making one visits
 /// all keys.
 const MIN_SERVE_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum number of snapshots served at the same time. Slow transfers may double it. Each one keeps a point-in-time copy of the store in memory.
+/// Maximum number of snapshots served at the same time. Slow transfers may double it. Each one
+/// keeps a point-in-time copy of the store in memory.
 const MAX_SERVED: usize = 2;
 /// Maximum bytes of one snapshot. A replica holds its whole store in memory, so no store is larger.
 const MAX_FETCHED: u64 = 8 << 30;

@@ -286,7 +286,8 @@ impl PeerMachine {
         self.replica.on_message(&mut self.cx.turn(), &mut self.flow, conn, message, &paths)?;
 
         // The request for a part of a snapshot arrives just before the receipt for the last one. A
-        // part that left now would keep the window full, and the owed messages would never get room.
+        // part that left now would keep the window full, and the owed messages would never get
+        // room.
         if wants_part && !self.gossip.links.is_owing(conn) {
             self.replica.hasten_part(&mut self.cx.turn(), conn);
         }

@@ -84,8 +84,8 @@ impl DeliveryOrder {
         firsts.collect()
     }
 
-    /// Whether a queue of messages has advanced lately, and can go on doing so. `first` is its first
-    /// message.
+    /// Whether a queue of messages has advanced lately, and can go on doing so. `first` is its
+    /// first message.
     fn is_advancing(
         &self,
         cx: &Context,
