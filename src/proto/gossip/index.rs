@@ -102,7 +102,8 @@ struct TrieNode {
 enum TrieBody {
     /// The identities, in order.
     Leaf(Vec<IdSlot>),
-    /// The sixteen children, and the number of identities below them.
+    /// The sixteen children, one for each value of a nibble, and the number of identities below
+    /// them.
     Inner { count: usize, parts: Box<[TrieNode; FANOUT]> },
 }
 
@@ -110,12 +111,6 @@ impl Default for TrieBody {
     fn default() -> Self {
         TrieBody::Leaf(Vec::new())
     }
-}
-
-/// The content of a range: the children of a node, or some items of a leaf.
-enum RangeContent<'a> {
-    Inner(&'a mut [TrieNode; FANOUT]),
-    Part(&'a [IdSlot]),
 }
 
 /// The number stored with a placeholder: an ID that is indexed although its message is not held.
@@ -197,47 +192,18 @@ impl IdIndex {
 
     /// Number of identities that begin with `prefix`.
     pub fn count(&self, prefix: Prefix) -> usize {
-        let mut node = &self.root;
-        for depth in 0..prefix.depth() {
-            match &node.body {
-                TrieBody::Leaf(items) => return items_under(&self.slab, items, prefix).len(),
-                TrieBody::Inner { parts, .. } => match parts.get(prefix.nibble(depth)) {
-                    Some(below) => node = below,
-                    None => return 0,
-                },
-            }
+        match &self.root.covering(prefix).body {
+            TrieBody::Leaf(items) => items_under(&self.slab, items, prefix).len(),
+            TrieBody::Inner { count, .. } => *count,
         }
-        node.len()
     }
 
     /// Salted fingerprints of the sixteen parts of the range of identities that begin with
     /// `prefix`. Two peers compare them to find the parts in which their sets differ. The
     /// fingerprint of an empty part is all zeros.
     pub fn prints(&mut self, prefix: Prefix, salt: Salt) -> [Print; FANOUT] {
-        let mut prints = [Print::default(); FANOUT];
-        let slab = &self.slab;
-
-        match self.root.range(slab, prefix) {
-            RangeContent::Inner(parts) => {
-                for (print, part) in prints.iter_mut().zip(parts) {
-                    *print = range_print(salt, part.hash(slab));
-                }
-            }
-
-            // The range lies within one leaf, so its parts have no nodes. The items are sorted, and
-            // those with the same next nibble form one part.
-            RangeContent::Part(items) => {
-                let part_of = |slot: &IdSlot| nibble(&slab.get(*slot).id, prefix.depth());
-                for alike in items.chunk_by(|one, other| part_of(one) == part_of(other)) {
-                    let index = alike.first().map_or(0, part_of);
-                    if let Some(print) = prints.get_mut(index) {
-                        *print = range_print(salt, leaf_hash(slab, alike));
-                    }
-                }
-            }
-        }
-
-        prints
+        let hashes = self.root.part_hashes(&self.slab, 0, prefix);
+        hashes.map(|hash| range_print(salt, hash))
     }
 
     /// Calls `visit` for the identities that begin with `prefix`, in order, until it returns false.
@@ -248,23 +214,11 @@ impl IdIndex {
             visit(&item.id, item.number)
         };
 
-        // Descend by the nibbles of the prefix. A leaf on the way also has identities outside of
-        // the range.
-        let mut node = &self.root;
-        for depth in 0..prefix.depth() {
-            match &node.body {
-                TrieBody::Leaf(items) => {
-                    let _ = items_under(slab, items, prefix).iter().all(|slot| visit(*slot));
-                    return;
-                }
-                TrieBody::Inner { parts, .. } => match parts.get(prefix.nibble(depth)) {
-                    Some(below) => node = below,
-                    None => return,
-                },
-            }
-        }
-
-        node.visit(&mut visit);
+        let node = self.root.covering(prefix);
+        match &node.body {
+            TrieBody::Leaf(items) => items_under(slab, items, prefix).iter().copied().all(visit),
+            TrieBody::Inner { .. } => node.visit(&mut visit),
+        };
     }
 }
 
@@ -276,24 +230,37 @@ impl TrieNode {
         }
     }
 
-    /// Descends from the root to the identities that begin with `prefix`.
-    fn range(&mut self, slab: &IdSlab, prefix: Prefix) -> RangeContent<'_> {
+    /// Descends from the root to the node with the identities that begin with `prefix`. The descent
+    /// ends early at a leaf, which then also has identities outside of that range.
+    fn covering(&self, prefix: Prefix) -> &TrieNode {
         let mut node = self;
         for depth in 0..prefix.depth() {
-            match &mut node.body {
-                TrieBody::Leaf(items) => {
-                    return RangeContent::Part(items_under(slab, items, prefix));
-                }
-                TrieBody::Inner { parts, .. } => match parts.get_mut(prefix.nibble(depth)) {
-                    Some(below) => node = below,
-                    None => return RangeContent::Part(&[]),
-                },
-            }
+            let TrieBody::Inner { parts, .. } = &node.body else { break };
+            node = &parts[prefix.nibble(depth)];
         }
+        node
+    }
 
-        match &mut node.body {
-            TrieBody::Leaf(items) => RangeContent::Part(items),
-            TrieBody::Inner { parts, .. } => RangeContent::Inner(parts),
+    /// The hashes of the sixteen parts of the range of identities that begin with `prefix`. This
+    /// node covers that range, and is `depth` levels below the root.
+    fn part_hashes(&mut self, slab: &IdSlab, depth: u8, prefix: Prefix) -> [[u8; 32]; FANOUT] {
+        match &mut self.body {
+            TrieBody::Inner { parts, .. } if depth < prefix.depth() => {
+                parts[prefix.nibble(depth)].part_hashes(slab, depth + 1, prefix)
+            }
+            TrieBody::Inner { parts, .. } => parts.each_mut().map(|part| part.hash(slab)),
+
+            // The range lies within one leaf, so its parts have no nodes. The items are sorted, and
+            // those with the same next nibble form one part.
+            TrieBody::Leaf(items) => {
+                let items = items_under(slab, items, prefix);
+                let part_of = |slot: &IdSlot| nibble(&slab.get(*slot).id, prefix.depth());
+                let mut hashes = [EMPTY; FANOUT];
+                for alike in items.chunk_by(|one, other| part_of(one) == part_of(other)) {
+                    hashes[alike.first().map_or(0, part_of)] = leaf_hash(slab, alike);
+                }
+                hashes
+            }
         }
     }
 
@@ -319,8 +286,7 @@ impl TrieNode {
                 }
             }
             TrieBody::Inner { count, parts } => {
-                let Some(below) = parts.get_mut(nibble(id, depth)) else { return false };
-                if !below.insert(slab, depth + 1, slot) {
+                if !parts[nibble(id, depth)].insert(slab, depth + 1, slot) {
                     return false;
                 }
                 *count += 1;
@@ -337,9 +303,7 @@ impl TrieNode {
         let mut parts: Box<[TrieNode; FANOUT]> = Box::default();
         let count = items.len();
         for slot in items {
-            if let Some(below) = parts.get_mut(nibble(&slab.get(slot).id, depth)) {
-                below.insert(slab, depth + 1, slot);
-            }
+            parts[nibble(&slab.get(slot).id, depth)].insert(slab, depth + 1, slot);
         }
         self.body = TrieBody::Inner { count, parts };
     }
@@ -353,8 +317,7 @@ impl TrieNode {
                 found.ok().map(|index| items.remove(index))
             }
             TrieBody::Inner { count, parts } => {
-                let below = parts.get_mut(nibble(id, depth));
-                let removed = below.and_then(|below| below.remove(slab, depth + 1, id));
+                let removed = parts[nibble(id, depth)].remove(slab, depth + 1, id);
                 *count -= usize::from(removed.is_some());
                 removed
             }
