@@ -90,20 +90,6 @@ impl Evidence {
     }
 }
 
-/// The messages of a question to a neighbour.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct AskedMessages {
-    /// The question has named the open messages before this log position.
-    pub(super) before: u64,
-}
-
-/// The messages that are not passed on yet, for a question.
-pub(crate) struct OpenMessages {
-    /// What the answer to that question covers.
-    pub asked: AskedMessages,
-    pub numbers: MessageNumbers,
-}
-
 #[derive(Debug, Default)]
 pub(crate) struct Custody {
     /// The former neighbours that may still run, the latest last.
@@ -154,7 +140,8 @@ impl Custody {
         self.open = Some(open);
     }
 
-    pub fn open_messages(&self, list: &MessageList) -> OpenMessages {
+    /// The messages that are not passed on yet, for a question to a neighbour.
+    pub fn open_messages(&self, list: &MessageList) -> MessageNumbers {
         let mut numbers: SortedMap<Tag, Vec<u64>> = SortedMap::new();
         for entry in self.open(list).filter_map(|position| list.entry(position)) {
             numbers.entry(entry.origin.tag).or_default().push(entry.number());
@@ -164,8 +151,7 @@ impl Custody {
             sort(&mut numbers);
             (tag, gather(numbers))
         });
-        let asked = AskedMessages { before: list.next_position() };
-        OpenMessages { asked, numbers: runs.collect() }
+        runs.collect()
     }
 
     /// Number of open messages that neither these neighbours nor a former one were known to have.

@@ -5,7 +5,6 @@
 //! arrival is not enough, because the neighbour may be unable to check it.
 
 use super::authenticity::KnownMembers;
-use super::custody::AskedMessages;
 use super::lazy_push::within_bounds;
 use super::link::owed::Debt;
 use super::list::{MAX_MESSAGES, MessageList};
@@ -36,14 +35,15 @@ impl MessageList {
 
 impl Plumtree {
     /// Before this peer stops, it asks a neighbour that stays which of its messages that one lacks.
-    /// This handles the answer. The neighbour holds all `asked` messages except `lacking`, so those
-    /// count as passed on, and it is sent the rest. Returns a breach if the answer is malformed.
+    /// This handles the answer. The question has named the open messages before the log position
+    /// `asked_before`. The neighbour holds all of them except `lacking`, so those count as passed
+    /// on, and it is sent the rest. Returns a breach if the answer is malformed.
     pub(crate) fn pass_on_lacking(
         &mut self,
         turn: &mut PeerTurn<'_>,
         flow: &Flow,
         conn: Conn,
-        asked: AskedMessages,
+        asked_before: u64,
         lacking: &MessageNumbers,
         members: &impl KnownMembers,
     ) -> Result<(), Breach> {
@@ -58,7 +58,7 @@ impl Plumtree {
 
         // The answer shows nothing about the messages that came after the question, so those still
         // have to be passed on too.
-        let stays_open = |position: &u64| *position >= asked.before || lacking.contains(position);
+        let stays_open = |position: &u64| *position >= asked_before || lacking.contains(position);
         let open = self.custody.open(&self.list).filter(stays_open);
         self.keep_open(turn, &flow.uplink, conn, open.collect());
         Ok(())

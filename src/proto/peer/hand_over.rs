@@ -21,7 +21,6 @@ use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::flow::Flow;
-use crate::proto::gossip::custody::{AskedMessages, OpenMessages};
 use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::kv::store::StoreState;
 use crate::proto::machine::commands::LeaveReport;
@@ -57,7 +56,8 @@ const MAX_STEP: Duration = Duration::from_millis(100);
 struct Question {
     /// The number that the answer repeats.
     serial: u64,
-    messages: AskedMessages,
+    /// The question has named the open messages before this log position.
+    asked_before: u64,
     /// When the question was last sent.
     at: Time,
     is_answered: bool,
@@ -250,20 +250,20 @@ impl HandOver {
             return;
         }
 
-        let OpenMessages { asked, numbers: messages } =
-            own.gossip.custody.open_messages(&own.gossip.list);
         let question = match unanswered {
             // A repeated question keeps its number, because the answer to the first one may be on
             // its way.
             Some(last) => Question { at: now, ..last },
             None => {
                 self.serial += 1;
-                Question { serial: self.serial, messages: asked, at: now, is_answered: false }
+                let asked_before = own.gossip.list.next_position();
+                Question { serial: self.serial, asked_before, at: now, is_answered: false }
             }
         };
         self.questions.insert(conn, question);
 
         if cx.connections.has(conn, Ability::AnswersHandOver) {
+            let messages = own.gossip.custody.open_messages(&own.gossip.list);
             cx.turn().send(conn, Custody::Question { serial: question.serial, messages });
         } else {
             // Before version 12, a peer answers no such question, and closes its links when it
@@ -295,7 +295,7 @@ impl HandOver {
             &mut turn,
             own.flow,
             link.conn,
-            question.messages,
+            question.asked_before,
             lacking,
             &members,
         )?;
