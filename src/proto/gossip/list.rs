@@ -117,7 +117,7 @@ impl HeldMessage<'_> {
 
     /// Time of publication by the origin's wall clock. It is the same at every peer.
     pub fn published(&self) -> Time {
-        crate::proto::message::id::published(self.origin.life, self.arrival.header.offset)
+        published(self.origin.life, self.arrival.header.offset)
     }
 
     /// Time of publication, counted back from the arrival by the message's age. No other clock
@@ -654,11 +654,8 @@ impl MessageList {
     /// Removes the message at a log position from the log, from its origin and from the indexes.
     /// Its number stays in the origin's `seen`, so it is not accepted again.
     fn drop(&mut self, position: u64) {
-        let Some(Header { number, id, length, origin, .. }) =
-            self.log.get(position).map(|arrival| *arrival.header)
-        else {
-            return;
-        };
+        let Some(arrival) = self.log.get(position) else { return };
+        let Header { number, id, length, origin, .. } = *arrival.header;
         let length = length as usize;
         self.held -= 1;
         self.bytes -= length;
@@ -777,9 +774,7 @@ impl MessageList {
     /// there.
     pub(super) fn lowest_held(&self, index: usize) -> u64 {
         let Some(origin) = self.origin(index) else { return 0 };
-        let lowest =
-            self.positions_in(index, 0, u64::MAX).next().and_then(|position| self.entry(position));
-        let lowest = lowest.map(|entry| entry.number());
+        let lowest = self.held_of(index).next().map(|entry| entry.number());
         match lowest.or(origin.seen.last().map(|last| last + 1)) {
             // Without a dropped message, lower numbers may still arrive.
             Some(first) if origin.seen.first() < Some(first) => first,
@@ -897,24 +892,19 @@ impl MessageList {
         let mut fresh = Vec::new();
         let were_fresh = std::mem::take(&mut self.fresh);
         for position in were_fresh.into_iter().chain(self.indexed.max(self.first_position())..end) {
-            let Some(Header { offset, received, id, origin, .. }) =
-                self.log.get(position).map(|arrival| *arrival.header)
-            else {
-                continue;
-            };
-            let Some(origin) = self.origins.get(origin.into()) else { continue };
-            let published = published(origin.life, offset);
+            let Some(entry) = self.entry(position) else { continue };
+            let published = entry.published();
 
             // `published` is by the origin's clock, which this peer estimates. Delayed messages
             // make that estimate too early, and messages would stay fresh for too long. So it is at
             // least the local time. The limit is rounded down, so that peers agree on it.
-            let clock = origin.clock(now).max(now);
+            let clock = entry.origin.clock(now).max(now);
             let fresh_from = step_before(clock, FRESH_AGE, FRESH_AGE);
-            let is_fresh = published >= fresh_from && now.since(received) < MAX_FRESH_HERE;
+            let is_fresh = published >= fresh_from && now.since(entry.received()) < MAX_FRESH_HERE;
             if is_fresh && !all {
                 fresh.push(position);
-            } else if published >= origin.compared_from {
-                self.index.include(id);
+            } else if published >= entry.origin.compared_from {
+                self.index.include(entry.arrival.header.id);
             }
         }
 
@@ -951,14 +941,9 @@ impl MessageList {
 
         // A limit moves in whole steps of `AGE_STEP`, so most calls need no walk through the log.
         if has_advanced {
-            for (_, arrival) in self.log.iter() {
-                let Header { offset, id, origin, .. } = *arrival.header;
-                let origin = self.origins.get(origin.into());
-                if origin
-                    .is_some_and(|origin| published(origin.life, offset) < origin.compared_from)
-                {
-                    self.index.exclude(id);
-                }
+            let old = self.iter().filter(|(_, held)| held.published() < held.origin.compared_from);
+            for slot in old.map(|(_, held)| held.arrival.header.id).collect::<Vec<_>>() {
+                self.index.exclude(slot);
             }
         }
     }
