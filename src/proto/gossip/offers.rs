@@ -236,7 +236,6 @@ impl Plumtree {
     /// to keep even if it must refuse new ones.
     pub(super) fn owe_lacking(&mut self, now: Time, conn: Conn, positions: &[u64], debt: Debt) {
         let Some(link) = self.links.get_mut(conn) else { return };
-        let kept_before = if cfg!(debug_assertions) { checksum_of_kept(link) } else { 0 };
 
         for position in positions {
             let Some(entry) = self.list.entry(*position) else { continue };
@@ -244,10 +243,6 @@ impl Plumtree {
             link.known.clear(*position);
             link.owed.add(entry.origin.tag, entry.number(), *position, debt, now);
         }
-        debug_assert!(
-            debt != Debt::Repair || checksum_of_kept(link) == kept_before,
-            "a repair adds to a backlog"
-        );
         self.links.begin_owing(conn);
 
         // The review of the backlogs decides which of the queued messages the list has to keep.
@@ -310,13 +305,6 @@ impl Plumtree {
         }
         Ok(())
     }
-}
-
-/// A sum over the numbers from which messages are kept for a link. It shows an assertion whether
-/// any has changed.
-fn checksum_of_kept(link: &Link) -> u64 {
-    let kept = link.owed.origins().values().filter_map(|range| range.kept_from);
-    kept.fold(0, u64::wrapping_add)
 }
 
 /// Log positions of the held messages that an offer or its answer names.

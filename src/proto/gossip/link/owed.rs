@@ -383,3 +383,22 @@ pub(crate) fn is_batch(offer: &Offer) -> bool {
 pub(crate) fn fits_offer(runs: &Runs) -> bool {
     is_sane(runs) && count_of(runs) <= MAX_OFFERED as u64
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_are_kept_for_an_offer_but_not_for_a_repair() {
+        let tag = Tag::default();
+        let mut owed = Owed::new(&MessageList::default());
+        let mut kept_after = |number, debt| {
+            owed.add(tag, number, number, debt, Time::default());
+            owed.origins().get(&tag).unwrap().kept_from
+        };
+
+        assert_eq!(kept_after(2, Debt::Repair), None);
+        assert_eq!(kept_after(3, Debt::Offer), Some(3));
+        assert_eq!(kept_after(1, Debt::Repair), Some(3));
+    }
+}
