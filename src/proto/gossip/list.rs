@@ -136,6 +136,17 @@ impl HeldMessage<'_> {
         self.arrival.header.origin.into()
     }
 
+    /// Whether it has passed `MAX_AGE`.
+    fn is_too_old(&self, now: Time) -> bool {
+        let held_for = now.since(self.received());
+        let reported_age = Duration::from_millis(self.arrival.header.age.into());
+
+        // A neighbour may have reported a wrong age. The origin's clock is more reliable,
+        // because it is estimated from many reports.
+        let is_old_by_report = held_for + reported_age > MAX_AGE;
+        held_for > MAX_AGE || (is_old_by_report && now.since(self.published_here()) > MAX_AGE)
+    }
+
     /// The message as it is forwarded. Its age includes the time for which this peer held it.
     pub fn outgoing(&self, now: Time) -> Gossip {
         let header = self.arrival.header;
@@ -693,29 +704,12 @@ impl MessageList {
     /// Drops messages that are too old. Then forgets the origins whose messages would all be
     /// refused for their age, and returns the number of these origins.
     pub fn expire(&mut self, now: Time) -> usize {
-        let old = self.log.iter().filter(|(_, arrival)| self.is_too_old(now, arrival.header));
+        let old = self.iter().filter(|(_, entry)| entry.is_too_old(now));
         let old: Vec<u64> = old.map(|(position, _)| position).collect();
         for position in old {
             self.drop(position);
         }
         self.origins.remove_old(now)
-    }
-
-    /// Whether a held message has passed `MAX_AGE`.
-    fn is_too_old(&self, now: Time, header: &Header) -> bool {
-        let held_for = now.since(header.received);
-        if held_for > MAX_AGE {
-            return true;
-        }
-        let reported_age = Duration::from_millis(header.age.into());
-        if held_for + reported_age <= MAX_AGE {
-            return false;
-        }
-
-        // A neighbour may have reported a wrong age. The origin's clock is more reliable,
-        // because it is estimated from many reports.
-        let origin = self.origins.get(header.origin.into());
-        origin.is_none_or(|origin| now.since(origin.published_here(header.offset)) > MAX_AGE)
     }
 
     /// The message at a log position, if it is held.
