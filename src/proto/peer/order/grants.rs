@@ -7,7 +7,6 @@
 
 use std::time::Duration;
 
-use super::poll::Findings;
 use crate::proto::base::address::{Addr, RESTART_RISE};
 use crate::proto::base::replica_name::{is_anchor_name, is_seal_name, run_of};
 use crate::proto::base::sorted::SortedSet;
@@ -68,6 +67,20 @@ impl Inherited {
 pub(super) struct CaughtUp {
     pub at: Time,
     pub writes: VersionVector,
+}
+
+/// The members' answers to a poll for their writes.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Findings {
+    /// All writes that the answering members have.
+    pub writes: VersionVector,
+    /// For some writers, the first write that waits for their disk.
+    pub unconfirmed: VersionVector,
+    /// The members that may run, and have not answered. This peer stands for those that it does not
+    /// know yet.
+    pub silent: Vec<Addr>,
+    /// The members that have all writes of their own addresses.
+    pub recovered: Vec<Addr>,
 }
 
 /// A grant that waits for the members' answers, or for writes.

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::grants::DataWaiter;
+use super::grants::{DataWaiter, Findings};
 use crate::proto::base::address::Addr;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::sorted::SortedMap;
@@ -26,20 +26,6 @@ const BUSY_ANSWER_TIME: Duration = Duration::from_secs(2);
 /// Age up to which a poll serves a further grant. A holder that has lost a name has been silent for
 /// longer.
 const FRESH: Duration = Duration::from_millis(250);
-
-/// The result of a poll.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Findings {
-    /// All writes that the answering members have.
-    pub writes: VersionVector,
-    /// For some writers, the first write that waits for their disk.
-    pub unconfirmed: VersionVector,
-    /// The members that may run, and have not answered. This peer stands for those that it does not
-    /// know yet.
-    pub silent: Vec<Addr>,
-    /// The members that have all writes of their own addresses.
-    pub recovered: Vec<Addr>,
-}
 
 /// The outcome of a poll, with the waiters that it serves.
 pub(super) struct EndedPoll {
