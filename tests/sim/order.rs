@@ -13,7 +13,7 @@ use rumormill::proto::machine::claims::{
     Work,
 };
 use rumormill::proto::machine::commands::{PeerCommand, ToHost, ToPeerMachine};
-use rumormill::proto::machine::delivery::{Audience, Delivered};
+use rumormill::proto::machine::delivery::{Audience, Delivered, Incomplete};
 
 use super::bandwidth::Rates;
 use super::chaos::{for_all, numbers};
@@ -636,7 +636,7 @@ fn an_unordered_alarm_waits_for_no_full_window_of_a_burst() {
 }
 
 #[test]
-fn a_message_waits_for_its_writes_although_the_list_drops_it() {
+fn a_waiting_message_is_delivered_before_the_list_drops_it() {
     let mut load = network(0, 2, None);
     let publisher = load.peers[0];
     load.offer(publisher, &Job::Write(value(900_000)), 66, Duration::ZERO);
@@ -645,19 +645,19 @@ fn a_message_waits_for_its_writes_although_the_list_drops_it() {
     load.world.set_rates(newcomer, Rates::mbit(20.0));
     load.run_for(SECOND);
     load.offer(publisher, &Job::Publish(900_000), 30, SECOND / 2);
-
-    let mut got = Vec::new();
-    let mut has_outlasted_the_list = false;
-    while got.len() < 30 {
-        assert!(load.world.now.since(START) < 200 * SECOND, "{got:?}");
+    let mut marks = Vec::new();
+    while marks.len() < 30 {
+        assert!(load.world.now.since(START) < 200 * SECOND, "{marks:?}");
         load.run_for(SECOND / 10);
         let new = deliveries(&mut load, newcomer, Audience::WITH_HISTORY);
-        let list = load.world.nodes[newcomer].peer().unwrap().rumors().list();
-        has_outlasted_the_list |= new.iter().any(|new| list.find(&new.message.id).is_none());
-        got.extend(new.iter().map(|new| (new.message.gossip.number, new.mark)));
+        let list = load.world.nodes[newcomer].peer().unwrap().rumors();
+        assert!(
+            new.iter().all(|it| list.list().find(&it.message.id).is_some()),
+            "the list has dropped it"
+        );
+        marks.extend(new.iter().map(|it| it.mark));
     }
-    assert_eq!(got, Vec::from_iter((1..=30).map(|number| (number, None))));
-    assert!(has_outlasted_the_list, "the wait was too short to show anything");
+    assert!(marks.contains(&Some(Incomplete::Writes)), "no message had to pass the store");
 }
 
 #[test]

@@ -169,7 +169,7 @@ pub(super) fn cost_of(payload: usize) -> usize {
 }
 
 /// As [`cost_of`], but a small message counts as much as it takes of the limit on their number.
-pub(super) fn share_of(payload: usize) -> usize {
+pub(crate) fn share_of(payload: usize) -> usize {
     cost_of(payload).max(MAX_BYTES / MAX_MESSAGES)
 }
 
@@ -748,6 +748,16 @@ impl MessageList {
         held.filter_map(|held| self.entry(self.log.full_position(*held)))
     }
 
+    /// Whether a needed message may be dropped soon, because later ones take three quarters of a
+    /// limit. `needed` is the share of all needed messages.
+    pub(crate) fn is_at_risk(&self, tag: &Tag, number: u64, position: u64, needed: usize) -> bool {
+        let Some(origin) = self.origin_of(tag) else { return false };
+        let later = self.share_between(tag, number..u64::MAX) + self.origins.bytes_of_later(origin);
+        later > MAX_BYTES_OF_PEER / 4 * 3
+            || needed > MAX_BYTES / 4 * 3
+            || self.next_position() - position > 3 * MAX_POSITIONS
+    }
+
     /// Where the new messages of an origin begin: the number after that of its last message from
     /// before `since`. None unless the message with the number `old` is held, and is from before
     /// `since`.
@@ -785,7 +795,7 @@ impl MessageList {
 
     /// The bytes that an origin's held messages with these numbers take of their publisher's quota,
     /// by the tighter one of its two limits.
-    pub(super) fn share_between(&self, tag: &Tag, numbers: Range<u64>) -> usize {
+    pub(crate) fn share_between(&self, tag: &Tag, numbers: Range<u64>) -> usize {
         let held = self.held_between(tag, numbers);
         held.bytes.max(held.count * share_of(0))
     }

@@ -726,6 +726,13 @@ impl OriginTable {
         peer.map_or(Amount::default(), |peer| peer.held)
     }
 
+    /// Bytes that the later incarnations of an origin's peer take of its quota.
+    pub fn bytes_of_later(&self, origin: &OriginState) -> usize {
+        let runs = self.indices_of(&origin.addr).filter_map(|index| self.get(index));
+        let later = runs.filter(|other| other.life > origin.life);
+        later.map(|other| other.bytes).sum()
+    }
+
     /// Log position (low 32 bits) of a publisher's oldest stored message, by incarnation and then
     /// number. `origin_index` is the origin index of any of the publisher's incarnations.
     pub fn oldest_of_peer(&self, origin_index: usize) -> Option<u32> {

@@ -15,6 +15,7 @@
 //! | a quarter | the peer asks for offers. Another quarter may be under way as pushes |
 //! | half | it defers offers, if the messages wait for their delivery |
 //! | all but a margin | it defers offers, if they are owed |
+//! | three quarters | it delivers waiting messages as incomplete (`peer::order`) |
 //! | all | a publisher is `Busy`, and the list drops messages |
 
 use std::time::Duration;

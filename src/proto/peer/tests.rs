@@ -527,6 +527,30 @@ fn a_peer_asks_the_sender_where_to_start_if_the_neighbour_with_the_longer_histor
 }
 
 #[test]
+fn a_lost_message_before_a_flood_with_unordered_ones_costs_only_one_wait() {
+    let mut stage = Stage::new(4, 0);
+    let sender = stage.link_in(VERSION_16, 1);
+    let life = stage.now.millis();
+
+    // They are more than the list keeps of one publisher.
+    let last = 20_000;
+    let lost = 2;
+    for number in (1..=last).filter(|number| *number != lost) {
+        let offset = (stage.now.millis() - life).cast_signed();
+        let gossip = Gossip { life, offset, ..stage.gossip(number) };
+        if number % 100 == 0 {
+            stage.hear(sender, Ordered::Unordered(gossip));
+            stage.pass(Duration::from_millis(10));
+        } else {
+            stage.hear(sender, Ordered::Gossip(gossip, VersionVector::new()));
+        }
+    }
+
+    stage.pass(2 * stage.peer.cx.config.delivery_wait);
+    assert_eq!(stage.peer.rumors().deliveries().numbers().end, last - 1);
+}
+
+#[test]
 fn an_announced_message_is_requested_if_it_does_not_arrive() {
     let mut stage = Stage::new(4, 3);
     let conns: Vec<Conn> = stage.peer.cx.links();

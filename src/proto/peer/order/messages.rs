@@ -1,5 +1,6 @@
-//! The waits of messages. A message waits for the earlier ones of its publisher. A subscriber that
-//! wants only new messages does not wait for the history.
+//! The waits of messages. A message waits for the earlier ones of its publisher, but not for so
+//! long that the message list drops it. A subscriber that wants only new messages does not wait for
+//! the history.
 
 use std::time::Duration;
 
@@ -9,10 +10,11 @@ use super::{
 };
 use crate::proto::base::planted::OrderFlaw;
 use crate::proto::base::protocol_version::Ability;
-use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::sorted::{SortedMap, sort};
 use crate::proto::base::time::Time;
 use crate::proto::flow::Flow;
 use crate::proto::gossip::delivered::{Arrival, Undelivered};
+use crate::proto::gossip::list::share_of;
 use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::gossip::{MAX_AGE, MAX_STALL};
 use crate::proto::machine::Conn;
@@ -22,6 +24,8 @@ use crate::proto::message::order::Ordered;
 use crate::proto::peer::context::Context;
 use crate::proto::peer::pings::ping;
 
+/// Bytes of arriving messages after which the waiting ones are checked for being dropped soon.
+const RISK_CHECK_BYTES: usize = 1 << 20;
 /// Maximum number of publishers whose new messages can pass their history at a time.
 const MAX_HISTORIES: usize = 4_096;
 /// Time that the request for new messages may spend on an empty link. Without it the first of them
@@ -36,6 +40,7 @@ impl DeliveryOrder {
     pub fn add_message(&mut self, cx: &mut Context, sources: Sources<'_>, mut arrival: Arrival) {
         let tag = arrival.tag;
         let past = arrival.past.take();
+        self.unchecked_bytes += share_of(arrival.gossip.payload.len());
 
         // The message may show at which number this peer's deliveries of its publisher start.
         let is_later_run = self.is_of_later_run(&arrival);
@@ -57,6 +62,13 @@ impl DeliveryOrder {
                 // Later messages may have waited for this number.
                 self.advance(cx, sources, id);
             }
+        }
+
+        // Arriving messages push older ones out of the list, and those may still be waiting here.
+        // That is checked only after a batch of bytes.
+        if self.unchecked_bytes >= RISK_CHECK_BYTES {
+            self.unchecked_bytes = 0;
+            self.release_at_risk(cx, sources);
         }
     }
 
@@ -108,6 +120,41 @@ impl DeliveryOrder {
         // leaves a stalled peer behind. That peer would lose messages.
         let patience = if is_awaited_message_gone { REPAIR_AFTER } else { MAX_STALL / 2 };
         cx.now() < queue.advanced + wait_limit(cx).min(patience)
+    }
+
+    /// Delivers waiting messages early, complete or not, if the message list will drop them soon.
+    ///
+    /// Only that list shows which numbers belong to unordered messages. Once it has dropped one,
+    /// that number looks like a gap, and each such gap would cost a whole wait.
+    fn release_at_risk(&mut self, cx: &mut Context, sources: Sources<'_>) {
+        // Each publisher's messages wait in one queue. Its *share* is the bytes that the list needs
+        // to keep the first waiting message and all later ones of that publisher.
+        let list = sources.gossip.list();
+        let share_from =
+            |first: &Arrival| list.share_between(&first.tag, first.gossip.number..u64::MAX);
+        let shares = self
+            .queues
+            .iter()
+            .filter_map(|(id, queue)| Some((share_from(queue.messages().next()?), *id)));
+        let mut shares: Vec<_> = shares.collect();
+        let mut share_of_others: usize = shares.iter().map(|(share, _)| share).sum();
+
+        // The queues with the largest shares give up messages first, until their first one is safe.
+        sort(&mut shares);
+        for (share_before, id) in shares.into_iter().rev() {
+            share_of_others -= share_before;
+
+            while let Some(first) = self.queues.get(&id).and_then(|queue| queue.messages().next()) {
+                let needed = share_of_others + share_from(first);
+                if !list.is_at_risk(&first.tag, first.gossip.number, first.position, needed) {
+                    // The rest of this queue goes on waiting, and counts against the next queues.
+                    share_of_others += share_from(first);
+                    break;
+                }
+                self.release_first(cx, sources, id);
+            }
+            self.advance(cx, sources, id);
+        }
     }
 
     /// Ends the wait of a message, and makes it due for the program. It is flagged as incomplete if

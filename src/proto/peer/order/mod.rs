@@ -281,6 +281,9 @@ pub(super) struct DeliveryOrder {
     pub poll: Poll,
     caught_up: Option<CaughtUp>,
     new: NewMessages,
+    /// Bytes that the message list has taken since the waiting messages were checked for being
+    /// dropped soon.
+    unchecked_bytes: usize,
     due: VecDeque<Due>,
     /// Bytes of the deliveries in all queues.
     bytes: usize,
