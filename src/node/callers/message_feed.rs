@@ -295,8 +295,15 @@ impl MessageFeed {
 
     /// Waits until there is something to [take](Self::take). Cancel safe.
     pub async fn wait(&mut self) -> Result<(), Stopped> {
-        let has_mail = poll_fn(|cx| self.subscriber.poll_mail(cx));
-        if self.first_gap.is_some() || has_mail.await { Ok(()) } else { Err(Stopped) }
+        // After a first gap the cursor may still have to move past the messages of other topics.
+        let position = self.cursor.position;
+        let is_before_opening = self.opening.as_ref().is_some_and(|opening| position < opening.end);
+        if self.first_gap.is_some() || is_before_opening {
+            return Ok(());
+        }
+
+        let has_mail = poll_fn(|cx| self.subscriber.poll_mail(cx)).await;
+        if has_mail { Ok(()) } else { Err(Stopped) }
     }
 
     /// Takes the next gap, or else passes the next messages to `show`. Even without any, the cursor
@@ -357,5 +364,45 @@ impl MessageFeed {
             WasRead::Yes => false,
             WasRead::Unknown => message.published_by_age() >= *reached,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    use super::*;
+    use crate::node::{Peer, bind};
+    use crate::proto::machine::config::{Membership, PeerConfig};
+    use crate::proto::machine::network::Network;
+
+    async fn start_alone() -> Peer {
+        let listener = bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let address = listener.local_addr().unwrap().into();
+        let config = PeerConfig::new(address, Network::without_seeds("test"));
+        let config = config.membership(Membership::Open(Vec::new())).gossip_count(0);
+        let peer = Peer::start(listener, config).unwrap();
+        peer.ready().await.unwrap();
+        peer
+    }
+
+    async fn open_quiet_topic(peer: &Peer, start: Start) -> MessageFeed {
+        let filter = TopicFilter::new(&["quiet"], &[]);
+        MessageFeed::open(&peer.handle(), start, Some(&filter), || usize::MAX).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_feed_that_begins_with_a_gap_is_synced_without_a_further_message() {
+        let peer = start_alone().await;
+        peer.publish_to("other", "unwanted").await.unwrap();
+        let of_another_run = Start::After(Some(Cursor::default()));
+        let mut feed = open_quiet_topic(&peer, of_another_run).await;
+
+        let portion = Portion { messages: 1, bytes: 0 };
+        assert_eq!(feed.take(portion, &mut |_| {}), Missed::Unknown);
+        assert!(pin!(feed.wait()).poll(&mut Context::from_waker(Waker::noop())).is_ready());
+        assert_eq!(feed.take(portion, &mut |_| {}), Missed::Nothing);
+        assert!(feed.take_synced().is_some());
     }
 }
