@@ -9,6 +9,8 @@ use std::future::poll_fn;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use tokio::sync::Semaphore;
+
 use super::mailbox::{
     Clocks, KeptMessage, Listed, Mail, Portion, Positioned, Reading, Resumed, Resumption, Selector,
     Subscriber, SubscriberId,
@@ -23,6 +25,10 @@ use crate::proto::gossip::{AGE_ERROR, MAX_AGE};
 use crate::proto::machine::delivery::{Audience, Delivered, Delivery};
 use crate::proto::message::topic::TopicFilter;
 use crate::proto::peer::PeerMachine;
+
+/// The feeds that may wait in the host's inbox to begin in the past. Each may walk the whole
+/// message list, and the requests of other clients wait behind them.
+static OPENING_IN_PAST: Semaphore = Semaphore::const_new(4);
 
 /// How far a reader has come. As text it is the id of an event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -232,6 +238,11 @@ impl MessageFeed {
     ) -> Result<Self, Stopped> {
         let selectors = filter.map_or_else(|| vec![Selector::All], Selector::all_of);
 
+        let _turn = match start {
+            Start::Now => None,
+            Start::Oldest | Start::After(_) => OPENING_IN_PAST.acquire().await.ok(),
+        };
+
         // This runs between two inputs of the machine. So no message is delivered after the reader
         // has taken its position, but before the mailbox keeps messages for it.
         peer.with_machine(move |machine, waiting, now| {
@@ -404,5 +415,19 @@ mod tests {
         assert!(pin!(feed.wait()).poll(&mut Context::from_waker(Waker::noop())).is_ready());
         assert_eq!(feed.take(portion, &mut |_| {}), Missed::Nothing);
         assert!(feed.take_synced().is_some());
+    }
+
+    #[tokio::test]
+    async fn other_requests_pass_a_crowd_that_wants_old_messages() {
+        let peer = start_alone().await;
+        let mut crowd: Vec<_> =
+            (0..20).map(|_| Box::pin(open_quiet_topic(&peer, Start::Oldest))).collect();
+        for opening in &mut crowd {
+            let _ = opening.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        }
+
+        // Subscribers are numbered in the order in which the peer has served them.
+        let served_before = open_quiet_topic(&peer, Start::Now).await.cursor.subscriber - 1;
+        assert!(served_before < 10, "{served_before}");
     }
 }
