@@ -164,6 +164,17 @@ impl State {
     /// Makes room for further absent readers. Those whose clients have resumed give way first,
     /// because a client for Python resumes for each new subscription. Then the oldest follow.
     fn limit_absent(&mut self) {
+        self.remove_resumed();
+        while self.absent_bytes > MAX_ABSENT_BYTES - MAX_ABSENT_BYTES / CUT_PART as usize
+            && let Some(oldest) = self.absent.pop_front()
+        {
+            self.remove_absent(&oldest);
+        }
+    }
+
+    /// Removes the absent readers whose clients have resumed. Returns whether there were any.
+    fn remove_resumed(&mut self) -> bool {
+        let count_before = self.absent.len();
         for absent in std::mem::take(&mut self.absent) {
             if self.readers.get(&absent.id).is_some_and(|reader| reader.has_successor) {
                 self.remove_absent(&absent);
@@ -171,12 +182,7 @@ impl State {
                 self.absent.push_back(absent);
             }
         }
-
-        while self.absent_bytes > MAX_ABSENT_BYTES - MAX_ABSENT_BYTES / CUT_PART as usize
-            && let Some(oldest) = self.absent.pop_front()
-        {
-            self.remove_absent(&oldest);
-        }
+        self.absent.len() < count_before
     }
 
     /// Removes the absent readers whose time is over.
@@ -201,7 +207,14 @@ impl State {
         // Skipped messages count as read, so they are freed in the next round.
         loop {
             self.queues.limit_read(limit as u64 / READ_PART);
-            if self.queues.bytes() <= limit || !self.skip_furthest_behind() {
+            if self.queues.bytes() <= limit {
+                return;
+            }
+
+            // The earlier stream of a client that has resumed is only a precaution. It must not
+            // cause a gap for a subscriber that still reads.
+            let has_freed = self.remove_resumed() || self.skip_furthest_behind();
+            if !has_freed {
                 return;
             }
         }

@@ -245,6 +245,21 @@ fn read_messages_of_other_streams_do_not_displace_unread_ones() {
 }
 
 #[test]
+fn a_client_that_has_resumed_and_keeps_up_causes_no_gap_for_a_slow_one() {
+    let mut host = Host::new();
+    let mut slow = host.stream("slow");
+    host.deliver("slow", 64, MIB);
+
+    let earlier = host.stream("busy").id;
+    let mut fast = host.resume(selectors(&["busy"], &[]), 64, earlier);
+    for _ in 0..150 {
+        host.deliver("busy", 1, MIB);
+        assert_eq!(read_all(&mut fast.subscriber).positions.len(), 1);
+    }
+    assert_eq!(read_all(&mut slow.subscriber), Got::whole(0..64));
+}
+
+#[test]
 fn the_mailbox_gives_way_to_other_clients() {
     static ROOM: AtomicUsize = AtomicUsize::new(usize::MAX);
     let mut host = Host { room: || ROOM.load(Ordering::Relaxed), ..Host::new() };
