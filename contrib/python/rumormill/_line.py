@@ -5,16 +5,18 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from ._budget import Share
+from ._budget import RESERVE, Share
 from ._connection import Limit
 from ._errors import Error, Refused, Unavailable
 from ._gevent import thread_id
-from ._steps import Result, Steps, until
+from ._steps import NextRound, Result, Steps, until
 from ._waiting import FOR_EVER, Wakeup, now
 
 # Share of its time limit for which a request may wait behind others that fail. The rest is for the answer: a write
 # without time for its answer would be uncertain.
 _LONGEST_WAIT = 2 / 3
+# Time in seconds for which the requests of one kind may begin in one round of a loop.
+_SLICE = 0.05
 
 
 def _running_loop() -> Any:
@@ -135,7 +137,7 @@ class Requests(Line):
     those ahead fail. So a line that succeeds may be of any length, and a line that fails has an end.
     """
 
-    _served_at = 0.0
+    _served_at = _slice_end = 0.0
     #: The text of the last failure, unless the peer has served a request since.
     _failure: str | None = None
 
@@ -143,6 +145,7 @@ class Requests(Line):
         own, arrival = Place(), now()
         try:
             yield from self.wait(own)
+            yield from self._wait_for_slice()
 
             failure, waited = self._failure, now() - arrival
             queued = max(self._served_at - arrival, 0) if failure else waited
@@ -163,3 +166,16 @@ class Requests(Line):
         finally:
             own.has_left = True
             self.leave(own)
+
+    def _wait_for_slice(self) -> Steps[None]:
+        """Keeps the rounds of a loop short. It waits for no answer.
+
+        Beside threads that compute, each system call waits for the GIL. A round in which 500 requests begin would take
+        many seconds, and each other task of the program needs several rounds.
+        """
+        while len(self._turns.users) > RESERVE and now() > (end := self._slice_end):
+            yield NextRound()
+            # The first request of a round opens the next slice.
+            if self._slice_end == end:
+                self._slice_end = now() + _SLICE
+                return

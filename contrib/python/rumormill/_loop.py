@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable
 
 from ._process import PerProcess, Worker
-from ._steps import Called, Cancelled, Notified, Ready, Result, Steps, Wait
+from ._steps import Called, Cancelled, NextRound, Notified, Ready, Result, Steps, Wait
 from ._waiting import CALM_SLEEP, now
 
 # Pause between two rounds over the ends of cancelled calls, in seconds.
@@ -88,7 +88,9 @@ async def _drive(steps: Steps[Result]) -> Result:
 
 async def _wait_for(wait: Wait) -> None:
     loop = asyncio.get_running_loop()
-    if isinstance(wait, Called):
+    if isinstance(wait, NextRound):
+        await asyncio.sleep(0)
+    elif isinstance(wait, Called):
         await loop.run_in_executor(None, wait.block)
     elif isinstance(wait, Notified):
         await _until_notified(wait, _Alarm(loop))

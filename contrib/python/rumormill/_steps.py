@@ -66,7 +66,14 @@ class Called:
     block: Callable[[], None]
 
 
-Wait = Ready | Notified | Called
+class NextRound:
+    """A task's wait until the other ready tasks of its loop have run."""
+
+    def block(self) -> None:
+        """The system gives threads their turns."""
+
+
+Wait = Ready | Notified | Called | NextRound
 Steps = Generator[Wait, None, Result]
 
 

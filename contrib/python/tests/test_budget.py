@@ -8,6 +8,8 @@ import rumormill
 from network import TIMEOUT, PeerCase, until
 from proxy import Proxy
 from rumormill import aio
+from rumormill._budget import RESERVE
+from rumormill._peer import Peer
 from test_aio import in_loop
 
 
@@ -38,6 +40,22 @@ class RoomTest(PeerCase):
         # Ten writes a second, of which each takes 5 s.
         proxy = self.start_calls("*(client.put('key', 1, copies=2) for _ in range(50))")
         until("all are sent", lambda: len(proxy.requests) == 50)
+
+    @mock.patch("rumormill._line._SLICE", 0)
+    @in_loop
+    async def test_a_publish_passes_writes_that_are_slow_to_begin(self, client: aio.Client) -> None:
+        """Beside threads that compute, the start of one request uses up a slice."""
+        self.peer.freeze()
+        with mock.patch.object(Peer, "_request", autospec=True, side_effect=Peer._request) as begun:
+            calls = asyncio.gather(*(client.put("key", 1) for _ in range(50)), client.publish("news", "text"))
+            # The rounds of the loop let all begin, although the peer answers none.
+            for _ in range(100):
+                await asyncio.sleep(0)
+            methods = [call.args[1] for call in begun.call_args_list]
+        self.assertEqual([len(methods), methods.index("POST")], [51, RESERVE])
+
+        calls.cancel()
+        await asyncio.gather(calls, return_exceptions=True)
 
     def test_300_locks_are_kept_while_eight_threads_compute(self) -> None:
         script = """
