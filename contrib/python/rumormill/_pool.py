@@ -17,8 +17,9 @@ from ._waiting import FOR_EVER, now
 # Time in seconds after which the idle connections of a burst are closed.
 _SPARE = 5.0
 # Renewals of locks a second that one thread is given. Each takes a round trip to the seeds, and four waits for the GIL.
-# Those add up to 0.2 s beside eight threads that compute, and to more on a busy machine.
-_LOCKS_A_SECOND = 1
+# Those add up to 0.2 s beside eight threads that compute, and to more on a busy machine. With this rate, each
+# may take 0.5 s without delaying the next round, and about 1 s before a lock is lost.
+_LOCKS_A_SECOND = 2
 
 
 def _close_all(connections: deque[Connection]) -> None:
