@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import functools
 import itertools
 import json
 from collections import Counter
+from collections.abc import Callable
 
 from ._backlogs import Backlogs, ReadAhead, bytes_of
 from ._data import Message
@@ -18,18 +20,23 @@ _BUSY_BYTES = 512 << 10
 # That second in the unit of the peer's clock. By its own clock, a starved thread would take a flood for a trickle.
 _SECOND = 1_000_000
 
+# Gives one object for equal topics. Otherwise each kept id would keep a text of its own.
+_shared_text = functools.lru_cache(maxsize=4096)(str)
+
 
 class _Ids:
     """The latest messages of each origin. As at the peer, a busy origin does not displace those of a quiet one."""
 
     def __init__(self) -> None:
-        self._of: dict[str, dict[str, None]] = {}
+        # The topic of each id, by origin.
+        self._of: dict[str, dict[str, str]] = {}
         self._count = 0
 
-    def copy(self) -> _Ids:
-        ids = _Ids()
-        ids._of = {origin: of_origin.copy() for origin, of_origin in self._of.items()}
-        ids._count = self._count
+    def of_topics(self, is_wanted: Callable[[str], bool]) -> _Ids:
+        ids, is_wanted = _Ids(), functools.cache(is_wanted)
+        for origin, topics in self._of.items():
+            ids._of[origin] = {key: topic for key, topic in topics.items() if is_wanted(topic)}
+        ids._count = sum(map(len, ids._of.values()))
         return ids
 
     def add(self, message: Message) -> bool:
@@ -37,7 +44,7 @@ class _Ids:
         ids = self._of.setdefault(message.origin, {})
         if message.id in ids:
             return False
-        ids[message.id] = None
+        ids[message.id] = _shared_text(message.topic)
         self._count += 1
         if self._count > _KEPT_IDS:
             origin, ids = max(self._of.items(), key=lambda entry: len(entry[1]))
@@ -62,10 +69,16 @@ class Fanout:
         self.busy: list[MessageFeed] = []
         self._second_began, self._bytes = 0, Counter[MessageFeed]()
 
-    def successor(self, unread: Backlogs | ReadAhead) -> Fanout:
-        """One without subscriptions, which repeats no message of this one."""
+    def take_busy(self) -> list[MessageFeed]:
+        """Their count begins anew, so a move that fails is not repeated for each message."""
+        feeds, self.busy = self.busy, []
+        self._bytes.clear()
+        return feeds
+
+    def successor(self, feeds: list[MessageFeed], unread: Backlogs | ReadAhead) -> Fanout:
+        """One without subscriptions, which repeats no message that `feeds` have had."""
         fanout = Fanout(unread)
-        fanout._had = self._had.copy()
+        fanout._had = self._had.of_topics(lambda topic: not self._feeds_of(topic).isdisjoint(feeds))
         return fanout
 
     def add(self, feed: MessageFeed) -> None:

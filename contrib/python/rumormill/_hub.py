@@ -195,10 +195,10 @@ class _Reader:
 
     def _move_busy(self) -> None:
         """Lets a new hub go on from here for the busy subscriptions, so they lose and repeat no message."""
-        feeds, self._fanout.busy = self._fanout.busy, []
+        feeds = self._fanout.take_busy()
         hub = self._hub.sibling(is_shared=len(feeds) > 1)
         try:
-            hub.join(feeds, _Reader(hub, self._fanout.successor(hub.unread), self._last_id))
+            hub.join(feeds, _Reader(hub, self._fanout.successor(feeds, hub.unread), self._last_id))
         except RuntimeError:
             # The process can start no further thread.
             hub.share.discard(hub)

@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import json
 import threading
 import unittest
 import urllib.request
@@ -14,6 +15,7 @@ import rumormill
 from network import TIMEOUT, NetworkCase, PeerCase, in_thread, until
 from proxy import Proxy
 from rumormill import Gap, aio
+from rumormill._backlogs import ReadAhead
 from rumormill._fanout import Fanout, _Ids
 from rumormill._peer import Peer
 from rumormill._subscription import ALWAYS_KEPT, MessageFeed
@@ -217,6 +219,8 @@ class BusyTest(PeerCase):
                     payloads = self.flood("busy")
                     self.assertEqual([getattr(busy.next(TIMEOUT), "payload", "gap") for _ in payloads], payloads)
                 self.assertTrue(attempts.called)
+            # Each attempt to start a thread costs the shared stream its connection.
+            self.assertLess(attempts.call_count, 10)
 
 
 @mock.patch("rumormill._hub._OWN_STREAMS", 0)
@@ -265,6 +269,27 @@ class PartTest(unittest.TestCase):
         while not reader.done():
             feed.backlog()
         self.assertEqual(reader.result(), messages)
+
+    def test_a_subscription_that_moves_takes_only_its_own_ids_along(self) -> None:
+        def deliver(fanout: Fanout, topic: str, key: str) -> None:
+            fanout.deliver(json.dumps({"id": key, "message": "", "origin": "peer", "topic": topic}))
+
+        shared = Fanout(ReadAhead())
+        busy, quiet = (MessageFeed(mock.Mock(), Topics.of(topic, ()), False, 0) for topic in ["busy", "quiet"])
+        for feed in [busy, quiet]:
+            feed.mark_working()
+            shared.add(feed)
+        deliver(shared, "busy", "1")
+        deliver(shared, "quiet", "2")
+
+        own = shared.successor([busy], ReadAhead())
+        self.assertEqual(own._had._count, 1)
+
+        # A restarted peer sends the first message again.
+        own.add(busy)
+        deliver(own, "busy", "1")
+        deliver(own, "busy", "3")
+        self.assertEqual([message.id for message in busy.items], ["1", "3"])
 
     @mock.patch("rumormill._fanout._KEPT_IDS", 50)
     def test_a_busy_origin_displaces_only_its_own_ids(self) -> None:
