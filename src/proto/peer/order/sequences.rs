@@ -72,10 +72,14 @@ impl Sequences {
                 // The start is known. Unordered messages are delivered at once, so their numbers
                 // are skipped.
                 sequence.next = Some(gossip.list().skip_unordered(&tag, next));
-                // A neighbour may have earlier messages than the one that was asked. The start then
-                // moves back, unless a message was delivered already.
-                if number < next {
-                    self.start(cx, gossip, tag, number);
+
+                // The sender has earlier messages than the neighbour that was asked. A comparison
+                // finds those in any order, so this one need not be its first.
+                if number < next && !sequence.has_delivered {
+                    sequence.next = None;
+                    if number == 1 || !self.ask(cx, tag, from) {
+                        self.start(cx, gossip, tag, number);
+                    }
                 }
                 return;
             }
