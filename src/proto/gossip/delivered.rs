@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use super::list::{HeldMessage, MessageList};
 use super::logged::Logged;
-use super::origins::lowest_of;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
@@ -78,8 +77,6 @@ pub struct Deliveries {
     audiences: SortedMap<u64, Audience>,
     /// The origins whose messages wait for their delivery.
     pub(super) undelivered: SortedMap<Tag, Undelivered>,
-    /// The value of `undelivered` when the history was last trimmed.
-    undelivered_at_trim: SortedMap<Tag, Undelivered>,
     /// The new messages that the part `order` has not taken yet.
     arrivals: VecDeque<Arrival>,
     pub(crate) logged: Logged,
@@ -114,14 +111,6 @@ impl Deliveries {
         let numbers =
             self.numbers().filter(|number| self.audience(*number).has(Audience::WITH_HISTORY));
         numbers.filter_map(|number| self.get(list, number))
-    }
-
-    /// Each origin with the lowest number that waits for its delivery, or did so at the last call.
-    /// Subscribers read delivered messages from the list, and may not have read the latest ones.
-    pub(super) fn take_unread(&mut self) -> SortedMap<Tag, u64> {
-        let then = std::mem::replace(&mut self.undelivered_at_trim, self.undelivered.clone());
-        let waiting = then.iter().chain(&self.undelivered);
-        lowest_of(waiting.map(|(tag, waiting)| (*tag, waiting.first)))
     }
 
     /// Queues a message for its delivery, after the list has accepted it at this log position.

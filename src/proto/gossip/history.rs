@@ -15,7 +15,6 @@ use super::list::{HeldMessage, MessageList};
 use super::missed::MAX_UNKNOWN_ORIGINS;
 use super::plumtree::Plumtree;
 use super::room::FIRST_COMPARISON;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::flow::Flow;
 use crate::proto::machine::Conn;
@@ -76,29 +75,25 @@ impl Plumtree {
             return;
         }
 
-        let unread = self.deliveries.take_unread();
         let neighbours: Vec<Evidence> =
             self.links.iter().filter_map(|link| self.links.evidence(flow, link.conn)).collect();
 
         let before = turn.now.saturating_sub(self.links.history + KEPT_LONGER);
         let old = self.list.iter().take_while(|(_, message)| message.received() < before);
-        let unneeded = old.filter(|(position, message)| {
-            !self.is_still_needed(*position, message, &neighbours, &unread)
-        });
+        let unneeded = old
+            .filter(|(position, message)| !self.is_still_needed(*position, message, &neighbours));
         for position in unneeded.map(|(position, _)| position).collect::<Vec<_>>() {
             self.list.evict_at(position);
         }
     }
 
     /// Whether a message has to stay although it is older than the time for which this peer keeps
-    /// messages. `neighbours` shows what the present neighbours hold. `unread` has each origin's
-    /// lowest number that subscribers may still have to read.
+    /// messages. `neighbours` shows what the present neighbours hold.
     fn is_still_needed(
         &self,
         position: u64,
         message: &HeldMessage<'_>,
         neighbours: &[Evidence],
-        unread: &SortedMap<Tag, u64>,
     ) -> bool {
         // An own message stays until a present or former neighbour is known to have it. Otherwise
         // this peer could neither pass it on when it stops, nor warn of its loss.
@@ -110,8 +105,9 @@ impl Plumtree {
             return true;
         }
 
-        // Any message stays while a subscriber or a neighbour waits for it.
-        unread.get(&tag).is_some_and(|first| message.number() >= *first)
+        // Any message stays while it waits for its delivery, or a neighbour waits for it.
+        let waiting = self.deliveries.undelivered.get(&tag);
+        waiting.is_some_and(|waiting| message.number() >= waiting.first)
             || self.links.iter().any(|link| link.owes(position))
     }
 
