@@ -127,7 +127,9 @@ impl MessageReader {
 
     fn pop(&mut self) -> Option<Received> {
         let Ready { received, mark } = self.ready.pop_front()?;
-        if let (Received::Message(message), Some(mark)) = (&received, mark) {
+        if let Received::Message(message) = &received
+            && let Some(mark) = mark
+        {
             self.remember(message.id, mark);
         }
 

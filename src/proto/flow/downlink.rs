@@ -250,10 +250,14 @@ impl Downlink {
         transfer: &Transfer,
         terms: Terms,
     ) -> Challenge {
+        if rival == source {
+            return Challenge::Unproven;
+        }
+
         let now = turn.now;
         let source_round_trips =
             self.links.get(&source).map_or(Duration::ZERO, Inflow::round_trips);
-        let Some(link) = self.links.get_mut(&rival).filter(|_| rival != source) else {
+        let Some(link) = self.links.get_mut(&rival) else {
             return Challenge::Unproven;
         };
 

@@ -198,7 +198,9 @@ fn the_subscriber_that_is_furthest_behind_gets_the_gap() {
     // The slow one has the oldest messages and the longest queue, but less in all.
     host.deliver("slow", 50, MIB);
     for _ in 0..40 {
-        topics.iter().for_each(|topic| host.deliver(topic, 1, MIB));
+        for topic in &topics {
+            host.deliver(topic, 1, MIB);
+        }
         assert!(host.mailbox.bytes() <= MAX_MAILBOX_BYTES);
     }
 
@@ -332,7 +334,9 @@ fn a_client_that_resumes_often_displaces_no_absent_one() {
 #[test]
 fn a_late_subscriber_gets_what_the_list_has_and_shares_it() {
     let mut host = Host::new();
-    ["a/1", "b", "a/2"].iter().for_each(|topic| host.deliver_listed(topic));
+    for topic in ["a/1", "b", "a/2"] {
+        host.deliver_listed(topic);
+    }
     let mut first = host.resume(selectors(&["a/2"], &[]), 0, 0);
     host.deliver_listed("a/2");
     let mut second = host.resume(selectors(&[], &["a/"]), 0, 0);
