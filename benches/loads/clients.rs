@@ -29,7 +29,7 @@ pub struct Shared {
     pub accepted: AtomicU64,
 }
 
-/// What a publisher has written at the start of a payload, and the flag of its delivery.
+/// The publisher's header at the start of a payload, and the flag of its delivery.
 pub struct Stamp {
     pub peer: usize,
     pub index: u64,

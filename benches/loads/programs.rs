@@ -46,7 +46,7 @@ pub struct Program {
     manner: Manner,
 }
 
-/// What a program has got.
+/// The messages and gaps that a program has got.
 #[derive(Default)]
 pub struct Outcome {
     /// Number of its messages that it has not got.

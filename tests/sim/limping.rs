@@ -30,7 +30,7 @@ const NEW_LINKS: Duration = Duration::from_secs(40);
 /// It takes the place of `TOLERATED` for such members. They link up only once a member is so late
 /// that it is named.
 const TOLERATED_WITHOUT_LINK: Duration = Duration::from_secs(5);
-/// One in so many runs may exceed its tolerated time, by `RARE_DELAY` at most. Such a delay earns
+/// One run in this many may exceed its tolerated time, by `RARE_DELAY` at most. Such a delay earns
 /// no rule of flow control (docs/design/slow-links.md).
 const RARE: usize = 200;
 const RARE_DELAY: Duration = Duration::from_secs(8);

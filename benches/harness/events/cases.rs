@@ -28,7 +28,7 @@ const OVERHEAD: usize = 200;
 /// Maximum bytes of a drawn store. It bounds the time of a run's setup.
 const MAX_STORE: f64 = 30e6;
 
-/// What happens to the member.
+/// The event that happens to the member.
 #[derive(Clone, Copy)]
 pub enum Event {
     /// It starts for the first time.

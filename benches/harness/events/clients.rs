@@ -32,7 +32,7 @@ const RETRY: Duration = Duration::from_millis(50);
 /// The first character of the publisher's payloads. No other part of a stream has it.
 const MARKER: char = '~';
 
-/// What the clients of all peers share.
+/// The state that the clients of all peers share.
 pub struct Shared {
     case: Case,
     began: Instant,

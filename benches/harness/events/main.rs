@@ -1,4 +1,4 @@
-//! What an everyday event costs the programs of a network, in one build and against others.
+//! The cost of an everyday event for a network's programs, in one build and against others.
 //! `benches/compare` runs it, and docs/testing.md explains the cases and the rows. It needs root.
 //!
 //! `cargo bench -p harness --bench events -- FOLDER... [ROUNDS] [CASE...]`: each FOLDER is a full

@@ -20,7 +20,7 @@ use crate::proto::message::custody::MessageNumbers;
 /// still knows which messages are elsewhere.
 const MAX_FORMER: usize = 8;
 
-/// What a link shows about the messages of its neighbour, by log position.
+/// The messages that a neighbour has, as far as its link shows, by log position.
 #[derive(Clone, Debug)]
 pub(crate) struct Evidence {
     peer: Addr,
@@ -37,7 +37,7 @@ pub(crate) struct Evidence {
 }
 
 impl Links {
-    /// What a link shows about the messages of its neighbour. Links deliver in order, so the
+    /// The evidence of a link for the messages of its neighbour. Links deliver in order, so the
     /// answers to a ping and to all marks confirm what was sent before.
     pub(crate) fn evidence(&self, flow: &Flow, conn: Conn) -> Option<Evidence> {
         let link = self.get(conn)?;

@@ -200,9 +200,11 @@ impl SnapshotTransfers {
         Some(part)
     }
 
-    /// Begins the next part without a request over each link that `has_room` for it. That gets the
-    /// bytes of the parts that no request has confirmed. So the sender of a snapshot that its
-    /// receiver has given up stops after one window. Returns whether there is such a link.
+    /// Begins the next part without a request over each link that `has_room` for it. Returns
+    /// whether there is such a link.
+    ///
+    /// `has_room` is given the bytes of the parts that no request has confirmed. So a snapshot that
+    /// its receiver has given up stops after one window.
     pub fn request_ahead(&mut self, has_room: impl Fn(Conn, u64) -> bool) -> bool {
         let mut has_work = false;
         for (conn, serving) in self.serving.iter_mut() {

@@ -17,7 +17,7 @@ const QUIET: &str = "--log-level warn --gossip-count 0";
 const LONG_MESSAGES: Range<u64> = 0..20;
 const LONG: usize = 1_000_000;
 
-/// Publishes messages that begin with their numbers, and have about so many bytes.
+/// Publishes messages that begin with their numbers, and are about `bytes` long.
 fn publish(peer: &Member, topic: &str, mut numbers: Range<u64>, bytes: usize) {
     let padding = "x".repeat(bytes);
     let most = (LONG / bytes.max(1_000)).max(1);

@@ -181,7 +181,7 @@ impl Queue {
         }
     }
 
-    /// Drops the oldest read messages, until the others take at most so many bytes.
+    /// Drops the oldest read messages, until the others take at most `most_bytes`.
     pub fn limit_read(&mut self, most_bytes: u64) {
         while self.read_bytes > most_bytes
             && let Some(oldest) = self.entries.pop_front()

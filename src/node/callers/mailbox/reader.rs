@@ -1,4 +1,4 @@
-//! What one subscriber has not read yet.
+//! The messages and gaps that one subscriber has not read yet.
 
 use std::task::Waker;
 
