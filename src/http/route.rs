@@ -68,6 +68,7 @@ impl Route {
     const METRICS: Self = Self { ignores_budget: true, ..Self::HOLDER };
     /// Takes, renews or releases a lock.
     const CLAIM: Self = Self { lane: Lane::Claims, watches_client: true, ..Self::OTHER };
+    const RENEWALS: Self = Self { lane: Lane::Claims, ..Self::OTHER };
     const WATCH: Self = Self { waits_for_node: true, ..Self::OTHER };
     /// The stream of a program that answers queries.
     const ANSWERER: Self = Self { watches_client: true, ..Self::WATCH };
@@ -100,6 +101,7 @@ impl Route {
             (_, None, "ready") => Self::READY,
             (_, None, "metrics") => Self::METRICS,
             (&Method::PUT | &Method::DELETE, Some("claims"), _) => Self::CLAIM,
+            (&Method::POST, None, "claims") => Self::RENEWALS,
             (&Method::GET, Some("claims"), _) if uri.query().is_none() => Self::HOLDER,
             (&Method::GET, Some("queries"), _) => Self::ANSWERER,
             (&Method::GET, None, "events") => Self::WATCH,
@@ -122,6 +124,8 @@ mod tests {
             ("GET /claims/health", Route::HOLDER),
             ("GET /claims/job?watch=true", Route::WATCH),
             ("GET /claims", Route::OTHER),
+            ("POST /claims", Route::RENEWALS),
+            ("POST /queries/claims", Route::OTHER),
             ("GET /queries/ready", Route::ANSWERER),
             ("POST /kvs/import", Route::IMPORT),
             ("GET /kvs/health", Route::OTHER),

@@ -15,24 +15,24 @@ use serde_json::{Value, json};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::routing::{delete, get, put};
+use super::routing::{delete, get, post, put};
 use crate::http::answer::sse::{Event, EventSender, Form, open_stream};
 use crate::http::answer::{
     ApiError, Served, bad, flag_of, ok, ordered_as_asked, parameters_of, path_of, time_of,
 };
 use crate::http::guards::long_requests::LongRequests;
-use crate::http::guards::request_body::as_documented;
+use crate::http::guards::request_body::{as_documented, body_in};
 use crate::http::server::client_socket::{ClientSocket, closed};
 use crate::http::server::lanes::Lane;
 use crate::http::store::metadata::{METADATA, RequestMetadata, header_of_grant, wait_for_past};
-use crate::json::marked;
+use crate::json::{marked, parse_duration};
 use crate::node::{Claim, PeerHandle};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::claims::{
     ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, DataWait, LastHolder, MissingWrites, Work,
 };
 use crate::proto::message::claims::{LONGEST_LEASE, NamedClaim, SHORTEST_LEASE};
-use crate::task;
+use crate::task::{self, Tasks};
 
 /// Time for which a claim that does not wait ignores that its client has closed the connection. A
 /// client such as `nc -N` closes its sending side at once, and still reads the answer.
@@ -44,6 +44,11 @@ const LEAST_SEND_TIME: Duration = Duration::from_millis(250);
 const RELEASING: Duration = Duration::from_millis(500);
 /// Maximum number of changes of a holder that wait for one client. Its stream ends at the next one.
 const WAITING_CHANGES: usize = 4_096;
+/// Maximum number of renewals in one request. The budget of memory refuses no body with that many.
+const MAX_RENEWALS: usize = 100;
+/// The header with that number in each grant. A client learns from it that this peer, unlike those
+/// up to 0.1.7, renews many grants in one request.
+const MAX_RENEWALS_HEADER: &str = "max-renewals";
 
 type Name = Result<Path<String>, PathRejection>;
 type Parameters = SortedMap<String, String>;
@@ -61,26 +66,27 @@ pub fn routes(long_requests: LongRequests, long_claims: LongRequests) -> Router<
     };
 
     Router::new()
-        .route("/claims", get(claims))
+        .route("/claims", get(claims).merge(post(renew_all)))
         .route("/claims/{*name}", get(holder).merge(put(claim)).merge(delete(release)))
         .route_layer(from_fn(as_documented))
+}
+
+fn status_of(error: &ClaimError) -> StatusCode {
+    match error {
+        ClaimError::Held { .. } | ClaimError::NoSeeds => StatusCode::CONFLICT,
+        ClaimError::NoQuorum | ClaimError::Leaving | ClaimError::Full | ClaimError::Behind(_) => {
+            StatusCode::SERVICE_UNAVAILABLE
+        }
+        ClaimError::Over => StatusCode::PRECONDITION_FAILED,
+        ClaimError::Name | ClaimError::Lease => StatusCode::BAD_REQUEST,
+    }
 }
 
 impl From<ClaimError> for ApiError {
     /// Gives the error its HTTP status, and adds the present holder or the missing writes as
     /// fields.
     fn from(error: ClaimError) -> Self {
-        let status = match error {
-            ClaimError::Held { .. } | ClaimError::NoSeeds => StatusCode::CONFLICT,
-            ClaimError::NoQuorum
-            | ClaimError::Leaving
-            | ClaimError::Full
-            | ClaimError::Behind(_) => StatusCode::SERVICE_UNAVAILABLE,
-            ClaimError::Over => StatusCode::PRECONDITION_FAILED,
-            ClaimError::Name | ClaimError::Lease => StatusCode::BAD_REQUEST,
-        };
-
-        let failure = ApiError::new(status, error.to_string());
+        let failure = ApiError::new(status_of(&error), error.to_string());
         match error {
             ClaimError::Held { by } => failure.with("holder", by.to_string()),
             ClaimError::Behind(missing) => with_missing(failure, &missing),
@@ -362,7 +368,7 @@ async fn claim(
     if term != ClaimTerm::Client {
         let grant = grant_json(&claim);
         claim.keep();
-        return Ok((metadata, ok(&grant)).into_response());
+        return Ok((metadata, [(MAX_RENEWALS_HEADER, MAX_RENEWALS)], ok(&grant)).into_response());
     }
 
     // A client that acknowledges nothing counts as cut off, but not before a whole lease is over.
@@ -464,6 +470,65 @@ async fn hold(claim: &Claim, events: EventSender, client: Option<&ClientSocket>)
         () = follow => {}
     }
     promised
+}
+
+// Renewing many locks, and releasing one.
+
+/// One item of `POST /claims`.
+struct Renewal {
+    name: Arc<str>,
+    token: u64,
+    ttl: Duration,
+}
+
+impl Renewal {
+    /// Reads an item such as `["job", 17, "10s"]`. None if it has another form.
+    fn of(item: &Value) -> Option<Self> {
+        let [name, token, ttl] = item.as_array()?.as_slice() else { return None };
+        let ttl = parse_duration(ttl.as_str()?).ok()?;
+        Some(Self { name: name.as_str()?.into(), token: token.as_u64()?, ttl })
+    }
+
+    /// Reads the field `renewals`. Fails with 400 if it is too long, or has an invalid item.
+    fn list_of(list: &Value) -> Result<Vec<Self>, ApiError> {
+        let invalid = || bad(r#"renewals is a list of name, token and ttl: [["job", 17, "10s"]]"#);
+        let items = list.as_array().ok_or_else(invalid)?;
+
+        let count = items.len();
+        if count > MAX_RENEWALS {
+            return Err(bad(format!(
+                "too many renewals: {count}, at most {MAX_RENEWALS}; send several requests"
+            )));
+        }
+        items.iter().map(|item| Self::of(item).ok_or_else(invalid)).collect()
+    }
+
+    /// Renews the grant. Returns the entry for the list `failed`, if that fails.
+    async fn run(self, peer: PeerHandle) -> Option<Value> {
+        let Self { name, token, ttl } = self;
+        let error = peer.renew(Arc::clone(&name), token, ttl).await.err()?;
+        let status = status_of(&error).as_u16();
+        Some(json!({ "name": name, "token": token, "status": status, "error": error.to_string() }))
+    }
+}
+
+/// Answers `POST /claims`: renews many grants, each of which succeeds or fails by itself. The
+/// answer lists the failures.
+async fn renew_all(State(peer): State<PeerHandle>, body: Bytes) -> Served {
+    // The tree is kept until the answer, because its charge also covers the tasks.
+    let body = body_in(Lane::Claims, &body, &["renewals"])?;
+
+    // A renewal may need a round trip to the seeds, so all run side by side.
+    let mut renewals = Tasks::new();
+    for renewal in Renewal::list_of(&body.json["renewals"])? {
+        renewals.spawn(renewal.run(peer.for_urgent_work()));
+    }
+
+    let mut failed = Vec::new();
+    while let Some(outcome) = renewals.join_next().await {
+        failed.extend(outcome.map_err(|_| ClaimError::Leaving)?);
+    }
+    Ok(ok(&json!({ "failed": failed })))
 }
 
 /// Answers `DELETE /claims/NAME`: releases a lock that this peer holds. With `token` it releases

@@ -228,3 +228,32 @@ fn a_name_may_have_slashes() {
     assert_eq!(get(peer, "/claims").1["claims"][0]["name"], "jobs/eu/1");
     assert_eq!(raw(peer, "DELETE", "/claims/jobs%2Feu%2F1", b"").0, 200);
 }
+
+#[test]
+fn one_request_renews_many_grants_and_lists_those_that_fail() {
+    let network = Nodes::with_peers(1);
+    let peer = &network.peers[0];
+    let renew = |renewals: Value| ask(peer, "POST", "/claims", &json!({ "renewals": renewals }));
+
+    let token = take(peer, "?wait=1m&ttl=10m");
+    let (_, head, other) = raw(peer, "PUT", "/claims/other?wait=1m&ttl=10m", b"");
+    assert!(head.to_lowercase().contains("max-renewals: 100"), "{head}");
+    let other = serde_json::from_str::<Value>(&other).unwrap()["token"].take();
+
+    // An invalid request renews nothing.
+    assert_eq!(renew(json!([["other", other, "500ms"], ["job", "10s"]])).0, 400);
+    let too_many = renew(vec![json!(["other", other, "500ms"]); 101].into());
+    assert_eq!(
+        too_many,
+        (400, error("too many renewals: 101, at most 100; send several requests"))
+    );
+    assert_eq!(renew(vec![json!(["other", other, "10m"]); 100].into()).1, json!({ "failed": [] }));
+
+    let (code, answer) = renew(json!([["other", 1, "500ms"], ["job", token, "500ms"]]));
+    let [failed] = &answer["failed"].as_array().unwrap()[..] else { panic!("{answer}") };
+    assert_eq!((code, &failed["name"], &failed["status"]), (200, &json!("other"), &json!(412)));
+
+    // The new ttl ends the one grant that has got it.
+    until(|| status(peer, "GET", "") == 404);
+    assert_eq!(get(peer, "/claims/other").1["token"], other);
+}
