@@ -9,9 +9,10 @@ from typing import Any
 
 from ._connection import Broken
 
-# Longest line of a head, in bytes. It ends the reading of a program that sends something else.
-_LONGEST_LINE = 1 << 16
+# Most bytes of the headers, and of any other line. It ends the reading of a program that sends something else.
+_LONGEST_HEAD = 1 << 16
 _STATUS_LINE = re.compile(r"HTTP/1\.([01]) +([0-9]{3})( .*)?")
+_HEADER_LINES = re.compile(rb"(?:[^\r\n].*\n)*\r?\n")
 _CHUNK_LINE = re.compile(r"([0-9a-fA-F]+) *(;.*)?")
 
 
@@ -70,17 +71,23 @@ class Answer:
 
     def _head(self) -> Generator[None, None, None]:
         version, status, _ = (yield from self._line_like(_STATUS_LINE)).groups()
+        while not (lines := _HEADER_LINES.match(self._unread)):
+            if len(self._unread) > _LONGEST_HEAD:
+                raise Garbled("the answer is no HTTP")
+            yield
+
         self.headers = {}
-        while line := (yield from self._line()):
+        for line in lines[0].decode("latin-1").split("\n")[:-2]:
             name, _, value = line.partition(":")
             self.headers[name.lower()] = value.strip()
+        del self._unread[: lines.end()]
         self.will_close = version == "0" or "close" in self.headers.get("connection", "").lower()
         # A proxy may send an interim answer first.
         self.status = 0 if status.startswith("1") else int(status)
 
     def _line(self) -> Generator[None, None, str]:
         while (end := self._unread.find(b"\n")) < 0:
-            if len(self._unread) > _LONGEST_LINE:
+            if len(self._unread) > _LONGEST_HEAD:
                 raise Garbled("the answer is no HTTP")
             yield
         line = self._unread[:end].decode("latin-1").rstrip("\r")

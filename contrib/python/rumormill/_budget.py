@@ -52,16 +52,21 @@ class Budget:
 
     def free(self, own: Idle | None) -> int:
         """The number of further connections for a client. Its own idle ones are among them."""
-        spare = {idle: max(idle.spare(), 0) for reference in self._idle.copy() if (idle := reference())}
-        used = len(self.users) + sum(spare.values())
-
         if now() >= self._count_at:
             limit = file_limit()
             most = min(max(limit - _PROGRAM_FILES, limit // 2), _MOST_FILES)
-            self._size = min(most, used + free_files(most)) - _RESERVED_FILES
+            self._size = min(most, self._used() + free_files(most)) - _RESERVED_FILES
             self._count_at = now() + _COUNT_AFTER
 
-        return self._size - used + (spare.get(own, 0) if own else 0)
+        return self._size - self._used(own)
+
+    def _used(self, left_out: Idle | None = None) -> int:
+        """The number of connections that are in use or idle."""
+        count = len(self.users)
+        for reference in self._idle.copy():
+            if (idle := reference()) and idle is not left_out:
+                count += max(idle.spare(), 0)
+        return count
 
     def add_idle(self, idle: Idle) -> None:
         self._idle.add(weakref.ref(idle))

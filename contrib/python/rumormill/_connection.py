@@ -6,7 +6,7 @@ import contextlib
 import errno
 import os
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 from ._gevent import for_caller
@@ -69,29 +69,30 @@ class Shortage(Broken):
     """This process or its machine lacks the means for a connection."""
 
 
-@contextlib.contextmanager
-def _system_call() -> Iterator[None]:
+class _SystemCall:
     """Skips the rest of its block if the socket is not ready, and turns an error of the system into `Broken`."""
-    try:
-        yield
-    except BlockingIOError:
+
+    def __enter__(self) -> None:
         pass
-    except OSError as error:
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> bool | None:
+        if isinstance(error, BlockingIOError):
+            return True
         # An error without a number is the program's own, such as the TimeoutError of a handler for SIGALRM.
-        if error.errno is None:
-            raise
-        raise (Shortage if error.errno in _SHORTAGES else Broken)(str(error)) from error
+        if isinstance(error, OSError) and error.errno is not None:
+            raise (Shortage if error.errno in _SHORTAGES else Broken)(str(error)) from error
+        return None
 
 
 def _addresses_of(host: bytes, port: int) -> Steps[list[Any]]:
     resolve: Callable[..., list[Any]] = for_caller(socket, "getaddrinfo")
-    with contextlib.suppress(Broken), _system_call():
+    with contextlib.suppress(Broken), _SystemCall():
         return resolve(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
     results: list[list[Any] | Broken] = []
 
     def look_up() -> None:
         try:
-            with _system_call():
+            with _SystemCall():
                 results.append(resolve(host, port, type=socket.SOCK_STREAM))
         except Broken as error:
             results.append(error)
@@ -121,7 +122,7 @@ class Connection:
         failures, end = [], now() + TIMEOUT
         for family, _, _, _, address in (yield from _addresses_of(host, port)):
             try:
-                with _system_call():
+                with _SystemCall():
                     return (yield from cls(family, limit)._connect(address, end))
             except Broken as error:
                 failures.append(error)
@@ -136,7 +137,7 @@ class Connection:
             for option, value in _KEEP_ALIVE.items():
                 if hasattr(socket, option):
                     self._socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
-            with _system_call():
+            with _SystemCall():
                 self._socket.connect(address)
             while not Ready(self._socket, True, 0).block():
                 if (left := min((yield from self.limit.left()), end - now())) <= 0:
@@ -154,7 +155,7 @@ class Connection:
         if self._process != os.getpid() or now() - self.last_used > _IDLE:
             return False
         try:
-            with _system_call():
+            with _SystemCall():
                 self._socket.recv(1, socket.MSG_PEEK)
                 return False
         except Broken:
@@ -164,7 +165,7 @@ class Connection:
     def hang_up(self, sides: int = socket.SHUT_RDWR) -> None:
         """Ends the connection, even if a child has a copy of the socket. Any thread may call this."""
         if self._process == os.getpid():
-            with contextlib.suppress(Broken), _system_call():
+            with contextlib.suppress(Broken), _SystemCall():
                 self._socket.shutdown(sides)
 
     def close(self) -> None:
@@ -175,7 +176,7 @@ class Connection:
         rest = memoryview(data)
         self._check_process()
         # The system takes the first bytes whether or not the peer reads, so they are no progress.
-        with _system_call():
+        with _SystemCall():
             rest = rest[self._socket.send(rest) :]
         while rest:
             rest = rest[(yield from self._transfer(self._socket.send, rest, to_write=True)) :]
@@ -190,7 +191,7 @@ class Connection:
             yield Ready(self._socket, to_write, left)
             self._check_process()
             # An answer that has arrived is read even if the time is over, as after a pause of this process.
-            with _system_call():
+            with _SystemCall():
                 result = call(argument)
                 self.limit.note_progress()
                 return result

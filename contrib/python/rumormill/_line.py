@@ -21,7 +21,8 @@ _SLICE = 0.05
 
 def _running_loop() -> Any:
     # A program without asyncio need not import it.
-    return getattr(sys.modules.get("asyncio"), "_get_running_loop", lambda: None)()
+    get_loop = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)
+    return get_loop() if get_loop else None
 
 
 class Place:
@@ -144,7 +145,8 @@ class Requests(Line):
     def run(self, request: Steps[Result], limit: Limit) -> Steps[Result]:
         own, arrival = Place(), now()
         try:
-            yield from self.wait(own)
+            if not self._enter_at_once(own):
+                yield from self.wait(own)
             yield from self._wait_for_slice()
 
             failure, waited = self._failure, now() - arrival
@@ -166,6 +168,15 @@ class Requests(Line):
         finally:
             own.has_left = True
             self.leave(own)
+
+    def _enter_at_once(self, own: Place) -> bool:
+        """Gives the request its turn if nobody waits and there is room, which is the common case."""
+        if self._waiting or not self._turns.has_room():
+            return False
+        self._last_loop = own.loop or self._last_loop
+        self._turns.add(own)
+        own.has_turn = True
+        return True
 
     def _wait_for_slice(self) -> Steps[None]:
         """Keeps the rounds of a loop short. It waits for no answer.

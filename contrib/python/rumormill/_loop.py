@@ -7,10 +7,10 @@ import contextlib
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 from ._process import PerProcess, Worker
-from ._steps import Called, Cancelled, NextRound, Notified, Ready, Result, Steps, Wait
+from ._steps import Called, Cancelled, Notified, Ready, Result, Steps, Wait
 from ._waiting import CALM_SLEEP, now
 
 # Pause between two rounds over the ends of cancelled calls, in seconds.
@@ -86,26 +86,26 @@ async def _drive(steps: Steps[Result]) -> Result:
         await _wait_for(wait)
 
 
-async def _wait_for(wait: Wait) -> None:
+def _wait_for(wait: Wait) -> Awaitable[None]:
     loop = asyncio.get_running_loop()
-    if isinstance(wait, NextRound):
-        await asyncio.sleep(0)
-    elif isinstance(wait, Called):
-        await loop.run_in_executor(None, wait.block)
-    elif isinstance(wait, Notified):
-        await _until_notified(wait, _Alarm(loop))
-    else:
-        await _until_ready(wait, _Alarm(loop))
+    if isinstance(wait, Ready):
+        return _until_ready(wait, _Alarm(loop))
+    if isinstance(wait, Notified):
+        return _until_notified(wait, _Alarm(loop))
+    if isinstance(wait, Called):
+        return loop.run_in_executor(None, wait.block)
+    return asyncio.sleep(0)
 
 
 class _Alarm:
     """The end of one wait of a task."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.loop, self._rung = loop, asyncio.Event()
+        self.loop, self._rung = loop, loop.create_future()
 
     def ring(self) -> None:
-        self._rung.set()
+        if not self._rung.done():
+            self._rung.set_result(None)
 
     def release(self) -> None:
         """Rings from any thread. Raises RuntimeError if the loop is closed."""
@@ -114,7 +114,7 @@ class _Alarm:
     async def wait(self, seconds: float) -> None:
         timer = self.loop.call_later(min(max(seconds, 0), CALM_SLEEP), self.ring)
         try:
-            await self._rung.wait()
+            await self._rung
         finally:
             timer.cancel()
 

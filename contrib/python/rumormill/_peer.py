@@ -28,6 +28,8 @@ _ORDINARY_REFUSALS = (404, 409, 412, 507)
 # connection while the client still sends.
 _LONGEST_BODY = 2 << 20
 
+_to_json = json.JSONEncoder(allow_nan=False, ensure_ascii=False).encode
+
 Query = Mapping[str, Any]
 
 
@@ -49,6 +51,18 @@ def key_path(key: str) -> str:
         raise ValueError("a key cannot be empty")
     # The plain path /kvs/sync is the whole store.
     return "/kvs/" + ("%73ync" if key == "sync" else quote(key, safe=""))
+
+
+def _target(path: str, query: Query) -> str:
+    """A list repeats its parameter, and None leaves it out."""
+    pairs = []
+    for name, value in query.items():
+        if isinstance(value, int):
+            # This also gives "true" and "false".
+            pairs.append(f"{name}={value}".lower())
+        elif value is not None:
+            pairs.append(urlencode({name: value}, doseq=True))
+    return f"{path}?{'&'.join(filter(None, pairs))}".rstrip("?")
 
 
 def retry(attempt: Callable[[], Steps[Result]], retry_for: float) -> Steps[Result]:
@@ -119,7 +133,7 @@ class Peer:
             raise ValueError(f"{address!r} is no HOST:PORT; write the value of the peer's --http")
         # As a text, the host would make the first connection import a codec. A fork during an import hangs the child.
         self._host, self._port = host.strip("[]").encode("idna"), int(port)
-        self._headers = {
+        headers = {
             "Host": f"{host if host.isascii() else self._host.decode()}:{port}",
             "Accept": "application/json, text/event-stream",
             "Accept-Encoding": "identity",
@@ -130,7 +144,8 @@ class Peer:
             token = token.removeprefix("\ufeff").removeprefix("ï»¿").strip()
             if "\n" in token or "\r" in token:
                 raise ValueError("the token has several lines; give the content of the peer's --http-token-file")
-            self._headers["Authorization"] = f"Bearer {token}"
+            headers["Authorization"] = f"Bearer {token}"
+        self._headers = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
         self._pool = PerProcess(Pool)
         # Once a request has succeeded, a broken connection is not the fault of the address.
         self._has_served = False
@@ -159,17 +174,18 @@ class Peer:
         except Broken as error:
             raise Unavailable(f"no peer at {self.address}: {error}; does one run there with --http?") from error
 
-    def _request(self, method: str, path: str, query: Query, body: Any, headers: Mapping[str, str]) -> bytes:
-        given = {name: json.dumps(value) if isinstance(value, bool) else value for name, value in query.items()}
-        target = f"{path}?{urlencode({name: value for name, value in given.items() if value is not None}, True)}"
-        content = b"" if body is None else json.dumps(body, allow_nan=False, ensure_ascii=False).encode()
+    def _request(self, method: str, path: str, query: Query, body: Any, last_id: str | None = None) -> bytes:
+        content = b"" if body is None else _to_json(body).encode()
         if len(content) > _LONGEST_BODY:
             text = f"the request is too long: {len(content)} bytes; a value or message has at most 1 MiB"
             raise Refused(text, 413, {"error": text})
 
-        fields = {**self._headers, **headers, **({} if method == "GET" else {"Content-Length": len(content)})}
-        head = [f"{method} {target.rstrip('?')} HTTP/1.1", *(f"{name}: {value}" for name, value in fields.items())]
-        return "\r\n".join([*head, "", ""]).encode() + content
+        head = f"{method} {_target(path, query)} HTTP/1.1\r\n{self._headers}"
+        if last_id is not None:
+            head += f"Last-Event-ID: {last_id}\r\n"
+        if method != "GET":
+            head += f"Content-Length: {len(content)}\r\n"
+        return f"{head}\r\n".encode() + content
 
     def _unanswered(self, error: Broken, answer: Answer, is_write: bool) -> Error:
         if isinstance(error, TimedOut):
@@ -212,7 +228,7 @@ class Peer:
 
         The caller has its place in the budget. An urgent request may use the connections kept for renewals.
         """
-        request, answer, is_write = self._request(method, path, query, body, {}), Answer(), method != "GET"
+        request, answer, is_write = self._request(method, path, query, body), Answer(), method != "GET"
         connection, is_reusable = (yield from self._connect(limit or Silence(), is_urgent)), False
         try:
             yield from connection.send(request)
@@ -261,7 +277,7 @@ class Peer:
 
         This blocks, so only the thread of a stream calls it.
         """
-        request = self._request("GET", path, query, None, {} if last_id is None else {"Last-Event-ID": last_id})
+        request = self._request("GET", path, query, None, last_id)
         connection, answer = run(self._connect(Silence())), Answer()
         try:
             run(connection.send(request))

@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Protocol
 
 from ._gevent import is_main_thread, taken_lock
@@ -26,10 +27,10 @@ LONGEST_SLEEP = 1.0
 # The same for the waits of which a program may have thousands. With `LONGEST_SLEEP` they would keep it busy.
 CALM_SLEEP = 60.0
 
-
-def now() -> float:
-    """A clock that goes on while the machine sleeps, where the system has one."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic()
+#: A clock that goes on while the machine sleeps, where the system has one.
+now: Callable[[], float] = (
+    partial(time.clock_gettime, time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic
+)
 
 
 def deadline(seconds: float | None) -> float:
