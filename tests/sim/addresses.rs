@@ -26,15 +26,15 @@ const TAKEN: &str = "address taken by another network";
 const JOINED: &str = "stores with different pasts joined";
 
 /// A world with TCP connections and a log. Links are encrypted in every other one.
-struct Hosts {
-    world: World,
+pub struct Hosts {
+    pub world: World,
     number: u64,
     /// The `--network` of the peers that start from now on.
-    name: &'static str,
+    pub name: &'static str,
 }
 
 impl Hosts {
-    fn new(number: u64) -> Self {
+    pub fn new(number: u64) -> Self {
         let mut world = World::new(number);
         (world.keyed, world.keeps_neighbours) = (number % 2 == 1, true);
         world.conditions.is_orderly = true;
@@ -43,8 +43,13 @@ impl Hosts {
     }
 
     /// Starts a new process with an empty disk.
-    fn start(&mut self, place: u8, named: &[u8]) -> NodeId {
-        let named = Membership::Open(named.iter().copied().map(peer_addr).collect());
+    pub fn start(&mut self, place: u8, named: &[u8]) -> NodeId {
+        self.start_naming(place, named.iter().copied().map(peer_addr).collect())
+    }
+
+    /// As [`Self::start`], with contacts that may be host names.
+    pub fn start_naming(&mut self, place: u8, contacts: Vec<Addr>) -> NodeId {
+        let named = Membership::Open(contacts);
         let config = fast_config(peer_addr(place), &Network::without_seeds(self.name));
         let id = self.world.add(peer_addr(place), Kind::Peer(config.membership(named)));
         self.world.start(id);
@@ -52,7 +57,7 @@ impl Hosts {
     }
 
     /// Starts a network whose members all name these peers, and writes the keys.
-    fn network(&mut self, places: &[u8], named: &[u8], keys: &[&str]) -> Vec<NodeId> {
+    pub fn network(&mut self, places: &[u8], named: &[u8], keys: &[&str]) -> Vec<NodeId> {
         let ids: Vec<NodeId> = places.iter().map(|place| self.start(*place, named)).collect();
         self.pass(3);
         keys.iter().for_each(|key| self.put(ids[0], key));
@@ -61,22 +66,22 @@ impl Hosts {
         ids
     }
 
-    fn pass(&mut self, seconds: u32) {
+    pub fn pass(&mut self, seconds: u32) {
         self.world.run_for(SECOND * seconds);
     }
 
-    fn put(&mut self, id: NodeId, key: &str) {
+    pub fn put(&mut self, id: NodeId, key: &str) {
         let request = Request::put(key, Value::new(&1.into()).unwrap());
         self.world.command(id, PeerCommand::Store { token: 1, request, seen: None });
     }
 
     /// Sends `PUT /view` with this place to a peer.
-    fn admit(&mut self, id: NodeId, place: u8) {
+    pub fn admit(&mut self, id: NodeId, place: u8) {
         let order = OperatorCommand::Admit(peer_addr(place));
         self.world.command(id, PeerCommand::Operate { token: 1, order });
     }
 
-    fn restart_empty(&mut self, ids: &[NodeId]) {
+    pub fn restart_empty(&mut self, ids: &[NodeId]) {
         ids.iter().for_each(|id| self.world.crash(*id));
         self.pass(1);
         for id in ids {
@@ -85,17 +90,17 @@ impl Hosts {
         }
     }
 
-    fn peer(&self, id: NodeId) -> &PeerMachine {
+    pub fn peer(&self, id: NodeId) -> &PeerMachine {
         self.world.nodes[id].peer().unwrap()
     }
 
-    fn logged(&self, event: &str) -> usize {
+    pub fn logged(&self, event: &str) -> usize {
         self.world.trace.words().matches(event).count()
     }
 
     /// Checks that these peers are ready, and have exactly each other and these keys.
     #[track_caller]
-    fn assert_network(&self, ids: &[NodeId], keys: &[&str]) {
+    pub fn assert_network(&self, ids: &[NodeId], keys: &[&str]) {
         let all: SortedSet<Addr> = ids.iter().map(|id| self.world.nodes[*id].addr).collect();
         for id in ids {
             let (peer, at) = (self.peer(*id), (self.number, self.world.nodes[*id].addr));

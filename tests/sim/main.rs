@@ -40,7 +40,8 @@
 //!   its single cases, and [`limping`] has members that half work.
 //! - [`faultless`] has bursts of work without faults. [`partial`] drops the packets between some
 //!   nodes.
-//! - [`addresses`] reuses and changes the addresses of networks without seeds.
+//! - [`addresses`] reuses and changes the addresses of networks without seeds. In [`contacts`]
+//!   their peers name each other by host names and by second addresses.
 //! - [`recovery`] moves, wipes and restores seeds, and edits CONFIG.
 //! - [`turnover`] replaces all peers several times. In [`writers`] every member writes.
 //! - [`sizes`] crosses the usual bounds.
@@ -78,6 +79,7 @@ mod clients;
 mod clocks;
 pub(crate) mod conditions;
 #[cfg(test)]
+mod contacts;
 mod crowds;
 #[cfg(test)]
 mod data_state;

@@ -150,13 +150,16 @@ async fn view(State(peer): State<PeerHandle>) -> Served {
     Ok(ok(&json!({ "view": view })))
 }
 
-/// Parses the address of a replica in a request.
-fn replica_of(body: Bytes) -> Result<Addr, ApiError> {
-    let body = body_of(&body, &["socket-address"])?;
-    let address = body.get("socket-address").and_then(Value::as_str);
-    let address = address.and_then(|text| text.trim().parse::<Addr>().ok());
-    let address = address.filter(Addr::is_for_peers);
-    address.ok_or_else(|| bad("socket-address has to be an IP:PORT"))
+/// The text of the field `socket-address` in a request. It is empty if there is none.
+fn socket_address(body: &Bytes) -> Result<String, ApiError> {
+    let body = body_of(body, &["socket-address"])?;
+    let text = body.get("socket-address").and_then(Value::as_str).unwrap_or_default();
+    Ok(text.trim().to_owned())
+}
+
+/// Parses the address of a replica.
+fn replica_at(text: &str) -> Option<Addr> {
+    text.parse().ok().filter(Addr::is_for_peers)
 }
 
 /// Requests the data of another peer, or of this one.
@@ -221,12 +224,21 @@ async fn change_view(peer: &PeerHandle, command: OperatorCommand) -> Served {
 
 async fn admit(State(peer): State<PeerHandle>, body: Bytes) -> Served {
     refuse_where_seeds_decide(&peer).await?;
-    change_view(&peer, OperatorCommand::Admit(replica_of(body)?)).await
+    let replica = replica_at(&socket_address(&body)?);
+    let replica = replica.ok_or_else(|| bad("socket-address has to be an IP:PORT"))?;
+    change_view(&peer, OperatorCommand::Admit(replica)).await
 }
 
 async fn remove(State(peer): State<PeerHandle>, body: Bytes) -> Served {
     refuse_where_seeds_decide(&peer).await?;
-    change_view(&peer, OperatorCommand::Remove(replica_of(body)?)).await
+
+    // A starting replica may wait for a host name, and then advises to remove that.
+    let text = socket_address(&body)?;
+    let removed = peer.look(move |machine| replica_at(&text).or(machine.contact_named(&text)));
+    let removed = removed.await?.ok_or_else(|| {
+        bad("socket-address has to be an IP:PORT, or a NAME:PORT of this peer's --peers or VIEW")
+    })?;
+    change_view(&peer, OperatorCommand::Remove(removed)).await
 }
 
 fn seeds_decide() -> ApiError {

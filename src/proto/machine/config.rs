@@ -38,6 +38,16 @@ pub enum Membership {
     Open(Vec<Addr>),
 }
 
+impl Membership {
+    /// The initial contacts of a peer without seeds. Other peers have none.
+    pub(crate) fn contacts(&self) -> &[Addr] {
+        match self {
+            Self::Open(contacts) => contacts,
+            Self::Voted | Self::Fixed(_) => &[],
+        }
+    }
+}
+
 /// Maximum interval or timeout. A longer one was probably given in the wrong unit, and could
 /// overflow.
 pub const MAX_WAIT: Duration = Duration::from_secs(30 * 24 * 60 * 60);

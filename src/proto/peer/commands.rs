@@ -6,6 +6,8 @@ use super::copies::WantedCopies;
 use super::holder_store::HolderRequest;
 use super::membership::authority::Authority;
 use super::{PeerMachine, inspect};
+#[cfg(feature = "http")]
+use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::durability::DeferredAction;
@@ -250,7 +252,7 @@ impl PeerMachine {
                     let outcome = seedless.remove(&mut self.cx, peer);
                     // A starting replica may wait for an address that is no member. Ending that
                     // wait counts as a removal too.
-                    let was_awaited = self.data.dismiss(&peer);
+                    let was_awaited = self.data.give_up(peer);
                     if was_awaited { OperatorReply::Removed } else { outcome }
                 }
                 _ => OperatorReply::NotOurs,
@@ -258,6 +260,18 @@ impl PeerMachine {
         };
 
         self.cx.turn().operated(token, outcome);
+    }
+
+    /// The contact in this peer's settings that has this `NAME:PORT`. The text may be untrusted,
+    /// because no name is remembered for it.
+    #[cfg(feature = "http")]
+    pub(crate) fn contact_named(&self, text: &str) -> Option<Addr> {
+        let (host, port) = text.rsplit_once(':')?;
+        let host = host.strip_suffix('.').unwrap_or(host);
+        self.cx.config.membership.contacts().iter().copied().find(|contact| {
+            let has_name = contact.name().is_some_and(|name| name.eq_ignore_ascii_case(host));
+            has_name && port.parse() == Ok(contact.port())
+        })
     }
 
     /// Answers an operator's question about this peer's own data.

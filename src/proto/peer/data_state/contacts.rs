@@ -10,7 +10,6 @@ use std::time::Duration;
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
-use crate::proto::machine::config::Membership;
 use crate::proto::machine::{OpenError, OpenResult};
 use crate::proto::message::Refused;
 use crate::proto::peer::connections::Dial;
@@ -36,6 +35,10 @@ pub(super) struct Contacts {
     doubts: SortedMap<Addr, Doubt>,
     /// The members that had reported writes, and have died by silence.
     lost: SortedSet<Addr>,
+    /// The addresses and host names for which an operator has ended the wait.
+    given_up: SortedSet<Addr>,
+    /// The host names without an address, and since when each has had none.
+    unresolved: SortedMap<Addr, Time>,
     /// Whether this peer is one of its own contacts. Then it may be the first of a network whose
     /// others never start.
     names_itself: bool,
@@ -48,10 +51,7 @@ pub(super) struct Contacts {
 
 /// The contacts in this peer's settings.
 fn named(cx: &Context) -> &[Addr] {
-    match &cx.config.membership {
-        Membership::Open(contacts) => contacts,
-        _ => &[],
-    }
+    cx.config.membership.contacts()
 }
 
 impl Contacts {
@@ -61,6 +61,8 @@ impl Contacts {
         Self {
             doubts: others.map(|peer| (*peer, Doubt::Untried)).collect(),
             lost: SortedSet::new(),
+            given_up: SortedSet::new(),
+            unresolved: SortedMap::new(),
             names_itself: named(cx).contains(&cx.me()),
             is_new,
             patience: cx.now() + cx.config.detection.suspect_timeout,
@@ -75,9 +77,10 @@ impl Contacts {
         let to = dial.address();
         let before = self.doubts.get(&to).copied();
         let is_awaited_or_name = before.is_some() || matches!(dial, Dial::Name(_));
-        if !is_awaited_or_name && !named(cx).contains(&to) {
+        if self.given_up.contains(&to) || (!is_awaited_or_name && !named(cx).contains(&to)) {
             return;
         }
+        let has_vanished = self.note_lookup(cx, to, result);
 
         // A process that has refused this peer and is unreachable now may only be restarting, and
         // still have the data. So a replica that has never had data keeps waiting for it.
@@ -111,8 +114,24 @@ impl Contacts {
             Err(OpenError::Unreachable | OpenError::Garbage) => {
                 self.doubts.remove(&to);
             }
+            Err(OpenError::Unresolved) if has_vanished => {
+                self.doubts.remove(&to);
+            }
             Ok(_) | Err(OpenError::Local | OpenError::Unresolved) => {}
         }
+    }
+
+    /// Notes whether a dial has found an address for `name`. Returns whether the name has had none
+    /// for a suspect timeout, which is also the wait for a name that never had one. A shorter gap
+    /// may be a failure of DNS, and proves nothing about the members behind the name.
+    fn note_lookup(&mut self, cx: &Context, name: Addr, result: &OpenResult) -> bool {
+        if *result != Err(OpenError::Unresolved) {
+            self.unresolved.remove(&name);
+            return false;
+        }
+
+        let since = *self.unresolved.entry(name).or_insert(cx.now());
+        cx.now().since(since) >= cx.config.detection.suspect_timeout
     }
 
     /// Lets a new replica wait for an answer from a member that had writes, and has fallen silent.
@@ -123,9 +142,19 @@ impl Contacts {
         }
     }
 
-    /// Stops waiting for an address. Returns whether it was awaited.
-    pub fn dismiss(&mut self, peer: &Addr) -> bool {
-        self.doubts.remove(peer).is_some()
+    /// Stops waiting for a peer that has reported its writes.
+    pub fn dismiss(&mut self, peer: &Addr) {
+        self.doubts.remove(peer);
+    }
+
+    /// Ends the wait for an address or a host name at an operator's request. It is still dialled,
+    /// but no result renews the wait. Returns whether it was awaited.
+    pub fn give_up(&mut self, address: Addr) -> bool {
+        let was_awaited = self.doubts.remove(&address).is_some();
+        if was_awaited {
+            self.given_up.insert(address);
+        }
+        was_awaited
     }
 
     /// A contact that refuses this peer for its key or protocol version, and that reason.

@@ -345,9 +345,10 @@ impl DataState {
         }
     }
 
-    /// Stops waiting for an answer from an address. Returns whether one was awaited.
-    pub fn dismiss(&mut self, peer: &Addr) -> bool {
-        self.starting.as_mut().is_some_and(|starting| starting.contacts.dismiss(peer))
+    /// Stops waiting for an answer from an address or a host name, at an operator's request.
+    /// Returns whether one was awaited.
+    pub fn give_up(&mut self, address: Addr) -> bool {
+        self.starting.as_mut().is_some_and(|starting| starting.contacts.give_up(address))
     }
 
     /// Handles the result of any dial.
