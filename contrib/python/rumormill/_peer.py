@@ -111,10 +111,13 @@ class Undo:
     def run(self, connection: Connection, answer: Answer) -> Steps[None]:
         whole = Limit(FAREWELL)
         with contextlib.suppress(Broken):
-            try:
-                connection.limit = Limit(min(self.hang_up_at - now(), FAREWELL))
-                yield from _read(connection, answer)
-            except TimedOut:
+            # Even a wait of no time would cost a busy loop two of its rounds.
+            if (patience := self.hang_up_at - now()) > 0:
+                with contextlib.suppress(TimedOut):
+                    connection.limit = Limit(min(patience, FAREWELL))
+                    yield from _read(connection, answer)
+
+            if not answer.is_complete:
                 connection.hang_up(socket.SHUT_WR)
                 connection.limit = whole
                 yield from _read(connection, answer)

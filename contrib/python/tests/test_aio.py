@@ -15,6 +15,7 @@ from cancelling import Cancelling, cancel_at_each_await
 from network import TIMEOUT, PeerCase, answers, until
 from proxy import Proxy
 from rumormill import Change, aio
+from rumormill._connection import Connection
 
 _Case = TypeVar("_Case", bound=PeerCase)
 
@@ -219,6 +220,19 @@ class CancelTest(PeerCase):
             with self.assertRaises(asyncio.TimeoutError):
                 await asyncio.wait_for(take(aio.connect(self.peer.address), "job"), 0.02)
         self.assertEqual(await take(client, "job", wait=0), "released")
+
+    @in_loop
+    async def test_a_cancelled_waiter_needs_no_further_round_of_the_loop_to_hang_up(self, client: aio.Client) -> None:
+        def is_due(count: int) -> bool:
+            hang_ups.append(hang_up.call_count)
+            return count == 1
+
+        hang_ups: list[int] = []
+        await client.items()
+        with self.peer.connect().lock("job", ttl=600):
+            with mock.patch.object(Connection, "hang_up", autospec=True, side_effect=Connection.hang_up) as hang_up:
+                await asyncio.wait([asyncio.ensure_future(Cancelling(take(client, "job"), is_due))])
+        self.assertEqual(hang_ups, [0, 0, 1])
 
     @mock.patch("rumormill._lock._PROMPT_GRANT", TIMEOUT)
     @mock.patch("rumormill._peer.FAREWELL", TIMEOUT)
