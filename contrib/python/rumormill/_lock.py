@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import logging
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
@@ -36,6 +37,9 @@ _FIRST_REFUSAL = 0.5
 _PROMPT_GRANT = 0.25
 # Requests a second with which a client tries the locks for which the budget has no connection.
 _TRIES_A_SECOND = 200
+# Most locks that one request renews, and their bytes. At the peer, a longer request would wait behind other clients.
+_BATCH = 100
+_BATCH_BYTES = 4000
 
 _POLLS = "this client has no connection to spare, so it only polls locks such as %r; wait for fewer, or raise ulimit -n"
 _LATE = "this client renews locks such as %r late, and may lose them; hold fewer, or raise their ttl or ulimit -n"
@@ -56,9 +60,12 @@ class Grant(Lease):
     """
 
     def __init__(self, peer: Peer, name: str, answer: Mapping[str, Any], ttl: float, sent: float) -> None:
-        super().__init__(f"the lock {name!r}", ttl)
         self.name = name
         self.token: int = answer["token"]
+        self._renewal = [name, self.token, ttl_text(ttl)]
+        size = max(1 / _BATCH, len(json.dumps(self._renewal) + ", ") / _BATCH_BYTES) if peer.renews_many else 1
+        super().__init__(f"the lock {name!r}", ttl, size)
+
         self.last_holder: str | None = answer.get("last_holder")
         self.incomplete: bool = answer.get("incomplete", False)
         self._peer, self._owner, self._wakeup = peer, Owner(self.what), Wakeup()
@@ -157,12 +164,40 @@ class Grant(Lease):
     def renew_with(self, others: Sequence[Grant]) -> None:
         if now() > self.due + self.period:
             self._peer.pool.warn_once(_LATE, self.name)
+        if self.is_lost():
+            return
+
+        timeout = max(self._valid_until - now(), FIRST_PAUSE)
+        if others := [other for other in others if not other.is_lost()]:
+            self._renew_all([self, *others], timeout)
+            return
         try:
-            if not self.is_lost():
-                run(self.renew(max(self._valid_until - now(), FIRST_PAUSE)))
-                self.plan()
+            run(self.renew(timeout))
+            self.plan()
         except Refused:
             self._lose()
+
+    def _renew_all(self, grants: list[Grant], timeout: float) -> None:
+        sent, body = now(), {"renewals": [grant._renewal for grant in grants]}
+        try:
+            answer = run(self._peer.send("POST", "/claims", {}, body, Limit(timeout), is_urgent=True))
+        except Refused:
+            # A proxy lacks the route, or the peer was taken back to an earlier release. These locks are still due.
+            self._peer.renews_many = False
+            for grant in grants:
+                grant.size = 1
+            return
+
+        failures = {(failure["name"], failure["token"]): failure for failure in answer["failed"]}
+        for grant in grants:
+            failure = failures.get((grant.name, grant.token))
+            if failure is None:
+                grant._valid_until = sent + _SAFE_SHARE * grant.ttl
+                grant.plan()
+            elif failure["status"] >= 500:
+                grant.plan(Unavailable(failure["error"]))
+            else:
+                grant._lose()
 
     def _keep_refusal(self) -> Steps[None]:
         """Lets the store refuse one request. Otherwise a block that never uses it would give missing writes up."""

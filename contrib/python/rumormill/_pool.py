@@ -12,14 +12,10 @@ from ._connection import Connection, Limit
 from ._errors import log
 from ._line import Requests, Waiters
 from ._renewals import Renewals
-from ._waiting import FOR_EVER, now
+from ._waiting import now
 
 # Time in seconds after which the idle connections of a burst are closed.
 _SPARE = 5.0
-# Renewals of locks a second that one thread is given. Each takes a round trip to the seeds, and four waits for the GIL.
-# Those add up to 0.2 s beside eight threads that compute, and to more on a busy machine. With this rate, each
-# may take 0.5 s without delaying the next round, and about 1 s before a lock is lost.
-_LOCKS_A_SECOND = 2
 
 
 def _close_all(connections: deque[Connection]) -> None:
@@ -35,8 +31,8 @@ class Pool:
         # The idle connections that urgent requests have taken, until they are kept again or dropped.
         self._lent: weakref.WeakSet[Connection] = weakref.WeakSet()
         self._requests: dict[Hashable, Requests] = {}
-        # One request renews many registrations, but only one lock.
-        self.locks, self.registrations = Renewals(Share(self), _LOCKS_A_SECOND), Renewals(Share(self), FOR_EVER)
+        # A registration waits for the peer's disk, which must not delay a lock.
+        self.locks, self.registrations = Renewals(Share(self)), Renewals(Share(self))
         #: The line of each lock that has waiters.
         self.waiters: dict[str, Waiters] = {}
         #: The limit of each request that waits for a lock at the peer.

@@ -25,10 +25,10 @@ class Registration(Lease):
     """A key that a thread writes again and again. It sends no metadata, so each write replaces all values."""
 
     def __init__(self, peer: Peer, key: str, value: Any, ttl: float) -> None:
-        super().__init__(f"the registration {key!r}", ttl)
         self._peer, self._key = peer, key
         self._path, self._body = key_path(key), {"value": value, "ttl": ttl_text(ttl)}
-        self._bytes = len(key) + len(json.dumps(value))
+        size = max(1 / _BATCH, (len(key) + len(json.dumps(value))) / _BATCH_BYTES)
+        super().__init__(f"the registration {key!r}", ttl, size)
         self._owner, self._wakeup = Owner(self.what), Wakeup()
         self._is_renewing = False
 
@@ -51,11 +51,7 @@ class Registration(Lease):
             yield from self._peer.ask("DELETE", self._path, {}, limit=Limit(FAREWELL), is_urgent=True)
 
     def renew_with(self, others: Sequence[Registration]) -> None:
-        batch, size = [self], self._bytes
-        for other in others[: _BATCH - 1]:
-            if size + other._bytes <= _BATCH_BYTES:
-                batch.append(other)
-                size += other._bytes
+        batch = [self, *others]
         try:
             for each in batch:
                 each._is_renewing = True

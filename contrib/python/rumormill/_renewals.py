@@ -8,22 +8,28 @@ from typing import Any
 from ._budget import Share
 from ._errors import log
 from ._process import Worker
-from ._waiting import FOR_EVER, LONGEST_PAUSE, Wakeup, now
+from ._waiting import LONGEST_PAUSE, Wakeup, now
 
 # Share of its ttl by which a renewal may be early, so that many are done together.
 _EARLY = 1 / 12
+# Requests a second that one thread is given. Each may take a round trip to the seeds, and four waits for the GIL. Those
+# add up to 0.2 s beside eight threads that compute, and to more on a busy machine. With this rate, each may take 0.5 s
+# without delaying the next round, and about 1 s before a lock is lost.
+_REQUESTS_A_SECOND = 2
 
 
 class Lease:
     """A lock or registration, which ends unless it is renewed within `ttl`."""
 
-    def __init__(self, what: str, ttl: float) -> None:
+    def __init__(self, what: str, ttl: float, size: float) -> None:
         self.what, self.ttl, self.is_over = what, ttl, False
+        #: The part of a request that its renewal fills. With 0.01, one request renews 100 such leases.
+        self.size = min(size, 1)
         #: The time between two renewals, and the time of the next one.
         self.period, self.due = ttl / 3, 0.0
 
     def renew_with(self, others: Sequence[Any]) -> None:
-        """Renews this lease, and perhaps some others of its kind that are due. Calls `plan` for each."""
+        """Renews this lease and others of its kind, which fit into one request. Calls `plan` for each."""
         raise NotImplementedError
 
     def plan(self, failure: Exception | None = None) -> None:
@@ -32,18 +38,32 @@ class Lease:
         self.due = now() + (min(self.ttl / 10, LONGEST_PAUSE) if failure else self.period)
 
 
+def _companions(first: Lease, leases: set[Lease]) -> list[Lease]:
+    """The other leases that are due soon, as far as they fit into the request of `first`."""
+    time = now()
+    due_soon = [lease for lease in leases - {first} if lease.due - _EARLY * lease.ttl <= time]
+
+    companions, size = [], first.size
+    for lease in sorted(due_soon, key=lambda lease: lease.due):
+        if size + lease.size <= 1:
+            companions.append(lease)
+            size += lease.size
+    return companions
+
+
 class _Renewer:
     """One thread and its leases. It has a connection of the budget while it has leases, and so waits in no line."""
 
     def __init__(self, share: Share[_Renewer]) -> None:
         self.leases: set[Lease] = set()
-        self.shortest_period = FOR_EVER
         self._share, self._worker, self._wakeup = share, Worker("renewals"), Wakeup()
         self._has_news = False
 
+    def requests_a_second(self) -> float:
+        return sum(lease.size / lease.period for lease in self.leases.copy())
+
     def add(self, lease: Lease) -> None:
         self.leases.add(lease)
-        self.shortest_period = min(self.shortest_period, lease.period)
         self._share.add(self)
 
         self._has_news = True
@@ -67,34 +87,33 @@ class _Renewer:
         if due := [lease for lease in leases if lease.due <= time]:
             # The lease that would end first leads.
             first = min(due, key=lambda lease: lease.due + lease.ttl - lease.period)
-            others = [lease for lease in leases - {first} if lease.due - _EARLY * lease.ttl <= time]
+            others = _companions(first, leases)
             try:
-                first.renew_with(sorted(others, key=lambda lease: lease.due))
+                first.renew_with(others)
             except Exception as error:
-                # The other leases need this thread, whatever has answered at the peer's port.
-                first.plan(error)
+                # The leases need this thread, whatever has answered at the peer's port.
+                for lease in [first, *others]:
+                    lease.plan(error)
         elif leases:
             self._wakeup.wait_for(lambda: self._has_news or not self.leases, min(lease.due for lease in leases))
 
 
 class Renewals:
-    """Gives each thread the leases for `rate` renewals a second, and more only if the budget has no room.
+    """Gives each thread the leases for `_REQUESTS_A_SECOND`, and more only if the budget has no room.
 
     Threads start with their leases. Once renewals are late, a busy process could not start further ones in time.
     """
 
-    def __init__(self, share: Share[_Renewer], rate: float) -> None:
-        self._share, self._rate = share, rate
+    def __init__(self, share: Share[_Renewer]) -> None:
+        self._share = share
 
     def threads(self) -> int:
         return len(self._share.users)
 
     def add(self, lease: Lease) -> None:
-        def places_of(renewer: _Renewer) -> float:
-            return self._rate * min(renewer.shortest_period, lease.period) - len(renewer.leases)
-
-        renewer = max(self._share.users.copy(), key=places_of, default=None)
-        if renewer is None or (places_of(renewer) < 1 and self._share.has_room()):
+        renewer = min(self._share.users.copy(), key=_Renewer.requests_a_second, default=None)
+        is_full = renewer and renewer.requests_a_second() + lease.size / lease.period > _REQUESTS_A_SECOND
+        if renewer is None or (is_full and self._share.has_room()):
             renewer = _Renewer(self._share)
 
         lease.plan()

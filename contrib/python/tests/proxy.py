@@ -19,6 +19,8 @@ class Proxy:
         self.pause = 0.0
         #: Lines that are added to the head of each answer, as a proxy for HTTP does.
         self.headers = b""
+        #: Parts of each answer, and what replaces them.
+        self.replacements: dict[bytes, bytes] = {}
         #: The number of connections so far.
         self.connections = 0
         #: The sockets of the clients that are connected.
@@ -60,5 +62,7 @@ class Proxy:
         with contextlib.suppress(OSError):
             while data := peer.recv(100 if self.pause else 1 << 16):
                 time.sleep(self.pause)
+                for part, replacement in self.replacements.items():
+                    data = data.replace(part, replacement)
                 client.sendall(data.replace(b" OK\r\n", b" OK\r\n" + self.headers, 1))
             client.shutdown(socket.SHUT_RDWR)

@@ -1,9 +1,13 @@
 """While the process has files to spare, no call waits for another. Beyond that, calls share them."""
 
 import asyncio
+import contextlib
+import json
 from collections import Counter
+from typing import Any
 from unittest import mock
 
+import httpx
 import rumormill
 from network import TIMEOUT, PeerCase, until
 from proxy import Proxy
@@ -65,10 +69,11 @@ class RoomTest(PeerCase):
                 locks = [stack.enter_context(client.lock(str(number))) for number in range(300)]
                 for _ in range(8): threading.Thread(target=compute, daemon=True).start()
                 locks[-1].wait(11)
-                print(sum(held.lost for held in locks))
+                renewers = [thread for thread in threading.enumerate() if "renewals" in thread.name]
+                print(sum(held.lost for held in locks), len(renewers))
                 os._exit(0)
         """
-        self.assertEqual(self.output_of(script, with_files(1024)), ["0"])
+        self.assertEqual(self.output_of(script, with_files(1024)), ["0 1"])
 
     def test_idle_subscriptions_keep_few_threads_however_many_files_there_are(self) -> None:
         script = """
@@ -133,3 +138,51 @@ class BeyondTest(PeerCase):
             renewer.add(held._grant)
             until("it is logged", lambda: log.records)
         self.assertRegex(log.output[0], "renews locks such as 'job' late.*ulimit -n")
+
+
+class BatchTest(PeerCase):
+    """One request renews many locks."""
+
+    def hold(self, proxy: Proxy, names: list[str]) -> list[rumormill.Held]:
+        client, blocks = rumormill.connect(proxy.address), contextlib.ExitStack()
+        self.addCleanup(blocks.close)
+        blocks.enter_context(contextlib.suppress(rumormill.LockLost))
+        return [blocks.enter_context(client.lock(name, ttl=3)) for name in names]
+
+    def assert_kept(self, locks: list[rumormill.Held]) -> None:
+        locks[-1].wait(4)
+        self.assertEqual([held.name for held in locks if held.lost], [])
+
+    def test_a_lock_that_is_taken_away_costs_no_other_its_renewal(self) -> None:
+        proxy = Proxy(self)
+        taken, *others = self.hold(proxy, [str(number) for number in range(150)])
+        with mock.patch.object(taken._grant, "_valid_until", float("inf")):
+            httpx.delete(f"http://{self.peer.address}/claims/0?force=true", trust_env=False, timeout=TIMEOUT)
+            self.assertTrue(taken.wait(TIMEOUT))
+        self.assert_kept(others)
+        self.assertLess(sum("token=" in line for line in proxy.requests), 50)
+
+    def test_long_names_keep_a_request_within_the_room_that_the_peer_has_for_it(self) -> None:
+        with mock.patch.object(Peer, "send", autospec=True, side_effect=Peer.send) as send:
+            self.assert_kept(self.hold(Proxy(self), [f"{number:x>255}" for number in range(40)]))
+        bodies = [call.args[4] for call in send.call_args_list if call.args[1] == "POST"]
+        self.assertIn(max(len(json.dumps(body)) for body in bodies), range(1000, 4097))
+
+    def test_a_peer_that_does_not_announce_the_route_gets_single_renewals_from_enough_threads(self) -> None:
+        proxy = Proxy(self)
+        proxy.replacements = {b"max-renewals": b"unknown"}
+        locks = self.hold(proxy, [str(number) for number in range(20)])
+        # One thread would need 4 s for a round.
+        proxy.pause = 0.1
+        self.assert_kept(locks)
+        proxy.pause = 0
+        self.assertNotIn("POST /claims HTTP/1.1", proxy.requests)
+
+    def test_locks_are_renewed_one_by_one_once_the_route_is_refused(self) -> None:
+        def send(peer: Peer, method: str, *rest: Any, **options: Any) -> Any:
+            return real_send(peer, method.replace("POST", "PATCH"), *rest, **options)
+
+        proxy, real_send = Proxy(self), Peer.send
+        with mock.patch.object(Peer, "send", send):
+            self.assert_kept(self.hold(proxy, ["a", "b", "c"]))
+        self.assertEqual(proxy.requests.count("PATCH /claims HTTP/1.1"), 1)
