@@ -7,7 +7,7 @@ import json
 import logging
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 from ._connection import Limit, Silence
 from ._errors import Error, LockLost, LockTaken, Refused, Unavailable, Uncertain, WritesLost, log
@@ -62,7 +62,8 @@ class Grant(Lease):
     def __init__(self, peer: Peer, name: str, answer: Mapping[str, Any], ttl: float, sent: float) -> None:
         self.name = name
         self.token: int = answer["token"]
-        self._renewal = [name, self.token, ttl_text(ttl)]
+        # Released programs may name a lock by bytes.
+        self._renewal = (unquote(quote(name)), self.token, ttl_text(ttl))
         size = max(1 / _BATCH, len(json.dumps(self._renewal) + ", ") / _BATCH_BYTES) if peer.renews_many else 1
         super().__init__(f"the lock {name!r}", ttl, size)
 
@@ -190,7 +191,7 @@ class Grant(Lease):
 
         failures = {(failure["name"], failure["token"]): failure for failure in answer["failed"]}
         for grant in grants:
-            failure = failures.get((grant.name, grant.token))
+            failure = failures.get(grant._renewal[:2])
             if failure is None:
                 grant._valid_until = sent + _SAFE_SHARE * grant.ttl
                 grant.plan()

@@ -143,7 +143,7 @@ class BeyondTest(PeerCase):
 class BatchTest(PeerCase):
     """One request renews many locks."""
 
-    def hold(self, proxy: Proxy, names: list[str]) -> list[rumormill.Held]:
+    def hold(self, proxy: Proxy, names: list[Any]) -> list[rumormill.Held]:
         client, blocks = rumormill.connect(proxy.address), contextlib.ExitStack()
         self.addCleanup(blocks.close)
         blocks.enter_context(contextlib.suppress(rumormill.LockLost))
@@ -155,9 +155,9 @@ class BatchTest(PeerCase):
 
     def test_a_lock_that_is_taken_away_costs_no_other_its_renewal(self) -> None:
         proxy = Proxy(self)
-        taken, *others = self.hold(proxy, [str(number) for number in range(150)])
+        taken, *others = self.hold(proxy, [f"{number}/ü".encode() for number in range(150)])
         with mock.patch.object(taken._grant, "_valid_until", float("inf")):
-            httpx.delete(f"http://{self.peer.address}/claims/0?force=true", trust_env=False, timeout=TIMEOUT)
+            httpx.delete(f"http://{self.peer.address}/claims/0/ü?force=true", trust_env=False, timeout=TIMEOUT)
             self.assertTrue(taken.wait(TIMEOUT))
         self.assert_kept(others)
         self.assertLess(sum("token=" in line for line in proxy.requests), 50)
