@@ -89,6 +89,12 @@ class Load:
         return max(SHORTEST_RUN, self.ttl + 1 if self.locks else 0)
 
 
+def end_with_parent() -> None:
+    """Lets the running loop end this process once the comparison has ended, even by SIGKILL."""
+    if parent := multiprocessing.parent_process():
+        asyncio.get_running_loop().add_reader(parent.sentinel, os._exit, 1)
+
+
 # The network.
 
 
@@ -108,6 +114,7 @@ def relay(listener: socket.socket, port: int, delay: float) -> None:
             await asyncio.gather(forward(reader, far_writer), forward(far_reader, writer))
 
     async def listen() -> None:
+        end_with_parent()
         await (await asyncio.start_server(serve, sock=listener)).serve_forever()
 
     asyncio.run(listen())
@@ -148,9 +155,10 @@ def network(sync_ms: int, distance_ms: int) -> Iterator[str]:
             f"seed 127.0.0.1:{port} config.txt --advertise {seed}",
             f"{slow_disk if sync_ms else ''}peer {peer} config.txt --http {peer}",
         ]:
-            quiet = subprocess.DEVNULL
-            node = subprocess.Popen(command.split(), cwd=folder, stdin=quiet, stdout=quiet, start_new_session=True)
-            stack.callback(os.killpg, stack.enter_context(node).pid, signal.SIGKILL)
+            # The shell ends its group once its input is closed, so no node outlasts a comparison that is killed.
+            script = f"{command} > /dev/null & read _; kill -KILL 0"
+            node = subprocess.Popen(script, shell=True, cwd=folder, stdin=subprocess.PIPE, start_new_session=True)
+            stack.enter_context(node)
 
         # The programs wait for this lock in vain.
         end = time.monotonic() + PREPARATION
@@ -258,6 +266,7 @@ def run_program(folder: Path, address: str, load: Load, parent: Connection) -> N
     import rumormill.aio
 
     async def measure() -> None:
+        end_with_parent()
         program = Program(rumormill, address, load)
         with contextlib.suppress(rumormill.Error):
             await program.prepare()
@@ -285,7 +294,7 @@ def measure(folder: Path, load: Load) -> Figures:
 
         with contextlib.suppress(EOFError, FileNotFoundError):
             if results.poll(PREPARATION) and results.recv():
-                publisher = threading.Thread(target=publish, args=[address, load])
+                publisher = threading.Thread(target=publish, args=[address, load], daemon=True)
                 publisher.start()
                 time.sleep(0.9 * load.seconds)
                 files = len(os.listdir(f"/proc/{program.pid}/fd"))
@@ -335,6 +344,8 @@ def main() -> None:
     options = parser.parse_args()
     fixed = {name: int(number) for name, number in (setting.split("=") for setting in options.set)}
 
+    # This lets the blocks remove their folders.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("the comparison was stopped"))
     with tempfile.TemporaryDirectory() as folder:
         clients = {"this": HERE}
         for number, revision in enumerate(options.revisions):
