@@ -10,7 +10,7 @@ use std::fmt::Write;
 
 use axum::extract::{FromRequestParts, Request};
 use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue, StatusCode, Uri};
+use axum::http::{HeaderName, HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
@@ -27,6 +27,7 @@ use crate::proto::peer::PeerMachine;
 /// The field, header and query parameter with the metadata.
 pub const METADATA: &str = "causal-metadata";
 const HEADER: HeaderName = HeaderName::from_static(METADATA);
+const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
 
 /// The metadata in the header or the query of a request.
 pub struct RequestMetadata {
@@ -359,6 +360,10 @@ pub async fn with_metadata<F: Future<Output = Response>>(
     if let Some(header) = header {
         response.headers_mut().insert(HEADER, header);
     }
+
+    // An ETag names only the versions of a key, and not the metadata in the body. After a 304, a
+    // browser's cache would give its page the metadata of an earlier answer.
+    response.headers_mut().entry(header::CACHE_CONTROL).or_insert(NO_STORE);
     response
 }
 
