@@ -7,6 +7,7 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use serde_json::Value;
 
 use crate::harness::{Running, Sandbox, free_address, output};
+use crate::http::openapi::judge_event;
 use crate::support::http::send;
 use crate::support::process::PEER;
 use crate::support::wait::{TIMEOUT, until};
@@ -131,18 +132,24 @@ impl Member {
 
 pub struct Stream {
     reader: BufReader<TcpStream>,
+    /// Its method and path, such as "GET /events".
+    request: String,
     pub last_id: String,
 }
 
 impl Stream {
-    /// Opens a stream. HTTP/1.0 keeps its body free of chunks.
     pub fn open(peer: SocketAddr, path: &str, last: Option<&str>) -> Self {
+        Self::of_request(peer, format!("GET {path}"), last)
+    }
+
+    /// Opens a stream. HTTP/1.0 keeps its body free of chunks.
+    pub fn of_request(peer: SocketAddr, request: String, last: Option<&str>) -> Self {
         let mut socket = TcpStream::connect(peer).unwrap();
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         let last_id = last.unwrap_or_default().to_owned();
         let last = last.map(|id| format!("Last-Event-ID: {id}\r\n")).unwrap_or_default();
-        write!(socket, "GET {path} HTTP/1.0\r\nHost: localhost\r\n{last}\r\n").unwrap();
-        let mut stream = Self { reader: BufReader::new(socket), last_id };
+        write!(socket, "{request} HTTP/1.0\r\nHost: localhost\r\n{last}\r\n").unwrap();
+        let mut stream = Self { reader: BufReader::new(socket), request, last_id };
         let status = stream.line();
         assert!(status.contains(" 200 "), "{status}");
         while !stream.line().is_empty() {}
@@ -170,10 +177,15 @@ impl Stream {
                 Some(("id", id)) => (self.last_id, has_id) = (id.to_owned(), true),
                 Some(("event", name)) => name.clone_into(&mut kind),
                 Some(("data", json)) => data = serde_json::from_str(json).unwrap(),
-                None if has_id || !data.is_null() => return (kind, data),
+                None if has_id || !data.is_null() => break,
                 _ => {}
             }
         }
+
+        if !data.is_null() {
+            judge_event(self.request.split_once(' ').unwrap(), &kind, &data);
+        }
+        (kind, data)
     }
 }
 

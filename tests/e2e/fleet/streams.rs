@@ -12,6 +12,38 @@ fn next_change(stream: &mut Stream, kind: &str) -> Value {
     std::iter::repeat_with(|| stream.event().1).find(|event| event["change"] == kind).unwrap()
 }
 
+/// `Stream` checks each event against the description. Other tests have the events of members.
+#[test]
+fn the_events_of_keys_locks_queries_and_the_log_are_described() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    let expect = |stream: &mut Stream, kinds: &[&str]| {
+        for kind in kinds {
+            assert_eq!(stream.event().0, *kind);
+        }
+    };
+    expect(&mut peer.follow("/events?last=3", None), &["", "", ""]);
+    expect(&mut peer.follow("/gossip?watch=true&clock=true", None), &["synced"]);
+
+    peer.ask("PUT /kvs/k", &json!({"value": 1}));
+    let mut keys = peer.follow("/kvs?watch=true&initial=true", Some("0"));
+    expect(&mut keys, &["missed", "", "synced"]);
+    peer.ask("PUT /kvs/k", &json!({"value": 2, "ttl": "1h", "causal-metadata": {}}));
+    peer.ask("DELETE /kvs/k", &Value::Null);
+    expect(&mut keys, &["", ""]);
+
+    let mut holders = peer.follow("/claims/job?watch=true", None);
+    let claim = "PUT /claims/job?hold=connection&wait=1m".to_owned();
+    let mut grant = Stream::of_request(peer.addr, claim, None);
+    expect(&mut grant, &["granted", "renewed"]);
+    expect(&mut holders, &["", ""]);
+
+    let mut queries = peer.follow("/queries/load", None);
+    expect(&mut queries, &["serving"]);
+    peer.ask("POST /queries/load?timeout=1s", &Value::Null);
+    expect(&mut queries, &[""]);
+}
+
 #[test]
 fn every_peer_streams_joins_tags_leaves_and_deaths() {
     let fleet = Fleet::new();

@@ -41,14 +41,27 @@ fn is_unknown_path(status: u16, body: &str) -> bool {
     status == 404 && (body.contains("no such path") || body.is_empty())
 }
 
+/// The description that has a request's operation, and that operation.
+fn operation_of(method: &str, path: &str) -> Option<(&'static Value, &'static Value)> {
+    let method = if method == "HEAD" { "get" } else { &method.to_lowercase() };
+    DOCUMENTS.iter().find_map(|document| {
+        Some((document, document["paths"][described(document, path)?].get(method)?))
+    })
+}
+
+/// Checks an event of a stream against the description. An empty `kind` is that of a message.
+pub fn judge_event((method, path): (&str, &str), kind: &str, data: &Value) {
+    let Some((document, operation)) = operation_of(method, path) else { return };
+    let kind = if kind.is_empty() { "message" } else { kind };
+    let schema = &operation["responses"]["200"]["content"]["text/event-stream"]["x-events"][kind];
+    if let Err(why) = fits(document, schema, data) {
+        panic!("{method} {path} has an event {kind} that is not described: {why} in {data}");
+    }
+}
+
 /// Checks an answer against the description.
 pub fn judge((method, path): (&str, &str), status: u16, head: &str, body: &str) {
-    let method = if method == "HEAD" { "get" } else { &method.to_lowercase() };
-    let document = |document: &&Value| {
-        described(document, path).is_some_and(|path| !document["paths"][path][method].is_null())
-    };
-    let Some(document) = DOCUMENTS.iter().find(document) else { return };
-    let operation = &document["paths"][described(document, path).unwrap()][method];
+    let Some((document, operation)) = operation_of(method, path) else { return };
     // The path exists only at the other kind of process.
     let is_elsewhere = is_unknown_path(status, body) || status == 405;
     if status == 0 || status == 431 || is_elsewhere {
@@ -257,6 +270,22 @@ fn each_operation_has_one_tag() {
                 assert_eq!(operation["tags"], json!([tag]), "{path}");
             }
         }
+    }
+}
+
+/// A generated client refuses a request that the description excludes.
+#[test]
+fn the_description_admits_lists_of_topics_and_each_form_of_a_ttl() {
+    let network = Nodes::with_peers(1);
+    let peer = &network.peers[0];
+    let (document, messages) = operation_of("GET", "/gossip").unwrap();
+    let mut parameters = messages["parameters"].as_array().unwrap().iter();
+    let topic = parameters.find(|parameter| parameter["name"] == "topic").unwrap();
+    assert_eq!(topic["schema"]["type"], "array");
+
+    for ttl in ["7days", "1h 30m", "1.5h", "86400000ms"] {
+        assert!(ask(peer, "PUT", "/kvs/k", &json!({"value": 1, "ttl": ttl})).0 < 300, "{ttl}");
+        assert_eq!(fits(document, &document["components"]["schemas"]["Ttl"], &json!(ttl)), Ok(()));
     }
 }
 
