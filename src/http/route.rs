@@ -48,6 +48,9 @@ pub struct Route {
     pub watches_client: bool,
     /// Whether a long answer is sent even while the budget of memory is exhausted.
     pub ignores_budget: bool,
+    /// Whether the time until the answer goes into the metrics, where a late answer is a sign of
+    /// trouble. A request that waits on purpose is left out.
+    pub is_timed: bool,
 }
 
 impl Route {
@@ -60,25 +63,22 @@ impl Route {
         waits_for_node: false,
         watches_client: false,
         ignores_budget: false,
+        is_timed: true,
     };
+    /// Waits on purpose, for as long as its client chooses.
+    const WAITING: Self = Self { is_timed: false, ..Self::OTHER };
     const HEALTH: Self = Self { lane: Lane::Front, hold: Duration::ZERO, ..Self::OTHER };
     /// Its callers have short timeouts.
     const READY: Self = Self { lane: Lane::Front, hold: Duration::from_millis(750), ..Self::OTHER };
     const HOLDER: Self = Self { lane: Lane::Front, is_lookup: true, ..Self::OTHER };
     const METRICS: Self = Self { ignores_budget: true, ..Self::HOLDER };
     /// Takes, renews or releases a lock.
-    const CLAIM: Self = Self { lane: Lane::Claims, watches_client: true, ..Self::OTHER };
+    const CLAIM: Self = Self { lane: Lane::Claims, watches_client: true, ..Self::WAITING };
     const RENEWALS: Self = Self { lane: Lane::Claims, ..Self::OTHER };
-    const WATCH: Self = Self { waits_for_node: true, ..Self::OTHER };
+    const WATCH: Self = Self { waits_for_node: true, ..Self::WAITING };
     /// The stream of a program that answers queries.
     const ANSWERER: Self = Self { watches_client: true, ..Self::WATCH };
-    const IMPORT: Self = Self { streams_body: true, ..Self::OTHER };
-
-    /// Whether the time until the answer goes into the metrics, where a late answer is a sign of
-    /// trouble. Claims and watches wait on purpose, so they are left out.
-    pub fn is_timed(self) -> bool {
-        self.lane != Lane::Claims && !self.waits_for_node
-    }
+    const IMPORT: Self = Self { streams_body: true, ..Self::WAITING };
 
     /// Finds out how the server has to treat a request before the router has matched it: on which
     /// threads, and with which limits. The routes may be nested below any path of a program.
@@ -90,8 +90,9 @@ impl Route {
         let below_root = if segments.next().is_some() { root } else { None };
 
         let last = uri.path().rsplit('/').next().unwrap_or_default();
-        let is_watch =
-            uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "watch=true"));
+        let pairs = || uri.query().unwrap_or_default().split('&');
+        let is_watch = pairs().any(|pair| pair == "watch=true");
+        let awaits_copies = pairs().any(|pair| pair.starts_with("copies=") && pair != "copies=1");
 
         match (method, below_root, last) {
             // An import has no limit on its body. A key such as `a/kvs/import` matches here too,
@@ -106,6 +107,8 @@ impl Route {
             (&Method::GET, Some("queries"), _) => Self::ANSWERER,
             (&Method::GET, None, "events") => Self::WATCH,
             (&Method::GET, ..) if is_watch => Self::WATCH,
+            (&Method::POST, Some("queries"), _) => Self::WAITING,
+            _ if awaits_copies => Self::WAITING,
             _ => Self::OTHER,
         }
     }
@@ -128,6 +131,9 @@ mod tests {
             ("POST /queries/claims", Route::OTHER),
             ("GET /queries/ready", Route::ANSWERER),
             ("POST /kvs/import", Route::IMPORT),
+            ("POST /queries/load", Route::WAITING),
+            ("POST /kvs?copies=2", Route::WAITING),
+            ("PUT /kvs/queries/load?copies=1", Route::OTHER),
             ("GET /kvs/health", Route::OTHER),
             ("PUT /kvs/claims/job", Route::OTHER),
         ] {

@@ -184,7 +184,7 @@ async fn serve_one(
 ) {
     let service = service_fn(|mut request: Request<Incoming>| {
         let LaneChoice { lane, lookup_permit } = Lane::of(&request);
-        let began = Route::of(request.method(), request.uri()).is_timed().then(Instant::now);
+        let began = Route::of(request.method(), request.uri()).is_timed.then(Instant::now);
         let active = slot.request(lane);
 
         // With the socket, a handler notices that its client has gone.

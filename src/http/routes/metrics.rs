@@ -90,7 +90,7 @@ pub fn answer(mut metrics: Vec<Metric>, syncs: &Timings) -> Response {
 
     let help = "Time of each commit to the disk, with its sync";
     registry.register("disk_sync_seconds", help, syncs.read());
-    let help = "Time until the answer to an HTTP request begins, without claims and watches, which wait on purpose";
+    let help = "Time until the answer to an HTTP request begins, without those that wait on purpose: claims, watches, queries, imports and writes with copies";
     registry.register("request_seconds", help, REQUEST_TIMES.read());
 
     let mut text = String::new();

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::{Value, json};
 
 use super::members::{Fleet, balancer};
+use crate::harness::metric;
 use crate::support::wait::{NEVER, until};
 
 #[test]
@@ -124,4 +125,17 @@ fn the_unset_fields_of_a_query_and_an_answer_count_as_left_out() {
         });
         assert_eq!(results.pointer(field), Some(&json!(text)), "{body}: {results}");
     }
+}
+
+#[test]
+fn the_times_of_requests_leave_out_queries_and_writes_that_wait_for_copies() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    let timed = || metric(peer.addr, "request_seconds_count");
+    let before = timed();
+
+    assert_eq!(peer.ask("POST /queries/load", &Value::Null).0, 200);
+    assert_eq!(peer.ask("PUT /kvs/k?copies=2&timeout=10ms", &json!({"value": 1})).0, 504);
+    assert_eq!(peer.ask("PUT /kvs/k", &json!({"value": 2})).0, 200);
+    assert_eq!(timed() - before, 2, "the first request for the metrics, and the plain write");
 }
