@@ -1,9 +1,8 @@
 // Measures the dashboard in a network of real processes: `npm run figures`, after `cargo build --release`.
 // PEERS sets the number of peers (500).
 
-import { execFileSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
-import { chromium } from 'playwright-core';
+import { launchChromium } from './chromium.mjs';
 import { Network, until } from './network.mjs';
 
 const PEERS = Number(process.env.PEERS ?? 500);
@@ -11,7 +10,6 @@ const PAGES = 10;
 const SECONDS = 10;
 process.env.RUMORMILL_PROFILE ??= 'release';
 
-const executablePath = process.env.CHROMIUM ?? execFileSync('sh', ['-c', 'command -v chromium'], { encoding: 'utf8' }).trim();
 const pause = (seconds) => new Promise((done) => setTimeout(done, seconds * 1000));
 /** Processor time of a process in seconds. */
 const used = ({ child }) => {
@@ -29,7 +27,7 @@ await until('all are linked', async () => {
   return nodes.filter(({ degree }) => degree > 0).length === PEERS && links.length >= 2.5 * PEERS;
 }, 120_000);
 // A browser opens six connections to a site, and each page keeps one. So ten pages need several browsers.
-const browsers = await Promise.all(Array.from({ length: 3 }, () => chromium.launch({ executablePath, args: ['--disable-background-networking', '--disable-component-update', '--disable-sync'] })));
+const browsers = await Promise.all(Array.from({ length: 3 }, launchChromium));
 const open = async (place = 0) => (await browsers[place % 3].newContext({ viewport: { width: 1280, height: 900 } })).newPage();
 
 const page = await open();

@@ -12,7 +12,7 @@ const programs = process.env.PROGRAMS
   ?? resolve(root, process.env.CARGO_TARGET_DIR ?? 'target', process.env.RUMORMILL_PROFILE ?? 'debug');
 
 /** A free port below the range for outgoing connections. */
-async function freePort() {
+export async function freePort() {
   for (;;) {
     const port = 10_000 + Math.floor(Math.random() * 20_000);
     const server = createServer();
@@ -27,6 +27,14 @@ async function freePort() {
 const running = new Set();
 process.on('exit', () => running.forEach((child) => child.kill('SIGKILL')));
 
+/** Starts a process whose output can be read. */
+export function run(program, args, options) {
+  const child = spawn(program, args.map(String), { stdio: ['ignore', 'pipe', 'inherit'], ...options });
+  running.add(child);
+  child.once('close', () => running.delete(child));
+  return child;
+}
+
 export class Network {
   static async start({ seeds = 3, peers = 12, options = [], disks = false } = {}) {
     const network = new Network();
@@ -39,6 +47,14 @@ export class Network {
     return network;
   }
 
+  /** Starts a network that ends with the test `t`, and waits until its peers are ready. */
+  static async ready(t, settings) {
+    const network = await Network.start(settings);
+    t.after(() => network.stop());
+    for (const peer of network.peers) await until('it is ready', async () => (await ask(peer, 'ready')).ready);
+    return network;
+  }
+
   /** Starts another peer, at any free port unless one is given. */
   peer(port = 0) {
     return this.node('peer', port, '--gossip-count', '0');
@@ -47,9 +63,7 @@ export class Network {
   /** Starts a process and waits until it prints its HTTP address. */
   node(program, port, ...more) {
     const args = ['127.0.0.1', port, 'config.txt', '--http', '127.0.0.1:0', ...this.options, ...more];
-    const child = spawn(join(programs, program), args.map(String), { cwd: this.place, stdio: ['ignore', 'pipe', 'inherit'] });
-    running.add(child);
-    child.once('close', () => running.delete(child));
+    const child = run(join(programs, program), args, { cwd: this.place });
     return new Promise((done, failed) => {
       let said = '';
       child.once('exit', () => failed(new Error(`${program} ended: ${said}`)));
@@ -71,6 +85,14 @@ export class Network {
     await Promise.all(all.map((child) => new Promise((done) => { child.once('exit', done); child.kill('SIGKILL'); })));
     rmSync(this.place, { recursive: true, force: true });
   }
+}
+
+/** Sends a request to a node, with its HTTP token if it has one. Returns the JSON of the answer. */
+export async function ask({ url, token }, path, method = 'GET', body) {
+  const headers = body ? { 'Content-Type': 'application/json' } : {};
+  if (token) headers.Authorization = `Bearer ${token}`;
+  const answer = await fetch(url + path, { method, headers, body: body && JSON.stringify(body) });
+  return answer.json();
 }
 
 /** Waits until a function returns a value, and returns that. */

@@ -3,18 +3,17 @@
 // in README.md.
 
 import assert from 'node:assert/strict';
-import { execFileSync, spawn } from 'node:child_process';
+import { spawn } from 'node:child_process';
 import { mkdirSync, readFileSync, statSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import { fileURLToPath } from 'node:url';
-import { chromium } from 'playwright-core';
-import { Network, freeze, until } from './network.mjs';
+import { launchChromium } from './chromium.mjs';
+import { Network, ask, freeze, until } from './network.mjs';
 
 const AXE = readFileSync(createRequire(import.meta.url).resolve('axe-core/axe.min.js'), 'utf8');
 const shots = fileURLToPath(new URL('../../target/browser', import.meta.url));
-const QUIET = ['--disable-background-networking', '--disable-component-update', '--disable-sync'];
 const HOSTILE = '<img src=x onerror="window.hacked = 1"><script>window.hacked = 1</script>';
 const LOOKS = [[1280, 900, 'light'], [1280, 900, 'dark'], [390, 844, 'light'], [390, 844, 'dark']];
 const LONG = `${HOSTILE}${'W'.repeat(170)}`;
@@ -26,8 +25,7 @@ const wrong = [];
 
 before(async () => {
   mkdirSync(shots, { recursive: true });
-  const executablePath = process.env.CHROMIUM ?? execFileSync('sh', ['-c', 'command -v chromium'], { encoding: 'utf8' }).trim();
-  [network, browser] = await Promise.all([Network.start(), chromium.launch({ executablePath, args: QUIET })]);
+  [network, browser] = await Promise.all([Network.start(), launchChromium()]);
   await until('all have links', async () => {
     const { nodes } = await ask(network.seeds[0], 'topology');
     return nodes.length === 12 && nodes.every(({ degree }) => degree >= 3);
@@ -37,12 +35,6 @@ after(async () => {
   await browser?.close();
   await network?.stop();
 });
-
-async function ask({ url }, path, method = 'GET', body) {
-  const headers = body ? { 'Content-Type': 'application/json' } : {};
-  const answer = await fetch(url + path, { method, headers, body: body && JSON.stringify(body) });
-  return answer.json();
-}
 
 const header = (page, state) => page.locator('#feed', { hasText: state }).waitFor();
 
