@@ -226,9 +226,8 @@ pub mod handshake {
 
         // This interface has no further addresses to try, and no extra time for a busy process.
         let hints = Vec::new();
-        let patience = Duration::ZERO;
-        let greeted =
-            handshake::greet(&tcp, to, hints, &greeting, within, patience, security).await;
+        let limits = handshake::DialLimits { within, patience: Duration::ZERO, redials: true };
+        let greeted = handshake::greet(&tcp, to, hints, &greeting, limits, security).await;
 
         let (opened, welcome) = greeted.map_err(released_error)?;
         let opened = over_tcp(opened).ok_or(OpenError::Local)?;

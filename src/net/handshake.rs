@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use self::by_name::open_by_name;
 use super::codec::{self, DecodeError, EncodeError, ProtocolVersion, VersionRange};
@@ -44,8 +44,20 @@ pub const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// would get through much sooner. The time allows for two lost keep-alives.
 const UNACKNOWLEDGED: Duration = Duration::from_secs(3);
 
-/// Delay before redialling a process that closed the connection without answering.
+/// First delay before redialling a process that closed the connection without answering. Each
+/// further delay is twice as long, because a foreign program may close every connection.
 const REDIAL_PAUSE: Duration = Duration::from_millis(20);
+
+/// How long and how often one dial tries.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DialLimits {
+    /// The time for connecting and the answer together.
+    pub within: Duration,
+    /// The further time for the answer on a connection that was accepted in time.
+    pub patience: Duration,
+    /// Whether a connection that is closed without an answer is opened again.
+    pub redials: bool,
+}
 
 /// A connection that has completed its handshake, with any bytes already read beyond it.
 #[derive(Debug)]
@@ -67,11 +79,13 @@ struct Terms<'a> {
     pub speaks: VersionRange,
     /// Set if its links are encrypted.
     pub security: Option<&'a Security>,
+    /// As in [`DialLimits`]. Only the calling side reads it.
+    pub redials: bool,
 }
 
 impl<'a> Terms<'a> {
     pub fn ours(security: Option<&'a Security>) -> Self {
-        Self { speaks: VersionRange::ours(), security }
+        Self { speaks: VersionRange::ours(), security, redials: true }
     }
 
     /// Whether this process has a network key at this position.
@@ -252,7 +266,7 @@ pub(crate) async fn read_greeting(
 async fn accept_on(
     stream: Stream,
     network: &Network,
-    Terms { speaks, security }: Terms<'_>,
+    Terms { speaks, security, .. }: Terms<'_>,
 ) -> Result<(Established, Greeting), AcceptError> {
     let opening = Incomplete::new(stream, speaks);
     timeout(HELLO_TIMEOUT, opening.read_hello(network, security))
@@ -375,11 +389,10 @@ pub(crate) async fn greet(
     to: Addr,
     hints: Vec<SocketAddr>,
     hello: &Greeting,
-    within: Duration,
-    patience: Duration,
+    DialLimits { within, patience, redials }: DialLimits,
     security: Option<&Security>,
 ) -> Result<(Established, Welcome), OpenFailure> {
-    let terms = Terms::ours(security);
+    let terms = Terms { redials, ..Terms::ours(security) };
     let connect_by = Instant::now() + within;
 
     let Some(at) = to.socket() else {
@@ -393,10 +406,10 @@ pub(crate) async fn greet(
 /// Dials the process `to` at the socket address `at`, until there is an answer, a final error, or
 /// `connect_by` has passed.
 ///
-/// A connection that closes without an answer is dialled again. Both a dying process and an
-/// overloaded one may close it. The next attempt tells them apart, because a dead process no longer
-/// listens. If the other side refuses a network key, the next attempt uses the next key of this
-/// process.
+/// A connection that closes without an answer is dialled again, if the `terms` allow that. Both a
+/// dying process and an overloaded one may close it. The next attempt tells them apart, because a
+/// dead process no longer listens. If the other side refuses a network key, the next attempt uses
+/// the next key of this process.
 async fn dial_until_answered(
     transport: &Transport,
     to: Addr,
@@ -406,18 +419,21 @@ async fn dial_until_answered(
     terms: Terms<'_>,
 ) -> Result<(Established, Welcome), OpenFailure> {
     let mut key_index = 0;
+    let mut pause = REDIAL_PAUSE;
 
     while Instant::now() < connect_by {
         match dial(transport, to, at, hello, connect_by, terms, key_index).await {
             Ok(opened) => return Ok(opened),
-            Err(DialError::NoAnswer) => {}
+            Err(DialError::NoAnswer) if !terms.redials => break,
+            // Nothing signals when the other side is ready again.
+            Err(DialError::NoAnswer) => {
+                sleep_until(connect_by.min(Instant::now() + pause)).await;
+                pause *= 2;
+            }
             Err(error) if error.is_wrong_key() && terms.has_key(key_index + 1) => key_index += 1,
             Err(DialError::Final(error)) => return Err(error.into()),
             Err(DialError::Stranger(origin)) => return Err(OpenFailure::Stranger(origin)),
         }
-
-        // Pause briefly, since nothing signals when the other side is ready again.
-        tokio::time::sleep(REDIAL_PAUSE).await;
     }
 
     Err(OpenError::TimedOut.into())
@@ -479,7 +495,7 @@ async fn dial(
     at: SocketAddr,
     hello: &Greeting,
     connect_by: Instant,
-    Terms { speaks, security }: Terms<'_>,
+    Terms { speaks, security, .. }: Terms<'_>,
     key_index: usize,
 ) -> Result<(Established, Welcome), DialError> {
     let is_probe = hello.purpose == Purpose::Probe;

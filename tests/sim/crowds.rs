@@ -56,6 +56,7 @@ impl StateMachine for StubPeer {
                     hello: hello.into(),
                     within,
                     patience: Duration::ZERO,
+                    redials: true,
                 });
             }
             Input::Opened { conn, .. } => {

@@ -91,6 +91,7 @@ impl Liar {
             hello: hello.into(),
             within: Duration::from_secs(1),
             patience: Duration::ZERO,
+            redials: true,
         });
     }
 

@@ -90,8 +90,8 @@ fn of_any<R, K>(
 ) -> Effect {
     use interface::Effect as Of;
     match effect {
-        Of::Open { conn, to, hello, within, patience } => {
-            Effect::Open { conn, to, hello, within, patience }
+        Of::Open { conn, to, hello, within, patience, redials } => {
+            Effect::Open { conn, to, hello, within, patience, redials }
         }
         Of::Answer { conn, answer } => Effect::Answer { conn, answer },
         Of::Send { conn, message } => Effect::Send { conn, message },

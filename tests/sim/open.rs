@@ -125,6 +125,7 @@ impl Slanderer {
                 hello: hello.into(),
                 within: secs(1),
                 patience: Duration::ZERO,
+                redials: true,
             });
         }
         self.others.rotate_left(1);

@@ -692,7 +692,7 @@ impl World {
         self.observe_effect(id, &effect);
 
         match effect {
-            Effect::Open { conn, to, hello, within, patience } => {
+            Effect::Open { conn, to, hello, within, patience, .. } => {
                 self.dial(id, conn, to, hello, within, patience)
             }
             Effect::Answer { conn, answer } => self.answer(id, conn, answer),

@@ -125,7 +125,7 @@ pub(super) async fn open_first(
     addresses: Vec<SocketAddr>,
     hello: &Greeting,
     connect_by: Instant,
-    Terms { speaks, security }: Terms<'_>,
+    Terms { speaks, security, redials }: Terms<'_>,
 ) -> Result<(Established, Welcome), OpenFailure> {
     let is_for_seed = matches!(hello.purpose, Purpose::Council | Purpose::Membership);
 
@@ -146,7 +146,7 @@ pub(super) async fn open_first(
             let hello = hello.clone();
             let security = security.cloned();
             dials.spawn(async move {
-                let terms = Terms { speaks, security: security.as_ref() };
+                let terms = Terms { speaks, security: security.as_ref(), redials };
                 dial_until_answered(&transport, to, at, &hello, connect_by, terms).await
             });
         }

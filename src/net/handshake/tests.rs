@@ -109,8 +109,11 @@ async fn two_builds_agree_on_the_highest_common_version_or_refuse_cleanly() {
     ] {
         for is_sealed in [false, true] {
             let [dials, accepts] = [dials, accepts].map(|(low, high)| VersionRange::new(low, high));
-            let terms =
-                |speaks, security| Terms { speaks, security: Some(security).filter(|_| is_sealed) };
+            let terms = |speaks, security| Terms {
+                speaks,
+                security: Some(security).filter(|_| is_sealed),
+                redials: true,
+            };
             let met = meet_on(terms(dials, &ours), terms(accepts, &theirs), &hello).await;
             let Some(expected) = expected else {
                 assert_eq!(met.0, Err(refusal_of(Refused::Version)));
@@ -159,12 +162,12 @@ async fn a_man_in_the_middle_cannot_downgrade_the_version() {
         at,
         &hello,
         Instant::now() + TIMEOUT,
-        Terms { speaks, security: Some(&ours) },
+        Terms { speaks, ..Terms::ours(Some(&ours)) },
         0,
     );
     let accepts = async {
         let (stream, _) = called.accept().await.unwrap();
-        let terms = Terms { speaks, security: Some(&theirs) };
+        let terms = Terms { speaks, ..Terms::ours(Some(&theirs)) };
         let accepted = accept_on(stream.try_into().unwrap(), &network(), terms).await;
         assert!(matches!(accepted, Err(AcceptError::Refused(Refused::WrongKey, None))));
     };
@@ -410,7 +413,8 @@ async fn patience_is_only_for_a_connection_that_stays_open() {
     const WITHIN: Duration = Duration::from_millis(500);
     let greeting = hello(Role::Peer, caller(), Purpose::Probe).into();
     let dial = async |at: SocketAddr, patience| {
-        let dial = greet(&TCP, at.into(), Vec::new(), &greeting, WITHIN, patience, None);
+        let limits = DialLimits { within: WITHIN, patience, redials: true };
+        let dial = greet(&TCP, at.into(), Vec::new(), &greeting, limits, None);
         timeout(TIMEOUT, dial).await.unwrap().map(drop).map_err(OpenFailure::into_error)
     };
     let (busy, endless) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), 100 * TIMEOUT);
@@ -426,6 +430,35 @@ async fn patience_is_only_for_a_connection_that_stays_open() {
 
     tokio::spawn(async move { while busy.accept().await.is_ok() {} });
     assert_eq!(dial(at, endless).await, Err(OpenError::TimedOut), "it closes each connection");
+}
+
+/// Counts the connections of one dial to a program that closes each at once.
+async fn connections_of_a_dial(redials: bool) -> usize {
+    let foreign = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let at = foreign.local_addr().unwrap();
+    let greeting = hello(Role::Peer, caller(), Purpose::Probe).into();
+    let limits = DialLimits { within: Duration::from_secs(1), patience: Duration::ZERO, redials };
+
+    let mut count = 0;
+    let close_each = async {
+        while foreign.accept().await.is_ok() {
+            count += 1;
+        }
+    };
+    tokio::select! {
+        result = greet(&TCP, at.into(), Vec::new(), &greeting, limits, None) => {
+            assert_eq!(result.map(drop), Err(OpenError::TimedOut.into()));
+        }
+        () = close_each => panic!("the listener has failed"),
+    }
+    count
+}
+
+#[tokio::test]
+async fn a_program_that_closes_each_connection_gets_few_of_them() {
+    assert_eq!(connections_of_a_dial(false).await, 1);
+    let with_redials = connections_of_a_dial(true).await;
+    assert!((2..=6).contains(&with_redials), "{with_redials}");
 }
 
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: a bound port that refuses")]

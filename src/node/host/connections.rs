@@ -1,7 +1,6 @@
 //! The table of a host's connections, and the encoding of what is sent over them.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
@@ -14,7 +13,7 @@ use super::queue::Priority;
 use crate::net::codec::{
     DecodeError, EncodeError, Encoder, Numbering, ProtocolVersion, VersionRange,
 };
-use crate::net::handshake::{self, Established};
+use crate::net::handshake::{self, DialLimits, Established};
 use crate::net::secure::Security;
 use crate::net::transport::Transport;
 use crate::proto::base::address::Addr;
@@ -161,8 +160,7 @@ impl<M: Hosted> Conns<M> {
         to: Addr,
         hints: Vec<SocketAddr>,
         hello: Greeting,
-        within: Duration,
-        patience: Duration,
+        limits: DialLimits,
     ) {
         debug_assert!(
             !self.is_open(conn) && !self.dialling.contains_key(&conn),
@@ -174,8 +172,7 @@ impl<M: Hosted> Conns<M> {
         let transport = self.transport.clone();
         let task = task::spawn(async move {
             let security = security.as_ref();
-            let result =
-                handshake::greet(&transport, to, hints, &hello, within, patience, security).await;
+            let result = handshake::greet(&transport, to, hints, &hello, limits, security).await;
             let _ = inbox.send(Inbound::Dialled { conn, result }).await;
         });
         self.dialling.insert(conn, task.abort_handle());

@@ -102,9 +102,17 @@ impl From<OpenError> for OpenFailure {
 pub enum Effect<R, K> {
     /// Open a connection and send a hello. `within` is the timeout for connecting and the answer
     /// together. If the other machine has accepted the connection by then, a process runs there,
-    /// and the answer may be late by `patience`. Answered with [`Input::Opened`] or
+    /// and the answer may be late by `patience`. With `redials`, a connection that is closed
+    /// without an answer is opened again. Answered with [`Input::Opened`] or
     /// [`Input::OpenFailed`].
-    Open { conn: Conn, to: Addr, hello: Greeting, within: Duration, patience: Duration },
+    Open {
+        conn: Conn,
+        to: Addr,
+        hello: Greeting,
+        within: Duration,
+        patience: Duration,
+        redials: bool,
+    },
     /// Answer an incoming connection. If the answer is a refusal, the host then closes the
     /// connection.
     Answer { conn: Conn, answer: Response },

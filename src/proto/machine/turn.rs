@@ -48,8 +48,8 @@ impl<R, K> Turn<'_, R, K> {
         }
     }
 
-    /// Opens a connection, and adds the time to the hello. [`Effect::Open`] explains the two
-    /// limits.
+    /// Opens a connection, and adds the time to the hello. [`Effect::Open`] explains the other
+    /// arguments.
     pub fn open(
         &mut self,
         conn: Conn,
@@ -57,9 +57,10 @@ impl<R, K> Turn<'_, R, K> {
         mut hello: Greeting,
         within: Duration,
         patience: Duration,
+        redials: bool,
     ) {
         hello.base.clock = self.wall().millis();
-        self.effects.push(Effect::Open { conn, to, hello, within, patience });
+        self.effects.push(Effect::Open { conn, to, hello, within, patience, redials });
     }
 
     pub fn close(&mut self, conn: Conn) {

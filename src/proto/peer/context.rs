@@ -257,8 +257,19 @@ impl Context {
     fn open(&mut self, to: Addr, hello: Greeting, dial: Dial, within: Duration) -> Conn {
         let conn = self.connections.dial(dial);
         let patience = self.patience(dial);
-        self.turn().open(conn, to, hello, within, patience);
+        let redials = self.expects_process_at(&to);
+        self.turn().open(conn, to, hello, within, patience, redials);
         conn
+    }
+
+    /// Whether a process of this network should run at an address. A connection that is closed
+    /// there without an answer is worth a further attempt, because that process may be overloaded
+    /// or dying.
+    ///
+    /// Without seeds, a peer also keeps dialling former members and absent contacts. Any program
+    /// may have their ports by now, and it must get no more connections than a closed port would.
+    fn expects_process_at(&self, to: &Addr) -> bool {
+        !self.peers_decide() || self.members.alive(to).is_some_and(|record| record.incarnation > 0)
     }
 
     /// How long a dial waits for a process that is only busy. The dials of a start wait, because a

@@ -119,7 +119,7 @@ impl SeedContext<'_> {
         let conn = self.connections.next_conn();
         let hello = self.electorate.hello(Purpose::Probe);
         let within = self.probe_time(&peer);
-        self.turn.open(conn, peer, hello.into(), within, patience);
+        self.turn.open(conn, peer, hello.into(), within, patience, true);
         conn
     }
 

@@ -526,7 +526,7 @@ impl SeedConnections {
             self.limits.queue_patience()
         };
 
-        turn.open(conn, addr, electorate.hello(Purpose::Council).into(), within, patience);
+        turn.open(conn, addr, electorate.hello(Purpose::Council).into(), within, patience, true);
         self.limits.begin_dial(turn.now, conn, addr);
     }
 
