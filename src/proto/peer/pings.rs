@@ -19,6 +19,8 @@ use crate::proto::flow::Flow;
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::Message;
 
+/// Silence of a neighbour, in ping intervals, that a working link does not have.
+pub(super) const QUIET_INTERVALS: f64 = 1.5;
 /// In a large network a peer pings all its neighbours once in this many rounds, to measure round
 /// trips.
 const ROUNDS_PER_MEASUREMENT: u32 = 16;

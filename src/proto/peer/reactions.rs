@@ -71,6 +71,7 @@ impl PeerMachine {
 
             // Failure detection.
             PeerEvent::Answered(member) => {
+                self.overlay.unlink_if_broken(cx, member.peer);
                 self.overlay.mark_reachable(&member.peer);
                 self.fill_links();
             }

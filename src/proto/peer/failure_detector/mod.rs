@@ -7,8 +7,8 @@
 //!
 //! From suspicion to death:
 //!
-//! 1. A neighbour is silent for the suspect timeout, or a probe of a member fails (`probes`): the
-//!    member becomes a suspect.
+//! 1. A probe of a member is refused, or the member answers neither on its link nor to a probe for
+//!    the suspect timeout (`probes`): the member becomes a suspect.
 //! 2. This peer sends a suspect notice to neighbours, to the suspect, and to a few random members.
 //! 3. Each of them probes the suspect itself. It answers with a witness message or a refutation.
 //! 4. With one witness this peer reports the death to the seeds. Without seeds the peers decide.
@@ -125,7 +125,7 @@ struct Rest {
 /// The timers of this part. Timers that are due at the same time fire in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {
-    /// End of a silent neighbour's suspect timeout.
+    /// Check a silent neighbour.
     Silence(Addr),
     /// Follow up a suspicion that is neither confirmed nor refuted.
     Suspicion(Addr),

@@ -43,6 +43,8 @@ const MAX_JITTER: Duration = Duration::from_secs(1);
 pub(super) enum Reason {
     /// Its link broke without a `Parting` message.
     LinkLost,
+    /// Its link is silent.
+    Silent,
     /// A link to it could not be opened.
     NotLinked,
     /// It was drawn at random, because members that are not neighbours are watched too.
@@ -68,6 +70,17 @@ pub(super) struct Finding {
     pub reason: &'static str,
 }
 
+impl Finding {
+    /// The finding that a neighbour has sent nothing for the suspect timeout.
+    pub const SILENCE: Self = Self {
+        failed_outright: false,
+        is_link_lost: false,
+        is_from_notice: false,
+        has_own_reason: true,
+        reason: "silent for the suspect timeout",
+    };
+}
+
 /// A probe that is under way.
 #[derive(Clone, Debug)]
 pub(super) struct Probe {
@@ -85,7 +98,9 @@ impl Probe {
     pub fn finding(&self, failed_outright: bool) -> Finding {
         let is_link_lost = self.reasons.contains(&Reason::LinkLost);
         let has_notice = self.reasons.iter().any(|reason| matches!(reason, Reason::Notice { .. }));
+        let is_silent = self.reasons.contains(&Reason::Silent);
         let reason = match (is_link_lost, has_notice, failed_outright) {
+            (false, _, false) if is_silent => Finding::SILENCE.reason,
             (true, _, true) => "link lost and connection refused",
             (true, _, false) => "link lost and no answer to a handshake",
             (false, true, true) => "noticed by another peer and connection refused",
@@ -204,6 +219,13 @@ impl Probes {
         self.open(cx, MemberId { peer, incarnation }, SortedSet::from([reason]), false);
     }
 
+    /// Probes a neighbour whose link has been silent `since` this time. That silence counts towards
+    /// the suspect timeout, as that of earlier probes would.
+    pub fn start_for_silence(&mut self, cx: &mut Context, member: MemberId, since: Time) {
+        self.unanswered.insert(member.peer, since);
+        self.start(cx, member, Reason::Silent);
+    }
+
     /// Adds a reason to a probe that is under way. Returns false if there is none.
     fn join(&mut self, peer: &Addr, reason: Reason) -> bool {
         let Some(probe) = self.under_way.values_mut().find(|probe| probe.peer == *peer) else {
@@ -231,7 +253,7 @@ impl Probes {
         let probe = Probe { peer, incarnation, reasons, started: cx.now(), is_second_attempt };
 
         // A probe that confirms a failure does not wait to find out whether the member is far away.
-        let conn = if probe.is_failure_expected() {
+        let conn = if probe.is_failure_expected() || probe.reasons.contains(&Reason::Silent) {
             cx.dial_within(peer, Purpose::Probe, Dial::Probe(peer), cx.probe_time(&peer))
         } else {
             cx.dial(peer, Purpose::Probe, Dial::Probe(peer))

@@ -1,6 +1,8 @@
 //! Finds the members that do not answer: it watches the silence of neighbours, chooses which
 //! members to probe, and acts on the result of each probe.
 
+use std::time::Duration;
+
 use rand::RngExt;
 
 use super::probes::{Finding, Outcome, Probe, Reason};
@@ -10,6 +12,7 @@ use crate::proto::machine::{Conn, OpenResult};
 use crate::proto::message::Welcome;
 use crate::proto::peer::context::{Context, sample};
 use crate::proto::peer::event::PeerEvent;
+use crate::proto::peer::pings::QUIET_INTERVALS;
 
 /// In a large network with seeds a peer probes a random member once in this many rounds of pings.
 /// The seeds probe as well, and a probe costs as much as ten pings.
@@ -21,16 +24,15 @@ const FORGOTTEN_A_ROUND: usize = 32;
 impl FailureDetector {
     // Silence.
 
-    /// Sets a timer for each neighbour whose suspect timeout may end before the next round of
+    /// Sets a timer for each neighbour whose silence may need a check before the next round of
     /// pings. Usually there is none. Timers for all neighbours would be the most frequent reason
     /// for an idle peer to wake up.
     pub fn watch_silent_neighbours(&mut self, cx: &Context) {
-        let detection = &cx.config.detection;
-        let next_round = cx.now() + detection.ping_interval;
+        let next_round = cx.now() + cx.config.detection.ping_interval;
         for (peer, neighbour) in cx.neighbours.iter() {
-            let deadline = neighbour.last_received + detection.suspect_timeout;
-            if deadline <= next_round {
-                self.timers.set(Timer::Silence(*peer), deadline);
+            let due = neighbour.last_received + silence_before_check(cx, peer);
+            if due <= next_round {
+                self.timers.set(Timer::Silence(*peer), due);
             }
         }
     }
@@ -39,33 +41,40 @@ impl FailureDetector {
         self.timers.cancel(&Timer::Silence(peer));
     }
 
-    /// Suspects a neighbour if it has been silent for the whole suspect timeout.
+    /// Probes a neighbour that has been silent for nearly the suspect timeout.
+    ///
+    /// Silence alone shows only that the link carries nothing, as after a firewall has forgotten
+    /// it. If the probe fails too, the neighbour becomes a suspect at the end of the timeout. If it
+    /// is answered, the overlay replaces the link then.
     pub(super) fn check_silence(&mut self, cx: &mut Context, peer: Addr) {
         // A message may have arrived since the timer was set.
         let Some(neighbour) = cx.neighbours.get(&peer) else { return };
-        let silence = cx.now().since(neighbour.last_received);
-        if silence < cx.config.detection.suspect_timeout || cx.own.is_leaving() {
+        let since = neighbour.last_received;
+        if cx.now() < since + silence_before_check(cx, &peer) || cx.own.is_leaving() {
+            return;
+        }
+        let member = MemberId { peer, incarnation: neighbour.incarnation };
+
+        // Hub and full overlays have no vote that removes the neighbour, and save the probe. Close
+        // the link, so that messages take another path.
+        if !cx.is_scale_free() {
+            self.suspect(cx, member, Finding::SILENCE);
+            cx.report(PeerEvent::Unreachable(peer));
             return;
         }
 
-        let member = MemberId { peer, incarnation: neighbour.incarnation };
-        let finding = Finding {
-            failed_outright: false,
-            is_link_lost: false,
-            is_from_notice: false,
-            has_own_reason: true,
-            reason: "silent for the suspect timeout",
-        };
-        // A new suspicion needs a witness, so other peers are asked to probe the neighbour.
-        if self.suspect(cx, member, finding) {
-            self.send_notices(cx, peer);
+        // A suspicion has probes of its own. The silence only strengthens it.
+        if self.is_suspected(&peer) {
+            self.suspect(cx, member, Finding::SILENCE);
+            return;
         }
 
-        // Hub and full overlays have no vote that removes the neighbour. Close the link, so
-        // that messages take another path.
-        if !cx.is_scale_free() {
-            cx.report(PeerEvent::Unreachable(peer));
+        // An early answer does not end the silence, so the link is checked again at the timeout.
+        let deadline = since + cx.config.detection.suspect_timeout;
+        if cx.now() < deadline {
+            self.timers.set(Timer::Silence(peer), deadline);
         }
+        self.probes.start_for_silence(cx, member, since);
     }
 
     // Probes.
@@ -199,4 +208,17 @@ impl FailureDetector {
             cx.report(PeerEvent::NotFound(peer));
         }
     }
+}
+
+/// The silence of a neighbour after which it is checked. Its probe begins so early that it ends
+/// with the suspect timeout, and so does not delay the removal of a member that hangs.
+fn silence_before_check(cx: &Context, peer: &Addr) -> Duration {
+    let detection = &cx.config.detection;
+    let timeout = detection.suspect_timeout;
+    if !cx.is_scale_free() {
+        return timeout;
+    }
+
+    let unusual = detection.ping_interval.mul_f64(QUIET_INTERVALS).min(timeout);
+    timeout.saturating_sub(cx.probe_time(peer)).max(unusual)
 }

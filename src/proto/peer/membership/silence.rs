@@ -12,10 +12,10 @@ use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
 use crate::proto::peer::context::Context;
 use crate::proto::peer::event::PeerEvent;
+use crate::proto::peer::pings::QUIET_INTERVALS;
 
-/// Silence of all neighbours, in ping intervals, after which the seeds are pinged instead.
-const QUIET_INTERVALS: f64 = 1.5;
-/// Interval of those pings while no seed answers. Each one lets a silent connection be replaced.
+/// Interval of the pings to the seeds while neither they nor the neighbours answer. Each one lets a
+/// silent connection be replaced.
 const PING_AGAIN: Duration = Duration::from_millis(600);
 /// Number of probe timeouts that the seeds get to vote dead members out, before this peer concludes
 /// that those members run and that it is the one that is cut off.

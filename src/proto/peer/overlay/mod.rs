@@ -338,10 +338,8 @@ impl Overlay {
         }
     }
 
-    /// Handles the refutation of a suspicion: the neighbour is alive in this incarnation. If its
-    /// link was silent for the whole suspect timeout, the link is broken, and is closed.
+    /// Handles the refutation of a suspicion: the neighbour is alive in this incarnation.
     pub fn refuted(&mut self, cx: &mut Context, MemberId { peer, incarnation }: MemberId) {
-        let now = cx.now();
         let Some(neighbour) = cx.neighbours.edit().get_mut(&peer) else { return };
 
         // Ignore an implausibly large jump. Compare with the neighbour's previous incarnation, not
@@ -350,7 +348,14 @@ impl Overlay {
             neighbour.incarnation = neighbour.incarnation.max(incarnation);
         }
 
-        if now.since(neighbour.last_received) >= cx.config.detection.suspect_timeout {
+        self.unlink_if_broken(cx, peer);
+    }
+
+    /// Closes the link to a member that is known to run, if that link was silent for the whole
+    /// suspect timeout.
+    pub fn unlink_if_broken(&mut self, cx: &mut Context, peer: Addr) {
+        let Some(neighbour) = cx.neighbours.get(&peer) else { return };
+        if cx.now().since(neighbour.last_received) >= cx.config.detection.suspect_timeout {
             self.unlink(cx, peer);
         }
     }
