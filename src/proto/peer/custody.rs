@@ -4,6 +4,7 @@
 use super::PeerMachine;
 use super::context::Context;
 use super::hand_over::{HandOver, Holdings, warn_of_loss};
+use super::leave_hand_over::{self, LeaveHandOver};
 use super::order::DeliveryOrder;
 use crate::proto::base::address::Addr;
 use crate::proto::base::replica_name;
@@ -155,6 +156,11 @@ impl PeerMachine {
                 self.replica.send_context(&mut self.cx.turn(), conn, false);
                 self.cx.turn().send(conn, Custody::Answer { serial, lacking });
             }
+            Custody::Answer { serial: leave_hand_over::SERIAL, .. } => {
+                if let Some(leave) = &mut self.leave_hand_over {
+                    leave.confirmed(self.cx.now(), link.addr);
+                }
+            }
             // This peer hands over. An answer after the end of the hand-over is ignored.
             Custody::Answer { serial, lacking } => {
                 let result = self.with_hand_over(|hand_over, cx, own| {
@@ -247,6 +253,9 @@ impl PeerMachine {
         if let Some(hand_over) = &mut self.hand_over {
             hand_over.member_stops(peer);
         }
+        if let Some(leave) = &mut self.leave_hand_over {
+            leave.mark_group_stop();
+        }
     }
 
     /// Counts any message of a neighbour as progress of a hand-over, if that neighbour stays and
@@ -332,7 +341,11 @@ impl PeerMachine {
         cx.turn().reply(ToHost::Left(report));
 
         self.lifecycle.begin_leave(cx);
-        self.authority.leave(cx, is_cut_off);
+        if cx.peers_decide() {
+            self.leave_hand_over = Some(LeaveHandOver::begin(cx, is_cut_off));
+        } else {
+            self.authority.leave(cx, is_cut_off);
+        }
     }
 
     /// Closes all connections, and ends the machine.

@@ -88,6 +88,8 @@ pub(super) enum PeerEvent {
     AddressLost { witnesses: Vec<Addr> },
     /// The hand-over has ended. `is_cut_off` is set if it has waited in vain for any answer.
     HandOverEnded { is_cut_off: bool },
+    /// Without seeds: members that stay have the leave, or none was found.
+    LeavePassedOn,
     /// The seeds have granted the leave, or cannot.
     LeaveEnded,
 

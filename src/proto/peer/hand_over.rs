@@ -30,11 +30,11 @@ use crate::proto::message::Breach;
 use crate::proto::message::custody::{Custody, MessageNumbers};
 
 /// Interval of the questions to a neighbour that has answered the last one.
-const ASK_INTERVAL: Duration = Duration::from_millis(25);
+pub(super) const ASK_INTERVAL: Duration = Duration::from_millis(25);
 /// Time after which an unanswered question is repeated.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 /// Time without progress after which further members are dialled.
-const SEARCH_AFTER: Duration = Duration::from_millis(300);
+pub(super) const SEARCH_AFTER: Duration = Duration::from_millis(300);
 /// Maximum number of links that are being opened at a time.
 const DIALLED_AT_ONCE: usize = 4;
 /// Maximum number of members that are dialled. If two thirds of a fleet stop, all of these members
@@ -186,11 +186,8 @@ impl HandOver {
         self.counted = now;
         self.next_step.set(now + ASK_INTERVAL);
 
-        // Distant neighbours get extra time. It counts twice, because a newly dialled member needs
-        // a handshake, and then a question.
         let staying = own.states.staying(cx);
-        let allowances = staying.iter().map(|link| cx.limits.allowance(&link.addr));
-        let allowance = 2 * allowances.max().unwrap_or_else(|| cx.limits.least_allowance());
+        let allowance = own.states.stop_allowance(cx);
 
         let idle_limit = if self.has_progress { STALL } else { SILENCE };
         let is_complete = self.remaining(own).is_complete();

@@ -13,6 +13,7 @@
 //! | `own_messages` | the messages that a peer generates itself |
 //! | `data_state` | whether the replica has the data of the others: when it serves, and when it is ready |
 //! | `peer_states`, `copies`, `hand_over` | which neighbours stay, and which writes they have; what a stop passes on |
+//! | `leave_hand_over` | without seeds: which members that stay have this peer's leave |
 //! | `inspect`, `poll_relay` | requests for the data of other peers, over new connections or over the links |
 //! | `tag_table` | the tags of all members |
 //! | `tag_fetch`, `waiting_tags` | when a starting peer has the tags; which the program sees |
@@ -49,6 +50,7 @@ mod holder_store;
 mod inputs;
 mod inspect;
 mod lag;
+mod leave_hand_over;
 mod member_needs;
 mod member_watch;
 mod membership;
@@ -85,6 +87,7 @@ use self::hand_over::HandOver;
 use self::holder_store::HolderRequest;
 use self::inspect::Inspector;
 use self::lag::Lag;
+use self::leave_hand_over::LeaveHandOver;
 use self::member_needs::MemberNeeds;
 use self::member_watch::MemberWatch;
 use self::membership::authority::Authority;
@@ -214,6 +217,8 @@ pub struct PeerMachine {
     lag: Lag,
     /// Set from the command to stop until the leave.
     hand_over: Option<HandOver>,
+    /// Without seeds: set from the end of the hand-over until members that stay have the leave.
+    leave_hand_over: Option<LeaveHandOver>,
     inspector: Inspector,
     ways_back: poll_relay::WaysBack,
     claims: PeerClaims,
@@ -332,6 +337,7 @@ impl PeerMachine {
             copies: Copies::default(),
             lag: Lag::default(),
             hand_over: None,
+            leave_hand_over: None,
             inspector: Inspector::default(),
             ways_back: poll_relay::WaysBack::new(),
             claims: PeerClaims::default(),
@@ -565,6 +571,7 @@ enum Part {
     Needs,
     Copies,
     HandOver,
+    LeaveHandOver,
     Tags,
     Flow,
     Lag,
@@ -735,6 +742,7 @@ impl PeerMachine {
             (self.needs.wake_at(), Part::Needs),
             (self.copies.wake_at(), Part::Copies),
             (self.hand_over.as_ref().and_then(HandOver::wake_at), Part::HandOver),
+            (self.leave_hand_over.as_ref().and_then(LeaveHandOver::wake_at), Part::LeaveHandOver),
             (self.tags.wake_at(), Part::Tags),
             (self.next_offer.next(), Part::Flow),
             (self.lag.wake_at(), Part::Lag),
@@ -780,6 +788,11 @@ impl PeerMachine {
             }
             Part::Copies => self.copies.wake(cx, self.replica.store()),
             Part::HandOver => _ = self.with_hand_over(HandOver::wake),
+            Part::LeaveHandOver => {
+                if let Some(leave) = &mut self.leave_hand_over {
+                    leave.wake(cx, &self.states);
+                }
+            }
             // Each turn ends with the offers that are due, so this timer only has to cause a turn.
             Part::Flow => self.next_offer.cancel(),
             Part::Tags => self.tags.wake(&mut self.cx),

@@ -1,6 +1,8 @@
 //! The state that neighbours report to each other: whether a peer stops, and whether its replica
 //! has the data of the network.
 
+use std::time::Duration;
+
 use super::context::Context;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::machine::{Conn, Remote};
@@ -39,6 +41,13 @@ impl PeerStates {
         let links =
             cx.neighbours.iter().map(|(addr, link)| Remote { conn: link.conn, addr: *addr });
         links.filter(|link| !self.is_stopping(link.conn)).collect()
+    }
+
+    /// The extra time that a stop gives to distant members that stay. Their allowance counts twice,
+    /// because a newly dialled member needs a handshake, and then a question.
+    pub fn stop_allowance(&self, cx: &Context) -> Duration {
+        let allowances = self.staying(cx).into_iter().map(|link| cx.limits.allowance(&link.addr));
+        2 * allowances.max().unwrap_or_else(|| cx.limits.least_allowance())
     }
 
     /// Notes the own state. Returns whether the neighbours have to be sent it.

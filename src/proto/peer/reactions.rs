@@ -143,6 +143,10 @@ impl PeerMachine {
                 self.overlay.unlink_all(cx);
             }
             PeerEvent::HandOverEnded { is_cut_off } => self.leave(is_cut_off),
+            PeerEvent::LeavePassedOn => {
+                self.leave_hand_over = None;
+                self.authority.leave(cx, false);
+            }
             PeerEvent::LeaveEnded => self.lifecycle.is_leave_over = true,
 
             // Members.

@@ -139,13 +139,9 @@ impl Authority {
         }
     }
 
-    /// Makes the leave known, after the hand-over.
+    /// Takes leave of the neighbours after the hand-over, and requests the leave from the seeds.
     pub fn leave(&mut self, cx: &mut Context, is_cut_off: bool) {
-        // Without seeds, no vote spreads the leave. The neighbours get its record from this peer.
         let links = cx.links();
-        if let Self::Peers(_) = self {
-            Seedless::announce_leave(cx, links.clone());
-        }
         cx.turn().send_many(links, Parting::Leaving);
 
         match self {

@@ -637,8 +637,11 @@ impl Overlay {
         // The dial may be the one that has followed a search for a near member.
         let is_near_link = self.near.dial_ended(peer);
 
+        // Without seeds, a peer that leaves needs links to pass its leave on.
+        let takes_links = !cx.own.is_leaving() || cx.peers_decide();
+
         match result {
-            Ok(welcome) if cx.own.is_leaving() || welcome.leaving => {
+            Ok(welcome) if !takes_links || welcome.leaving => {
                 if welcome.leaving {
                     cx.report(PeerEvent::Departing(peer));
                 }
