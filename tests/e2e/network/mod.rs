@@ -26,6 +26,7 @@ mod registrations;
 mod replay;
 mod routes;
 mod seed_kills;
+mod seedless;
 mod slow;
 mod stops;
 mod strangers;
