@@ -63,8 +63,12 @@ impl FailureDetector {
             return;
         }
 
-        // A suspicion has probes of its own. The silence only strengthens it.
-        if self.is_suspected(&peer) {
+        // A suspicion has probes of its own, and the silence only strengthens it. If they have
+        // shown that the process is gone, its link would only keep a successor from linking.
+        if let Some(suspicion) = self.suspicions.get(&peer) {
+            if suspicion.has_ended {
+                cx.report(PeerEvent::Unreachable(peer));
+            }
             self.suspect(cx, member, Finding::SILENCE);
             return;
         }
