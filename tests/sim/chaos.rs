@@ -24,6 +24,7 @@ use super::bounds;
 use super::check::{Checks, Violation};
 use super::clients::Clients;
 use super::faults::FaultInjector;
+use super::harmless;
 use super::node::{Kind, NodeId, seed_addr};
 use super::operator::Operator;
 use super::settle::unsettled;
@@ -131,6 +132,7 @@ fn run(number: u64, rule: Rule, flaw: Flaw, in_words: bool) -> Outcome {
     let mut injector = FaultInjector::new(number, seeds);
     if rule == Rule::Peers {
         injector.anchor = starts.first().map(|(_, id)| *id);
+        injector.add_seedless_faults();
     }
 
     // The peers start while the faults go on.
@@ -147,6 +149,9 @@ fn run(number: u64, rule: Rule, flaw: Flaw, in_words: bool) -> Outcome {
     }
     injector.end(&mut world);
     let healed_after = wait_for_healing(&mut world, &mut injector);
+    if rule == Rule::Peers && healed_after.is_some() {
+        harmless::draw_events(&mut world);
+    }
 
     bounds::add_reached(&mut world.tally);
     finish(world, number, healed_after)
@@ -440,6 +445,14 @@ const OF_SEEDS: [&str; 12] = [
     "disks lost",
 ];
 
+/// Kinds of events that must also occur, but only in networks without seeds.
+const WITHOUT_SEEDS: [&str; 4] = [
+    "forgotten connections",
+    "groups stopped",
+    "dials of vanished machines",
+    "dials of foreign programs",
+];
+
 #[test]
 fn networks_with_seeds_keep_invariants_and_heal_after_faults() {
     check_runs(Rule::Seeds, 30, 250);
@@ -540,7 +553,10 @@ fn expected_events(rule: Rule) -> Vec<&'static str> {
     let mut expected = COVERED.to_vec();
     match rule {
         Rule::Seeds => {}
-        Rule::Peers => expected.retain(|what| !OF_SEEDS.contains(what)),
+        Rule::Peers => {
+            expected.retain(|what| !OF_SEEDS.contains(what));
+            expected.extend(WITHOUT_SEEDS);
+        }
         Rule::Changing => expected.extend(OF_CHANGES),
     }
     expected

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::machine::OpenError;
 
 use super::distance::Regions;
@@ -55,6 +56,16 @@ pub struct Unaccepting {
     pub error: OpenError,
 }
 
+/// What callers find at the address of a node whose process has ended. Without an entry its
+/// machine lingers, and refuses them.
+#[derive(Clone, Debug)]
+pub enum Vacancy {
+    /// The machine has vanished, so no packet is answered.
+    Vanished,
+    /// A foreign program has the port, and each dial fails at once with this error.
+    Foreign(OpenError),
+}
+
 /// A loss of single packets, which TCP repeats. It applies if connections are orderly.
 #[derive(Clone, Copy, Debug)]
 pub struct PacketLoss {
@@ -100,6 +111,8 @@ pub struct Conditions {
     /// The nodes whose new connections get no answer, as bits. Their open ones work.
     pub undialling: u64,
     pub packet_losses: Vec<PacketLoss>,
+    /// The entry of a node applies whenever that node is down.
+    pub vacancies: SortedMap<NodeId, Vacancy>,
 }
 
 impl Default for Conditions {
@@ -121,6 +134,7 @@ impl Default for Conditions {
             unaccepting: None,
             undialling: 0,
             packet_losses: Vec::new(),
+            vacancies: SortedMap::new(),
         }
     }
 }

@@ -20,6 +20,7 @@ use rumormill::proto::machine::commands::PeerCommand;
 use rumormill::proto::membership::change::BootstrapStage;
 
 use super::conditions::{Conditions, Delay};
+use super::harmless::draw_vacancy;
 use super::node::{Kind, NodeId, State};
 use super::stores::ReplicaDisk;
 use super::world::World;
@@ -51,6 +52,9 @@ enum Fault {
     PowerCut,
     Burst,
     QuickRestart,
+    ForgottenConnections,
+    GroupStop,
+    NewVacancy,
 }
 
 /// Their order decides which faults a number draws.
@@ -71,6 +75,10 @@ const FAULTS: [Fault; 14] = [
     Fault::QuickRestart,
 ];
 
+/// The further faults of a network without seeds.
+const SEEDLESS_FAULTS: [Fault; 3] =
+    [Fault::ForgottenConnections, Fault::GroupStop, Fault::NewVacancy];
+
 /// How a fault ends.
 #[derive(Clone, Copy, Debug)]
 enum Undo {
@@ -82,8 +90,8 @@ enum Undo {
 /// The generator of faults.
 pub struct FaultInjector {
     rng: SmallRng,
-    /// The weight of each kind of fault, in the order of [`FAULTS`].
-    weights: Vec<u32>,
+    /// The kinds of faults, each with its weight.
+    weights: Vec<(Fault, u32)>,
     /// The ends of the present faults, each with its time.
     undo: Vec<(Time, Undo)>,
     pub seeds: Vec<NodeId>,
@@ -105,12 +113,15 @@ const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 /// Clients of the store. Each one sends the metadata of its earlier answers.
 const CLIENTS: usize = 4;
 
+/// Draws the mixture of a run, in which some of these kinds of faults are missing.
+fn draw_weights(rng: &mut SmallRng, faults: &[Fault]) -> Vec<(Fault, u32)> {
+    faults.iter().map(|fault| (*fault, *[0, 1, 1, 2, 5].choose(rng).unwrap_or(&1))).collect()
+}
+
 impl FaultInjector {
     pub fn new(number: u64, seeds: Vec<NodeId>) -> Self {
         let mut rng = SmallRng::seed_from_u64(number ^ 0x7472_6f75_626c_6521);
-        // Each run has its own mixture, in which some kinds of faults are missing.
-        let weights =
-            FAULTS.iter().map(|_| *[0, 1, 1, 2, 5].choose(&mut rng).unwrap_or(&1)).collect();
+        let weights = draw_weights(&mut rng, &FAULTS);
         Self {
             rng,
             weights,
@@ -122,6 +133,11 @@ impl FaultInjector {
             clients: [0; CLIENTS],
             anchor: None,
         }
+    }
+
+    /// Lets this run also draw the faults that a network without seeds must survive.
+    pub fn add_seedless_faults(&mut self) {
+        self.weights.extend(draw_weights(&mut self.rng, &SEEDLESS_FAULTS));
     }
 
     /// Runs the world until `until`, and meanwhile injects faults and ends those that are due.
@@ -238,9 +254,9 @@ impl FaultInjector {
 
     /// Draws a kind of fault by the weights of this run.
     fn draw_fault(&mut self) -> Fault {
-        let total: u32 = self.weights.iter().sum();
+        let total: u32 = self.weights.iter().map(|(_, weight)| weight).sum();
         let mut drawn = self.rng.random_range(0..total.max(1));
-        for (fault, &weight) in FAULTS.into_iter().zip(&self.weights) {
+        for &(fault, weight) in &self.weights {
             if drawn < weight {
                 return fault;
             }
@@ -287,6 +303,16 @@ impl FaultInjector {
                 }
             }
             Fault::QuickRestart => self.restart_a_peer(world),
+            Fault::ForgottenConnections => world.forget_connections(),
+            Fault::GroupStop => {
+                for _ in 0..self.rng.random_range(2..=7) {
+                    self.stop_a_peer(world);
+                }
+            }
+            Fault::NewVacancy => {
+                let id = self.rng.random_range(0..world.nodes.len());
+                draw_vacancy(world, id);
+            }
         }
     }
 

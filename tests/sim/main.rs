@@ -32,6 +32,7 @@
 //! # The tests
 //!
 //! - [`chaos`] injects faults and lets the network heal. [`open`] does so without seeds.
+//! - [`harmless`] has the events that must cause no death in a network without seeds.
 //! - [`slow_links`] tests the promises over limited links. [`slow_chaos`] does so in random
 //!   networks with faults. [`regions`] has the promises over distance.
 //! - [`mass_start`] starts a fleet on shared cores, and [`loads`] draws floods of messages.
@@ -103,6 +104,8 @@ mod forced;
 mod forged;
 #[cfg(test)]
 mod gaps;
+#[cfg(test)]
+mod harmless;
 #[cfg(test)]
 mod heal;
 #[cfg(test)]

@@ -68,6 +68,8 @@ pub enum Action {
     Answered { link: usize, answer: Response },
     /// A reset reaches the caller, because no process listens there.
     Unreachable { link: usize },
+    /// A foreign program at the called address has made the dial fail.
+    Rebuffed { link: usize, error: OpenError },
     /// The caller learns that the name has no address.
     Unresolved { link: usize },
     /// The caller's timeout has passed.
@@ -289,6 +291,7 @@ impl World {
             Action::Knock { link, hello } => self.knock(link, hello),
             Action::Answered { link, answer } => self.answered(link, answer),
             Action::Unreachable { link } => self.fail_if_calling(link, OpenError::Unreachable),
+            Action::Rebuffed { link, error } => self.fail_if_calling(link, error),
             Action::Unresolved { link } => self.fail_if_calling(link, OpenError::Unresolved),
             Action::GiveUp { link, is_for_near } => self.give_up(link, is_for_near),
             Action::CheckDial { link } => self.check_dial(link),

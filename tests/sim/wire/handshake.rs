@@ -11,7 +11,7 @@ use rumormill::proto::machine::interface::{Input, OpenFailure};
 use rumormill::proto::machine::{Conn, OpenError};
 use rumormill::proto::message::{Answer, Greeting, Purpose, Refusal, Refused, Response};
 
-use super::super::conditions::has_node;
+use super::super::conditions::{Vacancy, has_node};
 use super::super::dns::Resolved;
 use super::super::node::{Kind, NodeId, State};
 use super::super::world::{Action, World};
@@ -83,6 +83,7 @@ impl World {
             acknowledged: self.now,
             answer_lost: None,
             disorderly: false,
+            is_forgotten: false,
         });
         link
     }
@@ -148,6 +149,17 @@ impl World {
             return self.repeat(Side::called(link), Action::Knock { link, hello });
         }
         self.inbound(Side::called(link)).losses = 0;
+
+        let vacant = called.filter(|called| self.nodes[*called].state == State::Down);
+        match vacant.and_then(|node| self.conditions.vacancies.get(&node)).cloned() {
+            Some(Vacancy::Vanished) => return self.tally.one("dials of vanished machines"),
+            Some(Vacancy::Foreign(error)) => {
+                self.tally.one("dials of foreign programs");
+                let at = self.now + self.draw_link_latency(link);
+                return self.schedule(at, Action::Rebuffed { link, error });
+            }
+            None => {}
+        }
 
         // If no process accepts the connection, the caller gets a reset, unless the test wants it
         // to time out.

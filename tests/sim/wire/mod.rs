@@ -40,6 +40,11 @@ const KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// Time after which the kernel gives up a connection without answers.
 const GIVES_UP: Delay = Delay::between(Duration::from_secs(4), Duration::from_secs(12));
 
+/// The same time for a connection that a firewall has forgotten. It is longer than any suspect
+/// timeout, because TCP repeats the bytes of a ping for minutes.
+#[cfg(test)]
+const FORGOTTEN_FOR: Duration = Duration::from_secs(120);
+
 /// The interval at which a close is repeated while a partition blocks it.
 const RETRY: Duration = Duration::from_millis(500);
 
@@ -144,6 +149,8 @@ pub struct Link {
     answer_lost: Option<Time>,
     /// True if the link has duplicated or reordered a message, as no TCP connection does.
     disorderly: bool,
+    /// True if a firewall has forgotten the connection, and drops all its packets.
+    is_forgotten: bool,
 }
 
 /// The messages.
@@ -477,6 +484,18 @@ impl World {
         }
     }
 
+    /// Lets a firewall forget all open connections. New ones work.
+    #[cfg(test)]
+    pub fn forget_connections(&mut self) {
+        self.tally.one("forgotten connections");
+        for link in 0..self.links.len() {
+            if self.links[link].ends.iter().all(|end| end.phase == Phase::Open) {
+                self.links[link].is_forgotten = true;
+                self.schedule(self.now + FORGOTTEN_FOR, Action::Break { link });
+            }
+        }
+    }
+
     /// Ends the oldest partition.
     pub fn heal(&mut self) {
         if !self.conditions.cuts.is_empty() {
@@ -568,16 +587,16 @@ impl World {
             .any(|side| self.has_held_messages(*side) || self.has_held_messages(side.opposite()))
     }
 
-    /// True if a partition separates the two ends of a link, in either direction.
+    /// True if a partition or a firewall separates the two ends of a link, in either direction.
     fn is_cut(&self, link: usize) -> bool {
         let [caller, called] = &self.links[link].ends;
-        self.conditions.is_cut(caller.node, called.node)
+        self.conditions.is_cut(caller.node, called.node) || self.links[link].is_forgotten
     }
 
-    /// True if a partition lets no message reach this end of a link.
+    /// True if a partition or a firewall lets no message reach this end of a link.
     fn is_blocked(&self, to: Side) -> bool {
         let (sender, receiver) = self.nodes_of(to.opposite());
-        self.conditions.is_blocked(sender, receiver)
+        self.conditions.is_blocked(sender, receiver) || self.links[to.link].is_forgotten
     }
 }
 
@@ -605,7 +624,9 @@ impl World {
     fn drops_bytes_for(&mut self, to: Side) -> bool {
         let (sender, receiver) = self.nodes_of(to.opposite());
         // TCP sends little more while its acknowledgements are lost.
-        self.drops(sender, receiver, Packet::Bytes) || self.loses(receiver, sender, Packet::Empty)
+        self.links[to.link].is_forgotten
+            || self.drops(sender, receiver, Packet::Bytes)
+            || self.loses(receiver, sender, Packet::Empty)
     }
 
     /// Draws whether an empty packet and its answer arrive.

@@ -1,0 +1,201 @@
+//! Events that must cause no death in a network without seeds: a firewall forgets its connections,
+//! or a group of peers stops. Each random run without seeds draws them after it has healed.
+//!
+//! The checker of a calm network reports the death of any running member. This file adds that each
+//! clean stop is a leave at every survivor.
+
+use std::time::Duration;
+
+use rand::RngExt;
+use rand::seq::SliceRandom;
+use rumormill::net::codec::VERSION_12;
+use rumormill::proto::machine::OpenError;
+use rumormill::proto::machine::commands::PeerCommand;
+use rumormill::proto::machine::config::{Membership, PeerConfig};
+use rumormill::proto::machine::network::Network;
+use rumormill::proto::membership::registry::Status;
+
+use super::chaos::{for_all, numbers, peer_addr};
+use super::check::Checks;
+use super::conditions::Vacancy;
+use super::node::{Kind, NodeId};
+use super::settle::unsettled;
+use super::world::World;
+
+const fn ms(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+/// The longest that a network may take to settle after an event.
+const SETTLES_WITHIN: Duration = Duration::from_secs(30);
+
+/// Draws what will be at the address of a node while it is down.
+pub fn draw_vacancy(world: &mut World, id: NodeId) {
+    let vacancy = match world.rng.random_range(0..4) {
+        0 => Vacancy::Vanished,
+        1 => Vacancy::Foreign(OpenError::Garbage),
+        // This program closes each connection without an answer.
+        2 => Vacancy::Foreign(OpenError::TimedOut),
+        _ => {
+            world.conditions.vacancies.remove(&id);
+            return;
+        }
+    };
+    world.conditions.vacancies.insert(id, vacancy);
+}
+
+/// Draws harmless events for a network that has settled, and lets it settle after each.
+pub fn draw_events(world: &mut World) {
+    if world.rng.random_bool(0.5) {
+        world.forget_connections();
+        settle(world);
+    }
+
+    // Before version 12 a peer does not report its stop, so the others rely on it.
+    let do_all_report = world.old_nodes == 0 || world.old_version >= VERSION_12;
+    let mut peers = world.peers_up();
+    if do_all_report && peers.len() > 1 {
+        peers.shuffle(&mut world.rng);
+        peers.truncate(world.rng.random_range(1..peers.len()));
+        peers.iter().for_each(|id| draw_vacancy(world, *id));
+
+        let longest_pause = ms([0, 1, 10, 100][world.rng.random_range(0..4)]);
+        stop_together(world, &peers, longest_pause);
+    }
+}
+
+/// Runs until a silent link or member would have had its consequences, and then until the network
+/// has settled or the time is up.
+fn settle(world: &mut World) {
+    let Some(Kind::Peer(config)) = world.nodes.first().map(|node| &node.kind) else { return };
+    let detection = &config.detection;
+    world.run_for(detection.suspect_timeout + 2 * detection.ping_interval);
+
+    let limit = world.now + SETTLES_WITHIN;
+    while world.now < limit && !unsettled(world).is_empty() {
+        world.run_for(ms(500));
+    }
+}
+
+/// Stops these peers, with at most this pause between two of them. Each must then have left at all
+/// other peers.
+fn stop_together(world: &mut World, group: &[NodeId], longest_pause: Duration) {
+    world.tally.one("groups stopped");
+    for id in group {
+        world.command(*id, PeerCommand::Leave);
+        let pause = world.rng.random_range(Duration::ZERO..=longest_pause);
+        world.run_for(pause);
+    }
+    settle(world);
+
+    for survivor in world.peers_up() {
+        let node = &world.nodes[survivor];
+        for addr in group.iter().map(|id| world.nodes[*id].addr) {
+            let status = node.peer().unwrap().members().get(&addr).map(|record| record.status);
+            if status != Some(Status::Left) {
+                let what = format!("lists {addr} as {status:?}, which has stopped cleanly");
+                world.checks.as_mut().unwrap().violate(4, node.addr, what);
+            }
+        }
+    }
+}
+
+/// A calm network with the default settings, whose peers have started one after another.
+fn calm_network(number: u64, peers: u8) -> (World, Vec<NodeId>) {
+    let mut world = World::new(number);
+    world.old_nodes = 0;
+    world.conditions.is_orderly = true;
+    let mut checks = Checks::new(1);
+    checks.open = true;
+    checks.calm_since = Some(world.now);
+    world.checks = Some(Box::new(checks));
+
+    let mut ids = Vec::new();
+    for place in 0..peers {
+        let config = PeerConfig::new(peer_addr(place), Network::without_seeds("simulated"))
+            .membership(Membership::Open(vec![peer_addr(0)]))
+            .gossip_count(0);
+        let id = world.add(peer_addr(place), Kind::Peer(config));
+        world.start(id);
+        world.run_for(ms(200));
+        ids.push(id);
+    }
+    world.run_for(ms(5_000));
+    (world, ids)
+}
+
+fn assert_unharmed(world: &World, number: u64) {
+    let mut violations = world.checks.as_ref().unwrap().violations.clone();
+    violations.extend(unsettled(world));
+    let violations: Vec<String> = violations.iter().map(ToString::to_string).collect();
+    assert_eq!(violations, Vec::<String>::new(), "number {number}");
+}
+
+#[test]
+fn a_firewall_that_forgets_its_connections_makes_no_suspect() {
+    for_all(numbers(5, 50), |number| {
+        let (mut world, _) = calm_network(number, 6);
+        world.forget_connections();
+        settle(&mut world);
+
+        assert_unharmed(&world, number);
+        assert_eq!(world.tally.get("suspicions"), 0, "number {number}");
+    });
+}
+
+#[test]
+fn a_hung_member_is_removed_at_the_end_of_the_suspect_timeout() {
+    for_all(numbers(5, 50), |number| {
+        let (mut world, ids) = calm_network(number, 6);
+        world.checks = None;
+
+        // A message of the member begins its silence on all links at once.
+        world.command(ids[0], PeerCommand::Publish { token: 1, payload: "last".into() });
+        world.run_for(ms(200));
+        world.hang(ids[0]);
+        world.run_for(ms(15_100));
+
+        let is_listed =
+            |id: &NodeId| world.nodes[*id].peer().unwrap().members().alive(&peer_addr(0)).is_some();
+        let neighbours = world.nodes[ids[0]].peer().unwrap().neighbours();
+        let mut linked = ids.iter().filter(|id| neighbours.contains(&world.nodes[**id].addr));
+        assert!(!linked.any(is_listed), "number {number}");
+    });
+}
+
+#[test]
+fn the_oldest_peers_stop_together_and_each_survivor_knows_their_leaves() {
+    for_all(numbers(12, 120), |number| {
+        let (mut world, ids) = calm_network(number, 20);
+        let survivors = [1, 3, 6][number as usize % 3];
+        let group = &ids[..ids.len() - survivors];
+
+        // In half of the runs the machines linger.
+        if number % 2 == 0 {
+            world.conditions.vacancies.extend(group.iter().map(|id| (*id, Vacancy::Vanished)));
+        }
+        stop_together(&mut world, group, ms(number / 6 % 2));
+        assert_unharmed(&world, number);
+    });
+}
+
+#[test]
+fn a_stop_waits_for_its_leave_only_as_long_as_a_member_may_take_it() {
+    let has_ended = |world: &World| world.peers_up().is_empty();
+    for_all(numbers(3, 30), |number| {
+        let (mut world, ids) = calm_network(number, 20);
+        world.command(ids[0], PeerCommand::Leave);
+        world.run_for(ms(10));
+        assert!(!world.nodes[ids[0]].is_up(), "number {number}: a single stop takes a round trip");
+
+        ids[1..].iter().for_each(|id| world.command(*id, PeerCommand::Leave));
+        world.run_for(ms(300));
+        assert!(has_ended(&world), "number {number}: all stop, and know that of each other");
+
+        let (mut world, ids) = calm_network(number, 3);
+        world.cut(1 << ids[0]);
+        world.command(ids[0], PeerCommand::Leave);
+        world.run_for(ms(1_050));
+        assert!(!world.nodes[ids[0]].is_up(), "number {number}: no member answers");
+    });
+}
