@@ -4,6 +4,7 @@
 mod alerts;
 mod attach;
 mod console;
+mod contacts;
 mod contrib;
 mod crowds;
 mod diagnostics;
