@@ -18,7 +18,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       # A later clippy may have new lints.
       - run: rustup default 1.95.0
       # Root installs the missing tools, and tests need it for namespaces and mounts.
@@ -32,6 +32,6 @@ jobs:
     runs-on: ${{ matrix.os }}
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: cargo run -p demo
       - run: cargo test
