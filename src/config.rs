@@ -32,6 +32,7 @@ pub use secret_files::{KeyFileError, Token, TokenError, read_keys};
 
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
+use crate::proto::base::text::lines;
 use crate::proto::machine::commands::ConfiguredSeeds;
 use crate::proto::machine::network::Network;
 use crate::proto::machine::network::listed::{SeedEntry, network_of, parse_seed};
@@ -151,7 +152,7 @@ pub fn parse_seeds(path: &Path, text: &str) -> Result<Vec<ListedSeed>, ConfigErr
     let mut first_lines = HashMap::new();
     let mut last_line = 1;
 
-    for (line, text) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
+    for (line, text) in (1..).zip(lines(text.trim_start_matches('\u{feff}'))) {
         last_line = line;
         let entry = text.split('#').next().unwrap_or_default().trim();
         if entry.is_empty() {
@@ -214,6 +215,14 @@ mod tests {
         let seeds = ["127.0.0.1:5000", "[::1]:5000", "10.0.0.1:1"];
         let parsed: Vec<_> = parse(text).unwrap().iter().map(|seed| seed.address).collect();
         assert_eq!(parsed, seeds.map(|seed| seed.parse::<Addr>().unwrap()));
+    }
+
+    #[test]
+    fn a_line_may_end_with_a_bare_carriage_return() {
+        for text in ["# seeds\r\ra:1 # first\rb:2\r", "# seeds\r\n\ra:1 # first\nb:2"] {
+            let lines: Vec<_> = parse(text).unwrap().iter().map(|seed| seed.line).collect();
+            assert_eq!(lines, [3, 4], "{text:?}");
+        }
     }
 
     #[test]

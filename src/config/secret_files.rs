@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use crate::net::secure::{BadKeys, NetworkKeys};
 use crate::os::{access_advice, exposes_given, mode_of};
+use crate::proto::base::text::lines;
 
 /// Maximum size of a key file in bytes: room for all keys, with a comment each.
 const LONGEST: u64 = 64 << 10;
@@ -138,7 +139,7 @@ fn token_of(text: &str) -> Result<Token, &'static str> {
     if text.is_empty() {
         return Err("it holds no HTTP token");
     }
-    if text.lines().count() > 1 {
+    if lines(text).count() > 1 {
         return Err("it has several lines");
     }
     if !text.bytes().all(|byte| byte.is_ascii_graphic()) {
@@ -226,6 +227,7 @@ mod tests {
             (" \n\t\n", "no HTTP token"),
             ("0123456789abcde", "too short"),
             ("0123456789abcdef\n0123456789abcdef", "several lines"),
+            ("0123456789abcdef\r0123456789abcdef", "several lines"),
             ("0123456789abcdef 0123456789abcdef", "blank"),
             ("0123456789abcdef\u{e9}", "not ASCII"),
             ("0123456789abcdef\x07x", "not ASCII"),

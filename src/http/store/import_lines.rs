@@ -28,6 +28,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_FIELD: usize = 4 * MAX_SIBLINGS;
 /// The fields of a line with a key.
 const FIELDS: [&str; 6] = ["key", "value", "siblings", "add", TTL, EXPIRES];
+const BARE_RETURN: &str = "; a carriage return ends no line, so end each one with a line feed";
 
 pub enum ImportLine {
     Key(KeyLine),
@@ -57,7 +58,11 @@ impl<'a> Fields<'a> {
     /// would take many times the line's bytes. JSON that is no object has no fields. Fails if the
     /// line is not JSON, or has a field that is unknown or repeated.
     fn of(line: &'a [u8]) -> Result<Self, String> {
-        let not_json = |error| format!("it {}", NotExactly::NotJson(error));
+        let not_json = |error| {
+            // A file whose lines end with a bare carriage return arrives as one line.
+            let advice = if line.trim_ascii().contains(&b'\r') { BARE_RETURN } else { "" };
+            format!("it {}{advice}", NotExactly::NotJson(error))
+        };
         serde_json::from_slice::<IgnoredAny>(line).map_err(not_json)?;
 
         let mut fields = SortedMap::new();
@@ -280,5 +285,17 @@ impl Lines {
     /// Reads the rest of the body, so that the client gets the answer.
     pub async fn discard(&mut self) {
         discard(&mut self.body).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_that_end_with_a_bare_carriage_return_are_refused_for_that_reason() {
+        let names_it = |line: &[u8]| Fields::of(line).err().unwrap().contains("carriage return");
+        assert!(names_it(b"{\"key\":\"a\",\"value\":1}\r{\"key\":\"b\",\"value\":2}\r"));
+        assert!(!names_it(b"{\"key\":\r"));
     }
 }

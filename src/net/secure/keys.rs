@@ -7,6 +7,7 @@ use rand::rngs::SysRng;
 use sha2::{Digest, Sha256};
 
 use crate::proto::base::hex::{self, Hex};
+use crate::proto::base::text::lines;
 
 /// Bytes of a key (Noise, section 9: a pre-shared key has 32 bytes).
 pub const KEY: usize = 32;
@@ -114,7 +115,7 @@ impl NetworkKeys {
     /// If a line is not a valid key, or there are no keys or too many.
     pub fn parse(text: &str) -> Result<Self, BadKeys> {
         let mut keys = Vec::new();
-        for (number, line) in (1..).zip(text.lines()) {
+        for (number, line) in (1..).zip(lines(text)) {
             let entry = line.split('#').next().unwrap_or_default().trim();
             if entry.is_empty() {
                 continue;
@@ -159,7 +160,9 @@ mod tests {
         let (first, second) = (NetworkKey::fresh().unwrap(), NetworkKey::fresh().unwrap());
         assert_ne!(first, second);
         let text = format!("# ours\n\n  {} # new\r\n{}\n", first.line(), second.line());
-        assert_eq!(NetworkKeys::parse(&text), Ok(NetworkKeys(vec![first, second])));
+        let keys = Ok(NetworkKeys(vec![first, second]));
+        assert_eq!(NetworkKeys::parse(&text), keys);
+        assert_eq!(NetworkKeys::parse(&text.replace('\n', "\r")), keys);
     }
 
     #[test]
