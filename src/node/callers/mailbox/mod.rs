@@ -19,9 +19,11 @@
 // | `kept` | the packed form of a message |
 // | `selector` | the parts of a filter, and the search for those that match |
 // | `queue`, `queues` | the messages of one selector; all queues, and their memory |
+// | `gaps` | the places at which messages have not reached the peer |
 // | `reader` | what one subscriber has not read |
 // | `resuming` | subscribers that begin in the past |
 
+mod gaps;
 mod kept;
 mod queue;
 mod queues;
@@ -39,6 +41,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
+use self::gaps::Gaps;
 #[cfg(feature = "http")]
 pub use self::kept::KeptMessage;
 pub use self::queue::Positioned;
@@ -108,6 +111,7 @@ struct Absent {
 #[derive(Default)]
 struct State {
     queues: Queues,
+    gaps: Gaps,
     readers: SortedMap<SubscriberId, Box<Reader>>,
     ids_used: u64,
     /// The readers whose streams have ended, in that order.
@@ -135,7 +139,8 @@ impl State {
 
     fn add_reader(&mut self, queues: Vec<QueueId>, from: u64, is_resumable: bool) -> SubscriberId {
         self.ids_used += 1;
-        let reader = Reader::new(self.ids_used, queues, from, is_resumable, &mut self.queues);
+        let reader =
+            Reader::new(self.ids_used, queues, from, is_resumable, &mut self.queues, &self.gaps);
         self.readers.insert(self.ids_used, Box::new(reader));
         self.ids_used
     }
@@ -301,10 +306,9 @@ impl Mailbox {
     /// Notifies each subscriber that this many messages have not reached the peer. Their topics are
     /// unknown.
     pub fn add_unfetched(&mut self, count: u64) {
-        for reader in lock(&self.state).readers.values_mut() {
-            reader.note_unfetched(count, self.deliveries);
-            self.to_wake.extend(reader.waker.take());
-        }
+        let mut state = lock(&self.state);
+        state.gaps.add(count, self.deliveries);
+        self.to_wake.extend(state.readers.values_mut().filter_map(|reader| reader.waker.take()));
     }
 
     /// The time at which [`Mailbox::end_turn`] has to be called at the latest.
@@ -373,11 +377,11 @@ impl Subscriber {
         let budget = ready!(tokio::task::coop::poll_proceed(cx));
 
         let mut state = lock(&self.state);
-        let is_closed = state.is_closed;
-        let Some(reader) = state.readers.get_mut(&self.id) else { return Poll::Ready(false) };
-        if reader.has_mail() || is_closed {
+        let State { readers, gaps, is_closed, .. } = &mut *state;
+        let Some(reader) = readers.get_mut(&self.id) else { return Poll::Ready(false) };
+        if reader.has_mail(gaps) || *is_closed {
             budget.made_progress();
-            return Poll::Ready(reader.has_mail());
+            return Poll::Ready(reader.has_mail(gaps));
         }
 
         // A waker may own a task with other subscribers, so it is dropped without the lock.
@@ -389,12 +393,12 @@ impl Subscriber {
 
     /// Takes the next messages or the next gap, without waiting.
     pub fn read(&mut self, portion: Portion) -> Reading {
-        let State { queues, readers, end, clocks, .. } = &mut *lock(&self.state);
+        let State { queues, gaps, readers, end, clocks, .. } = &mut *lock(&self.state);
         let mut reading =
             Reading { mail: Mail::Messages(Vec::new()), position: *end, clocks: *clocks };
 
         if let Some(reader) = readers.get_mut(&self.id) {
-            reading.mail = reader.read(portion, queues);
+            reading.mail = reader.read(portion, queues, gaps);
             reading.position = reader.position().unwrap_or(*end);
         }
         reading

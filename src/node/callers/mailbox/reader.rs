@@ -2,6 +2,7 @@
 
 use std::task::Waker;
 
+use super::gaps::Gaps;
 use super::queue::{Positioned, Queue};
 use super::queues::Queues;
 use super::selector::QueueId;
@@ -35,13 +36,6 @@ struct Unread {
     skipped: u64,
 }
 
-/// Messages that have not reached this peer.
-struct Unfetched {
-    count: u64,
-    /// The position of the first delivery after their loss was noticed.
-    before: u64,
-}
-
 /// The state of one subscriber in the mailbox.
 pub(super) struct Reader {
     id: SubscriberId,
@@ -50,7 +44,8 @@ pub(super) struct Reader {
     /// The queues in which it is behind, by the position of its first unread or skipped message
     /// there. It is `idle` in the others, so a read costs nothing for a quiet topic.
     unread: SortedMap<u64, Unread>,
-    unfetched: Option<Unfetched>,
+    /// The total of the [`Gaps`] that it has been notified of, or that were before its start.
+    unfetched: u64,
     pub is_resumable: bool,
     /// Whether a later stream has resumed with one of its ids.
     pub has_successor: bool,
@@ -65,12 +60,13 @@ impl Reader {
         from: u64,
         is_resumable: bool,
         all: &mut Queues,
+        gaps: &Gaps,
     ) -> Self {
         let mut reader = Self {
             id,
             queues,
             unread: SortedMap::new(),
-            unfetched: None,
+            unfetched: gaps.total(),
             is_resumable,
             has_successor: false,
             waker: None,
@@ -118,15 +114,8 @@ impl Reader {
         self.unread.insert(next, Unread { queue, next, skipped: 0 });
     }
 
-    /// Notes that messages have not reached this peer. `end` is the position of the next delivery.
-    /// Gaps that the subscriber has not come to yet are reported together, at the first of them.
-    pub fn note_unfetched(&mut self, count: u64, end: u64) {
-        let gap = self.unfetched.get_or_insert(Unfetched { count: 0, before: end });
-        gap.count = gap.count.saturating_add(count);
-    }
-
-    pub fn has_mail(&self) -> bool {
-        !self.unread.is_empty() || self.unfetched.is_some()
+    pub fn has_mail(&self, gaps: &Gaps) -> bool {
+        !self.unread.is_empty() || self.unfetched < gaps.total()
     }
 
     /// The position of its first unread or skipped message. None if it has read all.
@@ -135,10 +124,12 @@ impl Reader {
     }
 
     /// Takes the next gap, or else the messages up to the next gap.
-    pub fn read(&mut self, portion: Portion, all: &mut Queues) -> Mail {
+    pub fn read(&mut self, portion: Portion, all: &mut Queues, gaps: &Gaps) -> Mail {
         let position = self.position().unwrap_or(u64::MAX);
-        if let Some(gap) = self.unfetched.take_if(|gap| gap.before <= position) {
-            return Mail::Unfetched(gap.count);
+        let unfetched = gaps.total_before(position).saturating_sub(self.unfetched);
+        if unfetched > 0 {
+            self.unfetched += unfetched;
+            return Mail::Unfetched(unfetched);
         }
 
         if let Some(first) = self.unread.get(&position).copied()
@@ -152,14 +143,15 @@ impl Reader {
             return Mail::Skipped(first.skipped);
         }
 
+        let gap = gaps.next_after(self.unfetched).unwrap_or(u64::MAX);
         let mut batch = Batch { messages: Vec::new(), room: portion };
-        while self.read_run(&mut batch, all) {}
+        while self.read_run(&mut batch, gap, all) {}
         Mail::Messages(batch.messages)
     }
 
     /// Adds a *run* to a batch: the next messages of one queue, up to a message of another queue or
-    /// a gap. Returns whether it has added any.
-    fn read_run(&mut self, batch: &mut Batch, all: &mut Queues) -> bool {
+    /// the position `gap`. Returns whether it has added any.
+    fn read_run(&mut self, batch: &mut Batch, gap: u64, all: &mut Queues) -> bool {
         let Some(first) = self.unread.values().next().copied() else { return false };
         let Some(queue) = all.get(first.queue) else { return false };
         if first.skipped > 0 {
@@ -167,7 +159,6 @@ impl Reader {
         }
 
         let other_queue = self.unread.keys().nth(1).copied().unwrap_or(u64::MAX);
-        let gap = self.unfetched.as_ref().map_or(u64::MAX, |gap| gap.before);
         let end = other_queue.min(gap);
 
         let mut last = None;

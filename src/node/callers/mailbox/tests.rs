@@ -377,6 +377,51 @@ fn messages_that_have_not_reached_the_peer_are_reported_in_their_place() {
     }
 }
 
+/// Reads all mail. Returns each gap as the number of messages before it, and its count.
+fn gaps_of(subscriber: &mut Subscriber) -> Vec<(usize, u64)> {
+    let mut gaps = Vec::new();
+    let mut got = Got::default();
+    while got.read(subscriber, PORTION) {
+        if got.skipped > 0 {
+            gaps.push((got.positions.len(), std::mem::take(&mut got.skipped)));
+        }
+    }
+    gaps
+}
+
+#[test]
+fn gaps_are_reported_together_only_if_no_wanted_message_is_between_them() {
+    let mut host = Host::new();
+    let mut busy = host.subscribe(&["t"]);
+    let mut quiet = host.subscribe(&["other"]);
+    host.deliver("t", 2, 10);
+    host.mailbox.add_unfetched(7);
+
+    let mut late = host.subscribe(&["t"]);
+    host.deliver("t", 1, 10);
+    host.mailbox.add_unfetched(3);
+    host.mailbox.add_unfetched(1);
+    host.deliver("t", 1, 10);
+
+    assert_eq!(gaps_of(&mut busy), [(2, 7), (3, 4)]);
+    assert_eq!(gaps_of(&mut quiet), [(0, 11)]);
+    assert_eq!(gaps_of(&mut late), [(1, 4)]);
+}
+
+#[test]
+fn beyond_the_limit_the_oldest_gaps_are_reported_together_at_the_first() {
+    let mut host = Host::new();
+    let mut subscriber = host.subscribe(&["t"]);
+    for _ in 0..gaps::MAX_GAPS + 2 {
+        host.deliver("t", 1, 10);
+        host.mailbox.add_unfetched(1);
+    }
+
+    let gaps = gaps_of(&mut subscriber);
+    assert_eq!(gaps.len(), gaps::MAX_GAPS);
+    assert_eq!(gaps[..3], [(1, 3), (4, 1), (5, 1)]);
+}
+
 #[derive(Default)]
 struct WakeCount(AtomicUsize);
 
