@@ -60,7 +60,7 @@ limits! {
     Flood, "gossip_flood", "a message was refused: its origin publishes faster than the limit";
     Early, "gossip_early", "a message was dropped while it waited for the record of its origin";
     Announced, "gossip_announced", "an announcement was forgotten: too many messages are missing";
-    Messages, "messages", "a message was dropped from the message list early: the list is full";
+    Messages, "messages", "a message was dropped from the message list early: the list is full; that is usual in a burst, and subscribers keep their own copy";
     Unfetched, "own_unfetched", "an own message was dropped before all neighbours had fetched it";
     Gone, "own_gone", "a neighbour asked for an own message that had been dropped";
     Held, "held_writes", "a write was dropped while it waited for the writes that it depends on: too many wait";

@@ -184,6 +184,8 @@ impl Event {
             Event::Aside(_) => Severity::Debug,
             // These limits lose no message. It only takes another way.
             Event::OverLimit { limit: Limit::Forwarded | Limit::Own, .. } => Severity::Info,
+            // Each burst turns the list over. A peer that misses a message for that reason warns.
+            Event::OverLimit { limit: Limit::Messages, .. } => Severity::Info,
             Event::RegistrationRejected { .. }
             | Event::DeadNodeRejected { .. }
             | Event::LeaveRejected { .. }

@@ -57,6 +57,21 @@ fn a_client_that_pauses_gets_more_messages_than_the_list_keeps() {
 }
 
 #[test]
+fn a_burst_that_turns_the_message_list_over_is_no_warning() {
+    let _load = heavy_load();
+    let fleet = Fleet::new();
+    let peer = fleet.start("--gossip-count 0");
+    publish(&peer, "t", LONG_MESSAGES, LONG);
+
+    let line = until("the limit is logged", || {
+        let log = fleet.sandbox.log();
+        log.lines().find(|line| line.contains("over the limit limit=messages")).map(str::to_owned)
+    });
+    assert!(line.contains(" INFO ") && line.contains("subscribers"), "{line}");
+    assert!(line.contains("a message was dropped from the message list early: the list is full"));
+}
+
+#[test]
 fn a_client_that_returns_loses_nothing_to_another_topic() {
     let _load = heavy_load();
     let fleet = Fleet::new();
