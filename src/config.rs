@@ -23,7 +23,7 @@ pub use args::{ArgsError, AttachArgs, Common, LogLevel, PeerArgs, SeedArgs, may_
 pub use environment::{command, unknown_variables};
 pub(crate) use lock_args::{
     CLAIM_FENCE, CLAIM_INCOMPLETE, CLAIM_KEEPS_CHILDREN, CLAIM_LAST_HOLDER, CLAIM_OUTER,
-    CLAIM_TOKEN, LockArgs,
+    CLAIM_TOKEN, LockArgs, variable,
 };
 #[doc(hidden)]
 pub use options::{NodeOptions, PeerOptions, SeedOptions};

@@ -8,7 +8,7 @@ use super::exit_reason::{ExitReason, parse};
 use super::{handlers, lock, one_command};
 use crate::client::Client;
 use crate::config::fleet_args::{AttachSyntax, ConsoleArgs, FleetArgs};
-use crate::config::{CLAIM_FENCE, CLAIM_OUTER, CLAIM_TOKEN, LockArgs, read_token};
+use crate::config::{CLAIM_FENCE, CLAIM_OUTER, CLAIM_TOKEN, LockArgs, read_token, variable};
 use crate::console::{self, AnyCommand, Command, Failure, Style};
 
 /// How long `peer --attach` retries a failed request. Zero, because a user is waiting.
@@ -57,14 +57,14 @@ fn client_of(address: &str, token_file: Option<&Path>) -> Result<Client, Failure
 /// requests to the store. The store then refuses them once a grant is over. `lock` itself does not
 /// use this, because it names its grants on its own.
 fn with_fence(client: Client) -> Client {
-    let name = lock::variable(CLAIM_FENCE);
+    let name = variable(CLAIM_FENCE);
     if name.is_empty() {
         return client;
     }
 
     // If the token's variable is missing, the client is fenced all the same, so the peer refuses
     // each request to the store.
-    client.fenced(&name, &lock::variable(CLAIM_TOKEN), &lock::variable(CLAIM_OUTER))
+    client.fenced(&name, &variable(CLAIM_TOKEN), &variable(CLAIM_OUTER))
 }
 
 /// Runs the one command of `peer --attach`, or starts its prompt (docs/reference/console.md). This

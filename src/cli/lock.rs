@@ -23,9 +23,9 @@ use crate::client::{Client, ClientError, Event, Events, encoded};
 use crate::clock::Clock;
 use crate::config::{
     CLAIM_FENCE, CLAIM_INCOMPLETE, CLAIM_KEEPS_CHILDREN, CLAIM_LAST_HOLDER, CLAIM_OUTER,
-    CLAIM_TOKEN, LockArgs,
+    CLAIM_TOKEN, LockArgs, variable,
 };
-use crate::console::Failure;
+use crate::console::{Failure, fence};
 use crate::os::{Interrupts, Signal, SignalListener, start_guard};
 use crate::outer_lock::OuterLock;
 use crate::proto::base::time::Time;
@@ -66,9 +66,6 @@ const LACKS_DATA: &str = "this peer may lack writes";
 const LACKS_WHAT: &str = "the peer may lack what was written by the last holders of";
 /// Advice after `--require-data` has refused a run, if waiting does not help.
 const GIVE_UP: &str = "run lock once without --require-data to give those writes up";
-/// Advice for a process that has only inherited the variables of a lock.
-const LEAVE_FENCE: &str =
-    "unset RUMORMILL_CLAIM_FENCE if this process is no part of that lock's work";
 
 /// Runs the command under the lock. `words` are the arguments of this process.
 ///
@@ -313,8 +310,9 @@ impl<'a> HeldLock<'a> {
                 let names: Vec<String> =
                     outer.iter().map(|lock| format!("{:?}", lock.name)).collect();
                 Err(ExitReason::running(format!(
-                    "the command was not run, because it is inside the lock {}, and the grant is over or of another network; {LEAVE_FENCE}",
-                    names.join(" and ")
+                    "the command was not run, because it is inside the lock {}, and the grant is over or of another network; {}",
+                    names.join(" and "),
+                    fence::about_locks()
                 )))
             }
             _ => Ok(()),
@@ -501,17 +499,9 @@ fn outer_locks() -> Result<Vec<OuterLock>, ExitReason> {
     Ok(locks)
 }
 
-/// The value of an environment variable. Empty if it is not set.
-pub(super) fn variable(name: &str) -> String {
-    std::env::var_os(name).unwrap_or_default().to_string_lossy().into_owned()
-}
-
 /// The error for a variable of an outer lock that cannot be parsed.
 fn garbled(name: &str) -> ExitReason {
-    ExitReason::running(format!(
-        "the command was not run, because {name} is {:?}; pass it on as lock has set it, or {LEAVE_FENCE}",
-        variable(name)
-    ))
+    ExitReason::running(format!("the command was not run, because {}", fence::about_garbled(name)))
 }
 
 /// The value of [`CLAIM_OUTER`] for these locks, such as `[["job",17]]`. Empty without locks.

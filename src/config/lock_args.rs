@@ -23,6 +23,11 @@ pub(crate) const CLAIM_LAST_HOLDER: &str = "RUMORMILL_CLAIM_LAST_HOLDER";
 /// The variable that is `true` if writes of the last holders may be missing.
 pub(crate) const CLAIM_INCOMPLETE: &str = "RUMORMILL_CLAIM_INCOMPLETE";
 
+/// The value of an environment variable. Empty if it is not set.
+pub(crate) fn variable(name: &str) -> String {
+    std::env::var_os(name).unwrap_or_default().to_string_lossy().into_owned()
+}
+
 const AFTER_HELP: &str = "\
 COMMAND gets the fencing token in RUMORMILL_CLAIM_TOKEN. RUMORMILL_CLAIM_LAST_HOLDER is released, lost or unknown.
 RUMORMILL_CLAIM_INCOMPLETE is true if the peer may lack what the last holders wrote, and otherwise false.

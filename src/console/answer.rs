@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::command::{Command, HELP};
+use super::fence;
 use crate::client::{Client, ClientError, TIMED_OUT, Written, encoded, path_of};
-use crate::config::{CLAIM_FENCE, CLAIM_TOKEN};
 use crate::json::{MEMBER_FIELDS, printable};
 
 /// Pause before a lost stream is followed again.
@@ -67,13 +67,10 @@ impl From<&ClientError> for Failure {
             ClientError::Refused { status: 401, .. } => {
                 format!("{error}; name the file with its token: --http-token-file FILE")
             }
-            // The server's error about a fencing token that is no number. A command under
-            // `lock --fenced` gets the lock's name and that token in two environment variables, and
-            // only the name has arrived here.
-            ClientError::Refused { status: 400, reason } if reason.starts_with("token is the") => {
-                format!("{error}; pass {CLAIM_TOKEN} on together with {CLAIM_FENCE}")
-            }
-            _ => error.to_string(),
+            _ => match fence::advice(error) {
+                Some(advice) => format!("{error}; {advice}"),
+                None => error.to_string(),
+            },
         };
         Self { text, is_mistake: error.status() == Some(400) }
     }

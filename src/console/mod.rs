@@ -11,6 +11,7 @@
 mod above_prompt;
 mod answer;
 mod command;
+pub(crate) mod fence;
 pub(crate) mod fleet;
 mod prompt;
 mod silence;

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::cluster::{Cluster, claim, get, put, release, request, wait_for_value};
 use crate::harness::Network;
 use crate::support::http::send;
+use crate::support::process::PEER;
 use crate::support::wait::{NEVER, TIMEOUT, until};
 
 #[test]
@@ -90,7 +91,7 @@ fn a_kept_child_writes_under_its_own_locks_unless_the_outer_one_was_lost() {
         cluster.lock(peer, &["--fenced", "--keep-children"], &script).0
     };
     let work = |script: &str| {
-        let attach = format!("{} --attach {peer}", crate::support::process::PEER);
+        let attach = format!("{PEER} --attach {peer}");
         let line = format!("set -a; . ./variables; ATTACH='{attach}'; {script}");
         let worker = crate::harness::output(&mut cluster.network.sandbox.sh(&line));
         [worker.stdout, worker.stderr].map(|bytes| String::from_utf8(bytes).unwrap())
@@ -113,7 +114,7 @@ fn an_inner_lock_at_another_peer_is_served_while_the_outer_one_is_held() {
     let mut cluster = Cluster::on_loopback();
     let peers = cluster.start_processes(0..2);
     let outer = claim(peers[0], "");
-    let take_away = format!("{} --attach {} release job", crate::support::process::PEER, peers[0]);
+    let take_away = format!("{PEER} --attach {} release job", peers[0]);
     let script = format!("$ATTACH put count 1; {take_away}; $ATTACH put count 2");
     let mut inner = cluster.attach(peers[1], &["lock", "inner", "--", "sh", "-ec", &script]);
     inner
@@ -153,6 +154,47 @@ fn a_fenced_command_that_has_lost_its_token_writes_nothing() {
     let said = cluster.lock(peer, &["--fenced"], script).1;
     assert!(said.contains("pass RUMORMILL_CLAIM_TOKEN on"), "{said}");
     assert_eq!(get(peer, "count"), 1);
+}
+
+#[test]
+fn a_refusal_names_the_variable_of_a_lock_that_has_caused_it() {
+    let mut cluster = Cluster::on_loopback();
+    let peer = cluster.start_processes(0..1)[0];
+    let held = claim(peer, "")["token"].to_string();
+    let error_of = |words: &str, token: &str, outer: &str| {
+        let mut command = cluster.attach(peer, &words.split(' ').collect::<Vec<_>>());
+        command.env("RUMORMILL_CLAIM_FENCE", "job").env("RUMORMILL_CLAIM_TOKEN", token);
+        let refused = crate::harness::output(command.env("RUMORMILL_CLAIM_OUTER", outer));
+        assert!(!refused.status.success(), "{words}");
+        String::from_utf8(refused.stderr).unwrap()
+    };
+
+    for words in [
+        "put count 1",
+        "put --ttl 1m count 1",
+        "put count 1 --wait 1m",
+        "get count",
+        "get --raw count",
+        "delete count",
+        "keys",
+        "give-up",
+        "lock inner -- true",
+        "on key count -- true",
+    ] {
+        let error = error_of(words, "1", "");
+        assert!(error.contains("RUMORMILL_CLAIM_FENCE is \"job\""), "{words}: {error}");
+        assert!(!error.contains("RUMORMILL_CLAIM_OUTER"), "{words}: {error}");
+
+        // The first list is garbled, and the grant in the second one is over.
+        for outer in ["[[", r#"[["deploy",1]]"#] {
+            let error = error_of(words, &held, outer);
+            assert!(error.contains("RUMORMILL_CLAIM_OUTER is"), "{words}, {outer}: {error}");
+        }
+    }
+
+    let error = error_of("import /dev/null", &held, "");
+    assert!(error.contains("RUMORMILL_CLAIM_FENCE is \"job\""), "{error}");
+    assert_eq!(get(peer, "count"), Value::Null);
 }
 
 /// Sends a request with a client's metadata in the header, and keeps that of the answer.
