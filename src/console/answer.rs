@@ -23,6 +23,12 @@ const READY_PAUSE: Duration = Duration::from_millis(50);
 /// row.
 const MAX_COLUMN: usize = 200;
 
+/// The query of `claim` and `release`. The peer has to remember which lock `claim` has taken,
+/// because each command may be a process of its own.
+const AS_CONSOLE: &str = "console=true";
+/// The query with which `release` takes any lock away at a peer of release 0.1.7.
+const FORCED: &str = "force=true";
+
 /// Why a command failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
@@ -153,13 +159,15 @@ async fn answer(client: &mut Client, command: &Command) -> Result<Option<Output>
             messages(get(client, &format!("/gossip{last}")).await?)
         }
         Command::Claim(name) => {
-            let path = format!("/claims/{}", encoded(name));
-            let claim = client.ask("PUT", &path, &Value::Null).await?;
+            let claim = ask_about_lock(client, "PUT", name, &[AS_CONSOLE]).await?;
             // `incomplete` means that writes of the lock's earlier holders may be missing here.
             let flag = if claim["incomplete"] == true { " incomplete=true" } else { "" };
             Output::words(format!("claimed token={}{flag}", claim["token"]), claim)
         }
-        Command::Release(name) => Output::words("released", force_release(client, name).await?),
+        Command::Release(name) => {
+            let answer = ask_about_lock(client, "DELETE", name, &[AS_CONSOLE, FORCED]).await?;
+            Output::words("released", answer)
+        }
         Command::Claims => claims(get(client, "/claims").await?),
         Command::Sync => {
             let synced = client.ask("POST", "/sync", &Value::Null).await?;
@@ -171,17 +179,22 @@ async fn answer(client: &mut Client, command: &Command) -> Result<Option<Output>
     Ok(Some(answer))
 }
 
-/// Takes a lock from its holder. `force=true` distinguishes this from a release by the holder
-/// itself, so the lock counts as lost.
-async fn force_release(client: &mut Client, name: &str) -> Result<Value, ClientError> {
+/// Sends a request about a lock with the first of these queries that the peer accepts, or else
+/// without any. A peer of an earlier release refuses the parameters that it does not know.
+async fn ask_about_lock(
+    client: &mut Client,
+    method: &str,
+    name: &str,
+    queries: &[&str],
+) -> Result<Value, ClientError> {
     let path = format!("/claims/{}", encoded(name));
-    match client.ask("DELETE", &format!("{path}?force=true"), &Value::Null).await {
-        // A peer before release 0.1.7 does not know the parameter.
-        Err(error) if error.status() == Some(400) => {
-            client.ask("DELETE", &path, &Value::Null).await
+    for query in queries {
+        match client.ask(method, &format!("{path}?{query}"), &Value::Null).await {
+            Err(error) if error.status() == Some(400) => {}
+            answer => return answer,
         }
-        answer => answer,
     }
+    client.ask(method, &path, &Value::Null).await
 }
 
 /// Whether the process may have just started: it is not ready, or does not listen yet.

@@ -27,7 +27,7 @@ query NAME [TEXT]     ask all members; --tag NAME=VALUE selects them, --timeout 
                       --unordered lets publish, tag and query pass this peer's earlier writes
 messages [N]          the messages held, the newest last; with N the last N
 claim NAME            take the lock with that name, which no other member holds at the same time
-release NAME          take that lock from its holder, which counts as lost
+release NAME          release a lock that claim has taken; take any other from its holder, as lost
 claims                who holds which lock
 lock NAME -- COMMAND  from a shell, after peer --attach ADDR: run a command under that lock
 sync                  one anti-entropy round now

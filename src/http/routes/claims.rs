@@ -29,7 +29,8 @@ use crate::json::{marked, parse_duration};
 use crate::node::{Claim, PeerHandle};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::claims::{
-    ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, DataWait, LastHolder, MissingWrites, Work,
+    ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, DataWait, LastHolder, MissingWrites,
+    Releaser, Work,
 };
 use crate::proto::message::claims::{LONGEST_LEASE, NamedClaim, SHORTEST_LEASE};
 use crate::task::{self, Tasks};
@@ -293,6 +294,14 @@ impl ClaimQuery {
             (Some(_), ..) => return Err(bad("hold can only be connection or lease")),
         };
 
+        let intent = match (intent, flag_of(parameters, "console")?) {
+            (intent, false) => intent,
+            (Intent::Take(ClaimTerm::Program), true) => Intent::Take(ClaimTerm::Console),
+            (_, true) => {
+                return Err(bad("console=true holds until the release; leave out ttl and hold"));
+            }
+        };
+
         // The lease is the time for which the lock stays taken if this peer crashes. The peer
         // extends it to cover a `ttl` in any case, so the shortest one is enough then.
         let default_lease = if ttl.is_some() { SHORTEST_LEASE } else { DEFAULT_LEASE };
@@ -531,6 +540,20 @@ async fn renew_all(State(peer): State<PeerHandle>, body: Bytes) -> Served {
     Ok(ok(&json!({ "failed": failed })))
 }
 
+/// Removes the parameters `force` and `console` from the query of a release. Fails with 400 if one
+/// of them comes with the other, or with a token.
+fn releaser_of(parameters: &mut Parameters, token: Option<u64>) -> Result<Releaser, ApiError> {
+    match (flag_of(parameters, "force")?, flag_of(parameters, "console")?, token) {
+        (false, false, _) => Ok(Releaser::Client),
+        (true, false, None) => Ok(Releaser::Operator),
+        (false, true, None) => Ok(Releaser::Console),
+        (true, false, Some(_)) => {
+            Err(bad("force takes the lock from any holder; with a token, use finished=false"))
+        }
+        (_, true, _) => Err(bad("console=true ends any grant; leave out force and token")),
+    }
+}
+
 /// Answers `DELETE /claims/NAME`: releases a lock that this peer holds. With `token` it releases
 /// only that grant. With `force` an operator takes the lock from its holder.
 async fn release(
@@ -552,14 +575,11 @@ async fn release(
         wait_for_past(&peer, &body).await?;
     }
 
-    let is_forced = flag_of(parameters, "force")?;
-    if is_forced && token.is_some() {
-        return Err(bad("force takes the lock from any holder; with a token, use finished=false"));
-    }
+    let by = releaser_of(parameters, token)?;
 
     // The client may report whether it has finished its work, which the next holder then learns.
     report_work(&peer, &name, token, parameters).await?;
-    let was_held = peer.release(Arc::clone(&name), token, is_forced).await?;
+    let was_held = peer.release(Arc::clone(&name), token, by).await?;
     if !was_held {
         return Err(match token {
             Some(_) => ClaimError::Over.into(),

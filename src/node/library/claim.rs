@@ -464,14 +464,13 @@ impl PeerHandle {
     }
 
     /// Gives up the name that was granted with this token. Without a token, it takes the name from
-    /// any claim at this peer. With `is_forced` the holder has lost it. Returns false if there is
-    /// no such claim.
+    /// any claim at this peer. Returns false if there is no such claim.
     #[cfg(feature = "http")]
     pub(crate) async fn release(
         &self,
         name: Arc<str>,
         token: Option<u64>,
-        is_forced: bool,
+        by: crate::proto::machine::claims::Releaser,
     ) -> Result<bool, Stopped> {
         let token = token.map(FencingToken);
         self.ask(move |waiting, answer| {
@@ -480,7 +479,7 @@ impl PeerHandle {
             if let Some(token) = token {
                 waiting.claims.end(&name, token);
             }
-            Some(ClaimCommand::End { request, name, token, is_forced }.into())
+            Some(ClaimCommand::End { request, name, token, by }.into())
         })
         .await
     }

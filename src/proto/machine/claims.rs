@@ -156,6 +156,20 @@ pub enum ClaimTerm {
     Client,
     /// It ends after this time, unless it is renewed. The name stays taken for that time.
     Ttl(Duration),
+    /// As `Program`, for the console's `claim`. [`Releaser::Console`] counts as its holder.
+    Console,
+}
+
+/// The sender of a release without a token. It decides whether the lock counts as lost.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Releaser {
+    /// A client, which may be the holder itself. The lock is released.
+    Client,
+    /// An operator, who takes the lock from its holder.
+    Operator,
+    /// The console's `release`. It releases the console's own claim, and takes any other away.
+    Console,
 }
 
 /// A command about claims. The reply repeats its `request`.
@@ -170,9 +184,9 @@ pub enum ClaimCommand {
     Renew { request: RequestId, name: Arc<str>, token: FencingToken, ttl: Duration },
     /// Give up the name if it was granted with this token.
     Release { name: Arc<str>, token: FencingToken },
-    /// As `Release`. Without a token, end any claim that holds the name at this peer. With
-    /// `is_forced`, that claim counts as lost. Answered with [`ClaimReply::Ended`].
-    End { request: RequestId, name: Arc<str>, token: Option<FencingToken>, is_forced: bool },
+    /// As `Release`. Without a token, end any claim that holds the name at this peer.
+    /// Answered with [`ClaimReply::Ended`].
+    End { request: RequestId, name: Arc<str>, token: Option<FencingToken>, by: Releaser },
     /// Set the state of the work that the next holder sees, however this claim ends.
     Finish { held: HeldName, work: Work },
     /// End the claim or the watch of this request, whether it is still pending or was granted.

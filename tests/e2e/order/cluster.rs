@@ -20,7 +20,7 @@ const MBIT: u32 = 100;
 /// The port of a peer that has a host of its own.
 const PORT: u16 = 6_000;
 /// The name of the key file.
-const KEY: &str = "key";
+pub const KEY: &str = "key";
 
 pub struct Cluster {
     pub network: Network,

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
-use super::cluster::{Cluster, claim, get, put, release, request, wait_for_value};
-use crate::harness::Network;
+use super::cluster::{Cluster, KEY, claim, get, put, release, request, wait_for_value};
+use crate::harness::{CONFIG, Network};
 use crate::support::http::send;
 use crate::support::process::PEER;
 use crate::support::wait::{NEVER, TIMEOUT, until};
@@ -134,6 +134,64 @@ fn a_lock_that_an_operator_releases_is_lost() {
     );
     assert_eq!(claim(peer, "")["last_holder"], "lost");
     cluster.network.wait_for("the loss", |log| log.events("claim lost").next().map(drop));
+}
+
+#[test]
+fn the_console_releases_a_lock_that_its_claim_has_taken() {
+    let mut cluster = Cluster::on_loopback();
+    let peer = cluster.start_processes(0..1)[0];
+    let own_console = format!(
+        r"(until grep -qs count=2/2 own.log; do sleep 0.1; done; printf 'claim job\nrelease job\n') |
+        {PEER} 127.0.0.1 0 {CONFIG} --key-file {KEY} --console --gossip-count 0 2> own.log"
+    );
+    let scripts = [
+        "$ATTACH claim job && $ATTACH release job",
+        r"printf 'claim job\nrelease job\n' | $ATTACH",
+        &own_console,
+    ];
+
+    for script in scripts {
+        let mut command = cluster.network.sandbox.sh(script);
+        let done = crate::harness::output(command.env("ATTACH", format!("{PEER} --attach {peer}")));
+        assert!(String::from_utf8_lossy(&done.stdout).contains("released"), "{done:?}");
+
+        let next = claim(peer, "");
+        assert_eq!(next["last_holder"], "released", "{script}");
+        release(peer, &next);
+    }
+
+    let count = 2 * scripts.len();
+    let losses = cluster.network.wait_for("each release", |log| {
+        let is_whole = log.events("claim released").count() == count;
+        is_whole.then(|| log.events("claim lost").count())
+    });
+    assert_eq!(losses, 0);
+}
+
+#[test]
+fn a_claim_of_the_console_makes_no_other_end_of_a_lock_a_release() {
+    let mut cluster = Cluster::on_loopback();
+    let peer = cluster.start_processes(0..1)[0];
+    let succeeds =
+        |word| crate::harness::output(&mut cluster.attach(peer, &[word, "job"])).status.success();
+
+    assert!(succeeds("claim"));
+    assert_eq!(request(peer, "DELETE /claims/job?force=true", &Value::Null).0, 200);
+    assert_eq!(claim(peer, "")["last_holder"], "lost");
+
+    // The holder is now an HTTP client, whatever the console has claimed before or since.
+    assert!(!succeeds("claim"));
+    assert!(succeeds("release"));
+    assert_eq!(claim(peer, "")["last_holder"], "lost");
+
+    for line in [
+        "PUT /claims/job?console=true&ttl=1s",
+        "DELETE /claims/job?console=true&token=1",
+        "DELETE /claims/job?console=true&force=true",
+    ] {
+        let (status, answer) = request(peer, line, &Value::Null);
+        assert!(status == 400 && answer["error"].to_string().contains("leave out"), "{answer}");
+    }
 }
 
 #[test]

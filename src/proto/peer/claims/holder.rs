@@ -55,6 +55,8 @@ pub(super) struct Held {
     pub lease: Duration,
     /// Whether the holder is another process, which cannot be stopped at once.
     pub is_remote: bool,
+    /// Whether the console's `claim` has taken it.
+    pub is_of_console: bool,
     /// The end of its time to live.
     pub ends: Option<Time>,
     pub renewals: Vec<Renewal>,

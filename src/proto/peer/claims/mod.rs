@@ -85,7 +85,8 @@ use crate::proto::base::timers::{Timers, earliest};
 use crate::proto::kv::replica::Replication;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{
-    ClaimCommand, ClaimError, ClaimReply, ClaimRequest, ClaimTerm, DataWait, HeldName, Work,
+    ClaimCommand, ClaimError, ClaimReply, ClaimRequest, ClaimTerm, DataWait, HeldName, Releaser,
+    Work,
 };
 use crate::proto::message::claims::{
     ClaimVote, FencingToken, LONGEST_LEASE, MAX_NAME, Report, SHORTEST_LEASE, ToClaimant,
@@ -226,8 +227,8 @@ impl PeerClaims {
             ClaimCommand::Release { name, token } => {
                 self.change(cx, &name, |claims, cx, common| claims.release(cx, common, token));
             }
-            ClaimCommand::End { request, name, token, is_forced } => {
-                let was_held = self.end(cx, &name, token, is_forced);
+            ClaimCommand::End { request, name, token, by } => {
+                let was_held = self.end(cx, &name, token, by);
                 cx.turn().reply(ClaimReply::Ended { request, was_held });
             }
             ClaimCommand::Finish { held, work } => {
@@ -293,7 +294,7 @@ impl PeerClaims {
         cx: &mut Context,
         name: &Arc<str>,
         token: Option<FencingToken>,
-        is_forced: bool,
+        by: Releaser,
     ) -> bool {
         // A claim whose time is over is not held, also if its timer is late.
         self.wake(cx);
@@ -302,7 +303,7 @@ impl PeerClaims {
 
         self.change(cx, name, |claims, cx, common| match token {
             Some(token) => claims.release(cx, common, token),
-            None => claims.revoke(cx, common, is_forced),
+            None => claims.revoke(cx, common, by),
         });
         was_held
     }

@@ -29,7 +29,7 @@ use crate::proto::base::timers::earliest;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{
-    ClaimError, ClaimReply, ClaimRequest, ClaimTerm, DataWait, HeldName, LastHolder, Work,
+    ClaimError, ClaimReply, ClaimRequest, ClaimTerm, DataWait, HeldName, LastHolder, Releaser, Work,
 };
 use crate::proto::message::claims::{
     ClaimVote, FencingToken, LineState, MAX_TICKET, REPEAT, Report, Ticket, ToVoter,
@@ -323,15 +323,20 @@ impl NameClaims {
         });
     }
 
-    /// Takes the name from its holder. Unless `is_forced`, the request may be the holder's own, and
-    /// so counts as a release.
-    pub fn revoke(&mut self, cx: &mut Context, common: &mut Common, is_forced: bool) {
+    /// Takes the name from its holder. A request that may be the holder's own counts as a release.
+    pub fn revoke(&mut self, cx: &mut Context, common: &mut Common, by: Releaser) {
+        let may_be_holder = match by {
+            Releaser::Client => true,
+            Releaser::Operator => false,
+            Releaser::Console => self.held.as_ref().is_some_and(|held| held.is_of_console),
+        };
+
         match &mut self.held {
             // A client that follows its claim is given time to stop, so the name stays taken.
             Some(held) if held.is_remote && held.ends.is_none() => {
                 held.report_end(cx, &self.name, LOST)
             }
-            _ => self.end_held(cx, common, if is_forced { LOST } else { RELEASED }),
+            _ => self.end_held(cx, common, if may_be_holder { RELEASED } else { LOST }),
         }
     }
 
@@ -900,7 +905,8 @@ impl NameClaims {
             command: Some(command),
             votes,
             lease: waiter.lease,
-            is_remote: waiter.term != ClaimTerm::Program,
+            is_remote: matches!(waiter.term, ClaimTerm::Client | ClaimTerm::Ttl(_)),
+            is_of_console: waiter.term == ClaimTerm::Console,
             ends: (!ttl.is_zero()).then(|| cx.now() + ttl),
             renewals: Vec::new(),
             is_lost: false,
