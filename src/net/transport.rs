@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::memory::{Endpoint, Switch};
+use super::partners::Partners;
 use super::stream::{Stream, Traffic};
 use super::{interfaces, names};
 use crate::os;
@@ -22,6 +23,8 @@ pub(crate) struct Transport {
     /// Set if the node runs in the network of a test.
     pub in_memory: Option<InMemory>,
     pub traffic: Arc<Traffic>,
+    /// Set if the node may choose another address.
+    pub partners: Option<Arc<Partners>>,
 }
 
 /// The network of a test, and this node's host in it.

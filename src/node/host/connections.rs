@@ -21,7 +21,7 @@ use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::Conn;
 use crate::proto::machine::interface::{Input, OpenFailure};
-use crate::proto::message::{Envelope, Greeting, Hello, Purpose, Response, Welcome};
+use crate::proto::message::{Envelope, Greeting, Hello, Purpose, Response, Role, Welcome};
 use crate::task::{self, Tasks};
 
 /// An incoming connection that the machine has not answered yet.
@@ -29,6 +29,7 @@ struct Unanswered {
     opened: Established,
     /// The address that the caller has named in its hello.
     peer: Addr,
+    role: Role,
     slots: ConnectionSlots,
 }
 
@@ -117,7 +118,8 @@ impl<M: Hosted> Conns<M> {
         self.last_incoming_number += 2;
         let conn = self.last_incoming_number;
         debug_assert!(conn % 2 == 1, "even numbers are the machine's");
-        self.unanswered.insert(conn, Unanswered { opened, peer: hello.from, slots });
+        let unanswered = Unanswered { opened, peer: hello.from, role: hello.role, slots };
+        self.unanswered.insert(conn, unanswered);
         Some(conn)
     }
 
@@ -131,6 +133,8 @@ impl<M: Hosted> Conns<M> {
         self.dialling.remove(&conn)?;
         Some(match result {
             Ok((opened, welcome)) => {
+                self.note_partner(welcome.role, &opened);
+
                 let version = opened.version;
                 let inbox = self.inbox.clone();
                 // Only incoming connections count against the limits of an address or identity.
@@ -141,6 +145,13 @@ impl<M: Hosted> Conns<M> {
             }
             Err(error) => Input::OpenFailed { conn, error },
         })
+    }
+
+    /// Notes the other end of a connection that was welcomed, for a node that chooses its address.
+    fn note_partner(&self, role: Role, opened: &Established) {
+        if let Some(partners) = &self.transport.partners {
+            partners.add(role, opened.stream.remote.ip());
+        }
     }
 
     /// Starts to read from a connection, if the machine has kept it open. Most probes are already
@@ -181,13 +192,17 @@ impl<M: Hosted> Conns<M> {
     /// Answers an incoming connection. If the answer is a refusal, the connection is closed after
     /// it.
     pub fn answer(&mut self, log: &mut HostLog, conn: Conn, answer: &Response) {
-        let Some(Unanswered { opened, peer, slots }) = self.unanswered.remove(&conn) else {
+        let Some(Unanswered { opened, peer, role, slots }) = self.unanswered.remove(&conn) else {
             return;
         };
         let me = self.security.as_ref().map(Security::identity);
         let Ok(bytes) = handshake::response_bytes(me.as_ref(), answer, opened.version) else {
             return;
         };
+
+        if answer.is_welcome() {
+            self.note_partner(role, &opened);
+        }
 
         let mut connection = Connection::new(conn, peer, opened, self.inbox.clone(), slots);
         connection.queue_answer(&bytes, answer.is_welcome());
