@@ -31,6 +31,7 @@ use crate::proto::machine::event::Severity;
 use crate::storage::{Directory, has_secret, open_secret, secret_file};
 use crate::{console, maelstrom, node, os};
 
+mod address_choice;
 mod attach;
 mod backup;
 mod data_dir;

@@ -1,46 +1,59 @@
-//! Finds the IP address for `--advertise NAME` and `--advertise auto`.
+//! Finds the address that a node advertises, if `--advertise` only describes it.
 //!
-//! Members are known by IP address, so a peer whose machine loses that address starts again with
-//! another.
+//! At its start a node has reached nobody, so it chooses by its routes (`address_choice`). That may
+//! be wrong: before a VPN is up, the default route seems to lead to the seeds. Members are known by
+//! IP address, so a peer that needs another one starts again. It does so in two cases:
+//!
+//! - Its machine no longer uses the address.
+//! - The others do not reach it, and its connections with them come from another address.
 
-use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use tokio::net::lookup_host;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::address_choice::{self, is_of_machine, is_on_interface};
 use super::exit_reason::ExitReason;
 use super::startup::Startup;
-use crate::config::advertise::{Advertise, Host};
+use crate::config::advertise::{Advertise, Host, Range};
 use crate::net::interfaces::{self, source_for};
 use crate::net::names::look_up;
+use crate::node::PeerHandle;
 use crate::os;
 use crate::proto::base::address::Addr;
 use crate::proto::machine::event::Severity;
+use crate::proto::machine::readiness::ObstacleKind;
+use crate::proto::peer::PeerMachine;
 
 /// Pause before the next attempt. No event reports a new DNS record or route.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 /// Time after which a name that does not exist is a mistake. A container's name may appear just
 /// after its start.
 const UNKNOWN_NAME_TIME: Duration = Duration::from_secs(3);
-/// Interval at which a running peer checks that its machine still has its address.
+/// Interval at which a node checks that its address is still the right one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Longest wait for the addresses of all other nodes in one attempt.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
-/// An address that only a default route leads to (RFC 5737). No packet is sent to it.
-const ANYWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), 9);
+/// Number of checks in a row that have to speak for another address. A peer that returns from a
+/// partition is refused for a moment, although its address works.
+const CHECKS_BEFORE_MOVE: u32 = 3;
+/// Longest wait for DNS before the ports are bound. `/health` has no answer until then.
+const FAMILY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Whether the others reach this node over IPv6, as far as that can be known before its port is
-/// bound.
-pub(super) fn needs_ipv6(advertise: &Advertise, contacts: &[Addr]) -> bool {
-    if let Some(ip) = advertise.ip() {
-        return ip.is_ipv6();
-    }
-
+/// Whether the others may reach this node over IPv6, as far as that can be known before its port is
+/// bound. `given` is the IP of the arguments.
+pub(super) async fn needs_ipv6(advertise: &Advertise, given: IpAddr, contacts: &[Addr]) -> bool {
     let contact_ips: Vec<IpAddr> =
         contacts.iter().filter_map(Addr::socket).map(|at| at.ip()).collect();
-    are_all_ipv6(&contact_ips) || are_all_ipv6(&interfaces::addresses())
+
+    match &advertise.host {
+        Host::Ip(ip) | Host::Within(Range::Subnet { ip, .. }) => ip.is_ipv6(),
+        _ if are_all_ipv6(&contact_ips) || are_all_ipv6(&interfaces::addresses()) => true,
+        Host::Name(_) => false,
+        // The machine's own IPv4 address proves nothing, since it may be that of a bridge.
+        Host::Auto | Host::Within(Range::Interface(_)) => {
+            let are_all_names = !contacts.is_empty() && contact_ips.is_empty();
+            given == Ipv4Addr::UNSPECIFIED && are_all_names && !has_ipv4_route(contacts).await
+        }
+    }
 }
 
 /// Whether there are addresses, and none of them is IPv4.
@@ -48,299 +61,256 @@ fn are_all_ipv6(ips: &[IpAddr]) -> bool {
     !ips.is_empty() && ips.iter().all(IpAddr::is_ipv6)
 }
 
-/// Returns the address to which others connect, as `--advertise` describes it. It waits while there
-/// is none, because a DNS record or a route may still appear. `contacts` are the seeds, or the
-/// peers in the settings.
-///
-/// # Errors
-///
-/// If the advertised name still has no address after [`UNKNOWN_NAME_TIME`], and waiting is unlikely
-/// to help.
-pub(super) async fn find(
-    advertise: &Advertise,
-    listen: SocketAddr,
-    contacts: &[Addr],
-    startup: &Startup,
-) -> Result<Addr, ExitReason> {
-    const WAITING: &str = "waiting for an address to advertise";
+/// Whether one of these host names has an IPv4 address to which a route leads.
+async fn has_ipv4_route(names: &[Addr]) -> bool {
+    let search = async {
+        for name in names {
+            let found = look_up(*name).await.unwrap_or_default();
+            if found.into_iter().any(|at| at.is_ipv4() && source_for(at).is_some()) {
+                return true;
+            }
+        }
+        false
+    };
+    timeout(FAMILY_TIMEOUT, search).await.unwrap_or(false)
+}
 
-    let began = Instant::now();
-    let port = advertise.address(listen).port();
-    let mut is_logged = false;
-    loop {
-        // An attempt that succeeds returns. Any other one gives the reason for the wait.
-        let why = match &advertise.host {
-            Host::Ip(_) => return Ok(advertise.address(listen)),
-            Host::Auto if !listen.ip().is_unspecified() => return Ok((listen.ip(), port).into()),
-            Host::Auto => match of_routes(listen.ip(), port, contacts).await {
-                Some(ip) => return Ok((ip, port).into()),
-                None => no_route_reason(listen, contacts),
-            },
-            Host::Name(name) => {
-                // If this node is a seed that CONFIG lists by this name, the others resolve the
-                // name themselves. Then it waits for the name without a limit, and does not warn of
-                // loopback.
-                let is_listed =
-                    Addr::named(name, port).is_ok_and(|named| contacts.contains(&named));
-                let error = match of_name(name, listen.ip()).await {
-                    Ok(ip) => {
-                        // A listener on all addresses is meant for other machines, which cannot
-                        // reach loopback.
-                        if ip.is_loopback() && listen.ip().is_unspecified() && !is_listed {
-                            warn_of_loopback(name, ip, startup);
-                        }
-                        return Ok((ip, port).into());
-                    }
-                    Err(error) => error,
-                };
+/// Whether a peer may be left out because the others cannot reach its address. Silence is no such
+/// sign, so this is false while its seeds are down or it is cut off.
+fn is_address_in_doubt(peer: &PeerMachine) -> bool {
+    if peer.has_seeds() {
+        let is_refused =
+            peer.obstacle().is_some_and(|obstacle| obstacle.kind == ObstacleKind::Refused);
+        return is_refused && !peer.is_registered();
+    }
 
-                let why = format!(
-                    "--advertise {name} has no address: {error}; correct the name or DNS, or write an IP or auto"
-                );
-                let may_appear = is_listed || os::is_lookup_temporary(&error);
-                if !may_appear && began.elapsed() >= UNKNOWN_NAME_TIME {
-                    return Err(ExitReason::usage(why));
+    // Without seeds a peer ends its own membership if no neighbour reaches it. Two peers with wrong
+    // addresses never become neighbours. Incarnation 0 marks a peer that was only named.
+    let has_met_member = peer
+        .members()
+        .iter()
+        .any(|(member, record)| *member != peer.address() && record.incarnation > 0);
+    !peer.is_removed() && (!peer.is_registered() || !has_met_member)
+}
+
+/// Why a peer starts again at another address.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    Lost,
+    /// The machine still has the IPv6 address, but no longer opens connections from it.
+    Deprecated,
+    Unreached,
+}
+
+impl Cause {
+    /// The reason for the log.
+    pub fn words(self) -> &'static str {
+        match self {
+            Self::Lost => "this machine has lost the address of the peer",
+            Self::Deprecated => "the address of the peer is deprecated",
+            Self::Unreached => {
+                "the others do not reach the peer, and its connections come from another address"
+            }
+        }
+    }
+}
+
+/// The decision to start a peer again at the address `to`.
+pub(super) struct Move {
+    pub to: Addr,
+    pub cause: Cause,
+}
+
+/// Why there is no address to advertise.
+struct Missing {
+    why: String,
+    /// False if waiting is unlikely to help.
+    may_appear: bool,
+}
+
+/// The settings from which a node's address follows.
+pub(super) struct OwnAddress<'a> {
+    pub advertise: &'a Advertise,
+    /// The IP of the arguments.
+    pub given: IpAddr,
+    /// The address to which the port is bound. Its IP is `::` if `0.0.0.0` stands for both families.
+    pub listen: SocketAddr,
+    /// The seeds, or the peers in the settings.
+    pub contacts: &'a [Addr],
+}
+
+impl OwnAddress<'_> {
+    /// Returns the address to which others connect, as `--advertise` describes it. It waits while
+    /// there is none, because a DNS record, a route or an interface may still appear.
+    ///
+    /// # Errors
+    ///
+    /// If the advertised name still has no address after [`UNKNOWN_NAME_TIME`], and waiting is
+    /// unlikely to help.
+    pub async fn find(&self, startup: &Startup) -> Result<Addr, ExitReason> {
+        const WAITING: &str = "waiting for an address to advertise";
+
+        let began = Instant::now();
+        let mut is_logged = false;
+        loop {
+            let Missing { why, may_appear } = match self.choose().await {
+                Ok(ip) => {
+                    self.warn_of_loopback(ip, startup);
+                    return Ok((ip, self.port()).into());
                 }
-                why
-            }
-        };
-
-        if !is_logged {
-            is_logged = true;
-            startup.show_wait(&format!("{WAITING}: {why}"));
-            startup.log.note(Severity::Warn, WAITING, vec![("reason", why)]);
-        }
-        sleep(LOOK_AGAIN).await;
-    }
-}
-
-/// The reason why `--advertise auto` has found no address, with advice.
-fn no_route_reason(listen: SocketAddr, contacts: &[Addr]) -> String {
-    // A contact that is a name may have only an IPv6 address too.
-    let may_need_ipv6 =
-        listen.is_ipv4() && contacts.iter().any(|to| to.socket().is_none_or(|at| at.is_ipv6()));
-    let family = if may_need_ipv6 { " over IPv4; for IPv6 listen on ::, otherwise" } else { ";" };
-    format!(
-        "no route leads to a listed node{family} check the network and DNS, or name an IP with --advertise"
-    )
-}
-
-/// Whether `me` was looked up, and is an address that this machine may lose.
-pub(super) fn may_change(advertise: &Advertise, listen: SocketAddr, me: Addr) -> bool {
-    let is_own = !me.ip().is_loopback() && interfaces::is_own((me.ip(), me.port()).into());
-    let was_looked_up = advertise.ip().is_none() && listen.ip().is_unspecified();
-    was_looked_up && is_own
-}
-
-/// Waits until the address `me` no longer works on this machine, and the machine has another one to
-/// advertise. Returns that address.
-pub(super) async fn changed(
-    advertise: &Advertise,
-    listen: SocketAddr,
-    contacts: &[Addr],
-    me: Addr,
-) -> Addr {
-    loop {
-        sleep(CHECK_INTERVAL).await;
-        if is_of_machine(me.ip()) {
-            continue;
-        }
-
-        let found = match &advertise.host {
-            Host::Name(name) => of_name(name, listen.ip()).await.ok(),
-            Host::Auto | Host::Ip(_) => of_routes(listen.ip(), me.port(), contacts).await,
-        };
-
-        // A lookup may give an address that this machine does not use, such as the old one.
-        if let Some(ip) = found
-            && is_of_machine(ip)
-        {
-            return (ip, me.port()).into();
-        }
-    }
-}
-
-/// Whether this machine has an address, and still uses it. It keeps a deprecated one for hours
-/// after its network has got another prefix.
-fn is_of_machine(ip: IpAddr) -> bool {
-    let is_deprecated = os::ipv6_addresses().iter().any(|own| own.ip == ip && own.is_deprecated);
-    !ip.is_loopback() && !is_deprecated && is_on_interface(ip)
-}
-
-/// Whether this machine has an address, which may be deprecated.
-pub(super) fn is_on_interface(ip: IpAddr) -> bool {
-    interfaces::is_own((ip, ANYWHERE.port()).into())
-}
-
-fn warn_of_loopback(name: &str, ip: IpAddr, startup: &Startup) {
-    let advice = "other machines cannot reach it: correct /etc/hosts, or write --advertise auto";
-    let keys = vec![("found", format!("{name}={ip}")), ("advice", advice.to_owned())];
-    startup.log.note(Severity::Warn, "advertising a loopback address", keys);
-}
-
-/// Whether a process that listens on `listen` can be reached at an address of this kind.
-fn is_usable(ip: IpAddr, listen: IpAddr) -> bool {
-    let is_family_served = ip.is_ipv4() || listen.is_ipv6();
-    is_family_served && !ip.is_unspecified() && !ip.is_multicast()
-}
-
-/// Resolves a name to the address that this process should advertise.
-async fn of_name(name: &str, listen: IpAddr) -> io::Result<IpAddr> {
-    let found = lookup_host((name, ANYWHERE.port())).await?;
-    let usable = found.filter(|at| is_usable(at.ip().to_canonical(), listen));
-
-    // The address of the listener comes first, and loopback last. One name may stand for several
-    // containers, so among the others an address of this machine comes first.
-    let best = usable
-        .min_by_key(|at| (at.ip() != listen, at.ip().is_loopback(), !interfaces::is_own(*at)));
-    match best {
-        Some(at) => Ok(at.ip().to_canonical()),
-        None => Err(io::Error::other(format!(
-            "it has none for a listener on {listen}, which takes only IPv4"
-        ))),
-    }
-}
-
-/// Chooses the address for `--advertise auto`: the one from which this machine reaches `contacts`.
-/// `port` is the advertised port. None if no address can be chosen yet.
-async fn of_routes(listen: IpAddr, port: u16, contacts: &[Addr]) -> Option<IpAddr> {
-    // Names that are not resolved in time are left out.
-    let mut targets: Vec<SocketAddr> = contacts.iter().filter_map(Addr::socket).collect();
-    let mut unresolved = contacts.len() - targets.len();
-    let resolve = async {
-        for name in contacts.iter().filter(|contact| contact.is_of_name()) {
-            if let Ok(found) = look_up(*name).await {
-                targets.extend(found);
-                unresolved -= 1;
-            }
-        }
-    };
-    let _ = timeout(LOOKUP_TIMEOUT, resolve).await;
-
-    // If this process is among the contacts, the others know it by that address, so that is
-    // preferred. Next come the local addresses of the routes to the other contacts.
-    let (itself, others): (Vec<_>, Vec<_>) =
-        targets.into_iter().partition(|to| to.port() == port && interfaces::is_own(*to));
-    let routed: Vec<_> = others.iter().filter_map(|to| source_for(*to)).collect();
-    let routes = Routes {
-        reaches_all: unresolved == 0 && routed.len() == others.len(),
-        sources: itself.iter().map(SocketAddr::ip).chain(routed).collect(),
-        of_interfaces: interfaces::addresses(),
-        of_default_route: source_for(ANYWHERE),
-    };
-    let chosen = routes.choose(listen)?;
-
-    // A temporary IPv6 address ends within days, so a lasting one of its subnet replaces it.
-    let in_use: Vec<OwnIpv6> = os::ipv6_addresses()
-        .into_iter()
-        .filter(|own| !own.is_deprecated)
-        .map(|own| OwnIpv6 { ip: own.ip, is_temporary: own.is_temporary })
-        .collect();
-    Some(lasting(chosen, &in_use))
-}
-
-/// An IPv6 address that this machine uses.
-struct OwnIpv6 {
-    ip: Ipv6Addr,
-    is_temporary: bool,
-}
-
-/// Replaces a temporary IPv6 address (RFC 8981), which ends within days, by a lasting one of its
-/// subnet. Any other address stays. `all` has each IPv6 address of this machine.
-fn lasting(ip: IpAddr, all: &[OwnIpv6]) -> IpAddr {
-    let IpAddr::V6(chosen) = ip else { return ip };
-    let is_temporary = all.iter().any(|own| own.ip == chosen && own.is_temporary);
-    if !is_temporary {
-        return ip;
-    }
-
-    let subnet = chosen.to_bits() >> 64;
-    let lasting = all.iter().find(|own| !own.is_temporary && own.ip.to_bits() >> 64 == subnet);
-    lasting.map_or(ip, |own| own.ip.into())
-}
-
-/// The addresses from which this machine connects.
-struct Routes {
-    /// The source addresses of the routes to the listed nodes.
-    sources: Vec<IpAddr>,
-    /// Whether each listed node has an address and a route.
-    reaches_all: bool,
-    /// The addresses of the interfaces.
-    of_interfaces: Vec<IpAddr>,
-    /// The source address of the default route.
-    of_default_route: Option<IpAddr>,
-}
-
-impl Routes {
-    /// Chooses the address to advertise. None means that the caller has to wait for a route.
-    fn choose(mut self, listen: IpAddr) -> Option<IpAddr> {
-        self.sources.retain(|ip| is_usable(*ip, listen));
-        self.of_interfaces.retain(|ip| is_usable(*ip, listen));
-
-        // The route to another machine is the best choice.
-        if let Some(source) = self.sources.iter().find(|ip| !ip.is_loopback()) {
-            return Some(*source);
-        }
-
-        // If each listed node has a route, no better one will come. Loopback is the last resort.
-        let only_address =
-            if self.of_interfaces.len() == 1 { self.of_interfaces.first().copied() } else { None };
-        if self.reaches_all {
-            return self.of_default_route.or(only_address).or(self.sources.first().copied());
-        }
-
-        // A route may still come, as during a boot with only the bridge of Docker up. So no address
-        // is chosen, unless the machine has a default route and no second address.
-        if self.of_default_route.is_some() { only_address } else { None }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn auto_prefers_a_lasting_ipv6_address() {
-        let ip = |text: &str| text.parse::<Ipv6Addr>().unwrap();
-        let all = [("fe80::1", false), ("fd01::1", false), ("fd00::a", true), ("fd00::1", false)];
-        let all = [&all[..], &[("fd00::2", false), ("fd02::a", true)]].concat();
-        let all: Vec<_> = all
-            .into_iter()
-            .map(|(text, is_temporary)| OwnIpv6 { ip: ip(text), is_temporary })
-            .collect();
-        for (chosen, expected) in
-            [("fd00::a", "fd00::1"), ("fd00::2", "fd00::2"), ("fd02::a", "fd02::a")]
-        {
-            assert_eq!(lasting(ip(chosen).into(), &all), ip(expected));
-        }
-    }
-
-    #[test]
-    fn auto_prefers_the_route_to_other_nodes_and_does_not_guess() {
-        let ips = |text: &str| text.split_whitespace().map(|ip| ip.parse().unwrap()).collect();
-        let two = "10.0.0.2 10.1.0.2";
-        for (listen, sources, reaches_all, own, default, expected) in [
-            ("0.0.0.0", "127.0.0.1 10.1.0.2", false, two, "10.0.0.2", "10.1.0.2"),
-            ("::", "fd00::2", true, "10.0.0.2 fd00::2", "10.0.0.2", "fd00::2"),
-            ("0.0.0.0", "fd00::2", true, two, "10.1.0.2", "10.1.0.2"),
-            ("0.0.0.0", "127.0.0.1", true, "10.0.0.2", "", "10.0.0.2"),
-            ("0.0.0.0", "127.0.0.1", true, "", "", "127.0.0.1"),
-            ("0.0.0.0", "", false, "10.0.0.2 fd00::2", "10.0.0.2", "10.0.0.2"),
-            ("0.0.0.0", "", false, two, "10.0.0.2", ""),
-            // Only the bridge of Docker is up yet.
-            ("0.0.0.0", "", false, "172.17.0.1", "", ""),
-        ] {
-            let routes = Routes {
-                sources: ips(sources),
-                reaches_all,
-                of_interfaces: ips(own),
-                of_default_route: default.parse().ok(),
+                Err(missing) => missing,
             };
-            assert_eq!(
-                routes.choose(listen.parse().unwrap()),
-                expected.parse().ok(),
-                "{sources}; {own}"
-            );
+            if !may_appear && began.elapsed() >= UNKNOWN_NAME_TIME {
+                return Err(ExitReason::usage(why));
+            }
+
+            if !is_logged {
+                is_logged = true;
+                startup.show_wait(&format!("{WAITING}: {why}"));
+                startup.log.note(Severity::Warn, WAITING, vec![("reason", why)]);
+            }
+            sleep(LOOK_AGAIN).await;
         }
+    }
+
+    /// Waits until [`Self::find`] would no longer return `me`, but another address.
+    pub async fn outdated(&self, me: Addr) {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            if self.choose().await.is_ok_and(|ip| ip != me.ip()) {
+                return;
+            }
+        }
+    }
+
+    /// Whether `me` was looked up, and is an address that this machine may lose.
+    pub fn may_change(&self, me: Addr) -> bool {
+        let is_own = !me.ip().is_loopback() && interfaces::is_own((me.ip(), me.port()).into());
+        let was_looked_up = self.advertise.ip().is_none() && self.listen.ip().is_unspecified();
+        was_looked_up && is_own
+    }
+
+    /// Waits until the running `peer` needs another address than `me`, and the machine has one.
+    pub async fn next_move(&self, me: Addr, peer: &PeerHandle) -> Move {
+        let mut checks_against = 0;
+        loop {
+            sleep(CHECK_INTERVAL).await;
+
+            // A lookup may give an address that this machine does not use, such as the old one.
+            if !is_of_machine(me.ip())
+                && let Ok(ip) = self.choose().await
+                && is_of_machine(ip)
+            {
+                let cause = if is_on_interface(me.ip()) { Cause::Deprecated } else { Cause::Lost };
+                return Move { to: (ip, me.port()).into(), cause };
+            }
+
+            let Some(ip) = self.better_than(me, peer).await else {
+                checks_against = 0;
+                continue;
+            };
+            checks_against += 1;
+            if checks_against == CHECKS_BEFORE_MOVE {
+                return Move { to: (ip, me.port()).into(), cause: Cause::Unreached };
+            }
+        }
+    }
+
+    /// The address from which this machine reaches the network, if that is not `me`, and the others
+    /// do not seem to reach the `peer`.
+    async fn better_than(&self, me: Addr, peer: &PeerHandle) -> Option<IpAddr> {
+        let is_in_doubt = peer.look(is_address_in_doubt).await.ok()?;
+        if !is_in_doubt {
+            return None;
+        }
+
+        let partners = peer.platform().transport.partners.as_ref()?.ips();
+        let mut sources = address_choice::sources_for(&partners, self.listen.ip());
+        match &self.advertise.host {
+            Host::Ip(_) | Host::Name(_) => return None,
+            Host::Auto => {}
+            Host::Within(range) => {
+                let allowed = address_choice::in_range(range, self.listen.ip());
+                sources.retain(|ip| allowed.contains(ip));
+            }
+        }
+        address_choice::better_source(&sources, me.ip())
+    }
+
+    /// Makes one attempt to choose the IP address.
+    async fn choose(&self) -> Result<IpAddr, Missing> {
+        let listen = self.listen.ip();
+        let not_yet = |why| Missing { why, may_appear: true };
+
+        match &self.advertise.host {
+            Host::Ip(ip) => Ok(*ip),
+            Host::Auto if !listen.is_unspecified() => Ok(listen),
+            Host::Auto => address_choice::of_routes(self.given, listen, self.port(), self.contacts)
+                .await
+                .ok_or_else(|| not_yet(self.no_route_reason())),
+            Host::Within(range) => {
+                address_choice::of_range(range, listen, self.port(), self.contacts)
+                    .await
+                    .ok_or_else(|| not_yet(self.no_match_reason(range)))
+            }
+            Host::Name(name) => address_choice::of_name(name, listen).await.map_err(|error| Missing {
+                may_appear: self.is_listed(name) || os::is_lookup_temporary(&error),
+                why: format!(
+                    "--advertise {name} has no address: {error}; correct the name or DNS, or write an IP, auto, or interface:NAME for an interface"
+                ),
+            }),
+        }
+    }
+
+    /// The advertised port.
+    fn port(&self) -> u16 {
+        self.advertise.address(self.listen).port()
+    }
+
+    /// Whether the contacts have this node by its host name, as CONFIG may have a seed. The others
+    /// then resolve the name themselves. So the node waits for the name without a limit, and does
+    /// not warn of loopback.
+    fn is_listed(&self, name: &str) -> bool {
+        Addr::named(name, self.port()).is_ok_and(|named| self.contacts.contains(&named))
+    }
+
+    /// The reason why `--advertise auto` has found no address, with advice.
+    fn no_route_reason(&self) -> String {
+        // A contact that is a name may have only an IPv6 address too.
+        let may_need_ipv6 = self.listen.is_ipv4()
+            && self.contacts.iter().any(|to| to.socket().is_none_or(|at| at.is_ipv6()));
+        let family =
+            if may_need_ipv6 { " over IPv4; for IPv6 listen on ::, otherwise" } else { ";" };
+        format!(
+            "no route leads to a listed node{family} check the network and DNS, or name an IP with --advertise"
+        )
+    }
+
+    /// The reason why no address is in `range`, with advice.
+    fn no_match_reason(&self, range: &Range) -> String {
+        let family = if self.listen.is_ipv4() { "IPv4 " } else { "" };
+        let present = os::interface_addresses().unwrap_or_default().into_iter();
+        let present: Vec<String> = present
+            .filter(|own| !own.ip.is_loopback() && !interfaces::is_link_local(own.ip))
+            .map(|own| format!("{} on {}", own.ip, own.interface))
+            .collect();
+        let present = if present.is_empty() { "none".to_owned() } else { present.join(", ") };
+        format!(
+            "no {family}address matches --advertise {range}, this machine has {present}; bring the interface up, or correct the option"
+        )
+    }
+
+    /// Warns if the advertised name has led to loopback. A listener on all addresses is meant for
+    /// other machines, which cannot reach that.
+    fn warn_of_loopback(&self, ip: IpAddr, startup: &Startup) {
+        let Host::Name(name) = &self.advertise.host else { return };
+        if !ip.is_loopback() || !self.listen.ip().is_unspecified() || self.is_listed(name) {
+            return;
+        }
+
+        let advice =
+            "other machines cannot reach it: correct /etc/hosts, or write --advertise auto";
+        let keys = vec![("found", format!("{name}={ip}")), ("advice", advice.to_owned())];
+        startup.log.note(Severity::Warn, "advertising a loopback address", keys);
     }
 }

@@ -1,22 +1,25 @@
 //! The peer of the program `peer`, from the binding of its port to its stop.
 //!
-//! Members are known by their address. So if the machine loses that address, the peer *moves*: it
-//! ends, and a new peer starts in the same process, with the same port and data.
+//! Members are known by their address. So a peer that needs another one *moves*: it ends, and a new
+//! peer starts in the same process, with the same port and data.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use tokio::net::TcpListener;
 
 use super::exit_reason::ExitReason;
+use super::own_address::{self, Cause, Move, OwnAddress};
 use super::signals::{self, SignalRequest, Signals};
 use super::startup::{Starting, Startup, bind};
-use super::{data_dir, own_address, service_status};
+use super::{data_dir, service_status};
 use crate::config::advertise::Advertise;
 use crate::config::{Common, PeerOptions, may_list};
 use crate::console::{Commands, Console};
 use crate::http::{self, Gate};
 use crate::logging::LogHandle;
+use crate::net::partners::Partners;
 use crate::net::secure::NetworkKeys;
 use crate::node::{self, CarriedState, Port, StartError};
 use crate::proto::base::address::Addr;
@@ -45,8 +48,8 @@ pub(super) async fn run(
     let Some(me) = process.wait_for_address().await? else { return Ok(()) };
     process.adopt_address(me)?;
 
-    // Each round runs one peer. A further round follows only if the machine has lost the peer's
-    // address. The next peer then gets the state and the expiring tags of the last one.
+    // Each round runs one peer. A further round follows only if the peer needs another address. The
+    // next peer then gets the state and the expiring tags of the last one.
     let mut carried_state = CarriedState::default();
     let mut timed_tags = Vec::new();
     let mut console = None;
@@ -55,24 +58,19 @@ pub(super) async fn run(
         peer.handle().resume_timed_tags(timed_tags).await;
         process.attach(&peer, &mut console)?;
 
-        let new_address = match process.wait_while_running(&mut peer, &mut console).await {
+        let Move { to, cause } = match process.wait_while_running(&mut peer, &mut console).await {
             Outcome::StopRequested { by_user } => {
                 return leave(peer, by_user, process.startup, &mut process.signals, &process.log)
                     .await;
             }
             Outcome::Ended(result) => return result.map_err(ExitReason::running),
-            Outcome::AddressChanged(new_address) => new_address,
+            Outcome::AddressChanged(change) => change,
         };
 
-        // The peer restarts at the new address. If the old one is still on an interface, it is a
-        // deprecated IPv6 address, over which the peer can usually still announce its leave.
-        let old_address = process.config.me;
-        let is_deprecated = own_address::is_on_interface(old_address.ip());
-        port = process.startup.begin_move(new_address, reason_for_move(is_deprecated))?;
+        port = process.startup.begin_move(to, cause.words())?;
         timed_tags = peer.handle().timed_tags().await.unwrap_or_default();
-        carried_state =
-            end_for_move(peer, old_address, is_deprecated, process.dir.is_some()).await?;
-        process.configure_for(new_address);
+        carried_state = end_for_move(peer, process.config.me, cause, process.dir.is_some()).await?;
+        process.configure_for(to);
     }
 }
 
@@ -91,7 +89,7 @@ struct PeerProcess<'a> {
     listen: SocketAddr,
     /// The peer's data directory. None with `--ephemeral`, and before the address is known.
     dir: Option<PathBuf>,
-    /// Whether the machine may lose the peer's address. False before the address is known.
+    /// Whether the peer's address may change. False before the address is known.
     may_move: bool,
 }
 
@@ -101,8 +99,8 @@ enum Outcome {
     StopRequested { by_user: bool },
     /// The peer has ended by itself.
     Ended(Result<(), String>),
-    /// The machine no longer uses the peer's address, and has this one instead.
-    AddressChanged(Addr),
+    /// The peer needs another address of this machine.
+    AddressChanged(Move),
 }
 
 impl<'a> PeerProcess<'a> {
@@ -120,7 +118,8 @@ impl<'a> PeerProcess<'a> {
         let common = &options.args.common;
         let advertise = &options.node.advertise;
 
-        let needs_ipv6 = own_address::needs_ipv6(advertise, &contacts(options, &config));
+        let needs_ipv6 =
+            own_address::needs_ipv6(advertise, common.ip, contacts(options, &config)).await;
         let listener = bind_peer(common, advertise, &config, needs_ipv6).await?;
         let listen = listener.local_addr()?;
 
@@ -152,16 +151,13 @@ impl<'a> PeerProcess<'a> {
     /// Returns `None` if a signal stops the process first.
     async fn wait_for_address(&mut self) -> Result<Option<Addr>, ExitReason> {
         let args = &self.options.args;
-        let advertise = &self.options.node.advertise;
         let node_log = &self.startup.log;
 
         loop {
-            let contacts = contacts(self.options, &self.config);
+            let address = own_address(self.options, &self.config, self.listen);
             let request = tokio::select! {
                 biased;
-                me = own_address::find(advertise, self.listen, &contacts, &self.startup) => {
-                    return me.map(Some);
-                }
+                me = address.find(&self.startup) => return me.map(Some),
                 request = self.signals.next_request(&self.log, node_log) => request,
             };
             if request == SignalRequest::Stop {
@@ -196,13 +192,12 @@ impl<'a> PeerProcess<'a> {
             data_dir::warn_of_former(dir, "peer", self.listen, &self.startup.log);
         }
 
-        self.may_move = own_address::may_change(&self.options.node.advertise, self.listen, me);
+        self.may_move = own_address(self.options, &self.config, self.listen).may_change(me);
         Ok(())
     }
 
-    /// Loads a peer, and starts it at `port`: the first one, or its successor after the machine's
-    /// address has changed. Without a data directory it begins with its predecessor's
-    /// `carried_state`.
+    /// Loads a peer, and starts it at `port`: the first one, or its successor after a move. Without a
+    /// data directory it begins with its predecessor's `carried_state`.
     async fn start_peer(
         &mut self,
         port: Port,
@@ -214,13 +209,18 @@ impl<'a> PeerProcess<'a> {
             dir: self.dir.as_deref().map(Directory::from),
             ..Launch::default()
         };
-        let prepared =
+        let mut prepared =
             launch.peer(port, self.config.clone(), carried_state).await.map_err(not_started)?;
 
         self.signals.reread_keys_for(&prepared.port, &self.options.args.common, &self.startup.log);
-        // If the address may change, the port has to stay bound for a successor.
+
         if self.may_move {
+            // The port has to stay bound for a successor.
             self.startup.keep_port(&prepared.port)?;
+
+            // The address has to suit the nodes that decide about the members.
+            let role = if self.config.network.has_seeds() { Role::Seed } else { Role::Peer };
+            prepared.port.platform.transport.partners = Some(Arc::new(Partners::with_role(role)));
         }
 
         prepared.run().map_err(not_started)
@@ -264,10 +264,9 @@ impl<'a> PeerProcess<'a> {
             }
         };
 
-        let advertise = &self.options.node.advertise;
-        let contacts = contacts(self.options, &self.config);
-        let address_changed =
-            own_address::changed(advertise, self.listen, &contacts, self.config.me);
+        let address = own_address(self.options, &self.config, self.listen);
+        let handle = peer.handle();
+        let next_move = address.next_move(self.config.me, &handle);
 
         tokio::select! {
             () = self.signals.stop_requested(&self.log, &self.startup.log) => {
@@ -275,7 +274,7 @@ impl<'a> PeerProcess<'a> {
             }
             () = console_ended => Outcome::StopRequested { by_user: true },
             result = peer.ended() => Outcome::Ended(result),
-            new_address = address_changed, if self.may_move => Outcome::AddressChanged(new_address),
+            change = next_move, if self.may_move => Outcome::AddressChanged(change),
         }
     }
 
@@ -291,8 +290,18 @@ impl<'a> PeerProcess<'a> {
 }
 
 /// The nodes through which this peer joins: those of `--peers`, or else the seeds.
-fn contacts(options: &PeerOptions, config: &PeerConfig) -> Vec<Addr> {
-    options.args.peers.clone().unwrap_or(config.network.seeds().to_vec())
+fn contacts<'a>(options: &'a PeerOptions, config: &'a PeerConfig) -> &'a [Addr] {
+    options.args.peers.as_deref().unwrap_or(config.network.seeds())
+}
+
+fn own_address<'a>(
+    options: &'a PeerOptions,
+    config: &'a PeerConfig,
+    listen: SocketAddr,
+) -> OwnAddress<'a> {
+    let advertise = &options.node.advertise;
+    let given = options.args.common.ip;
+    OwnAddress { advertise, given, listen, contacts: contacts(options, config) }
 }
 
 /// Stops the HTTP API, and lets the peer hand its data over and leave the network. A second signal
@@ -317,21 +326,12 @@ async fn leave(
     signals.wait_for_stop(log, &node_log, left, handle.leave_now()).await
 }
 
-/// The reason that the log gives for a move.
-fn reason_for_move(is_deprecated: bool) -> &'static str {
-    if is_deprecated {
-        "the address of the peer is deprecated"
-    } else {
-        "this machine has lost the address of the peer"
-    }
-}
-
 /// Ends a peer that gives up the address `me`. Returns its state for the next peer. That state is
 /// empty if a data directory keeps it.
 async fn end_for_move(
     peer: node::Peer,
     me: Addr,
-    is_deprecated: bool,
+    cause: Cause,
     has_dir: bool,
 ) -> Result<CarriedState, ExitReason> {
     // The tags and links are read now, because they end with a leave. The store is read at the
@@ -342,7 +342,10 @@ async fn end_for_move(
 
     // A deprecated address usually still works, so the peer leaves. Its neighbours would take
     // closed links for a death.
-    let ended = if is_deprecated { peer.leave_to_move().await } else { peer.halt().await };
+    let ended = match cause {
+        Cause::Deprecated => peer.leave_to_move().await,
+        Cause::Lost | Cause::Unreached => peer.halt().await,
+    };
     ended.map_err(ExitReason::running)?;
 
     Ok(with_store.await.ok().flatten().unwrap_or_default())

@@ -7,9 +7,10 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use super::exit_reason::ExitReason;
+use super::own_address::{self, OwnAddress};
 use super::signals::{self, SignalRequest, Signals};
 use super::startup::{Starting, Startup, bind};
-use super::{data_dir, own_address, service_status};
+use super::{data_dir, service_status};
 use crate::config::{SeedOptions, read_seeds};
 use crate::http::{self, Gate};
 use crate::logging::LogHandle;
@@ -129,7 +130,7 @@ impl<'a> SeedProcess<'a> {
         let common = &options.args.common;
         let seeds = config.network.seeds();
 
-        let needs_ipv6 = own_address::needs_ipv6(&options.node.advertise, seeds);
+        let needs_ipv6 = own_address::needs_ipv6(&options.node.advertise, common.ip, seeds).await;
         let listener = bind(common.listen(), needs_ipv6).await?;
         let listen = listener.local_addr()?;
 
@@ -292,22 +293,34 @@ async fn find_entry(
         return Ok(FoundEntry { entry: name, looked_up: None });
     }
 
-    let me = own_address::find(advertise, listen, network.seeds(), startup).await?;
-    check_listed(options, config, stored_entry, me)?;
-
-    // A seed that CONFIG has dropped uses its entry in the last list on its disk, because the
-    // others need its vote for the new list. `--force-new-network` does not use that last list.
-    let former = if config.forces_new_network { None } else { stored_entry.former_entry(me) };
+    let given = options.args.common.ip;
+    let address = OwnAddress { advertise, given, listen, contacts: network.seeds() };
     let transport = &port.platform.transport;
     let show_wait = |why: &str| startup.show_wait(why);
-    let listed =
-        own_entry::find_myself(transport, me, network, former, &startup.log, show_wait).await;
-    let entry = listed.map_err(|error| ExitReason::usage(in_file(&error, &options.args.config)))?;
+    loop {
+        let me = address.find(startup).await?;
+        check_listed(options, config, stored_entry, me)?;
 
-    // A name that only DNS links to this seed may be wrong. The caller needs `me` to check it again
-    // later.
-    let is_new_name = entry != me && Some(entry) != former;
-    Ok(FoundEntry { entry, looked_up: is_new_name.then_some(me) })
+        // A seed that CONFIG has dropped uses its entry in the last list on its disk, because the
+        // others need its vote for the new list. `--force-new-network` does not use that last list.
+        let former = if config.forces_new_network { None } else { stored_entry.former_entry(me) };
+        let search =
+            own_entry::find_myself(transport, me, network, former, &startup.log, show_wait);
+
+        // While the seed waits for its name, DNS or a new route may show that `me` was wrong.
+        let listed = tokio::select! {
+            biased;
+            listed = search => listed,
+            () = address.outdated(me) => continue,
+        };
+        let entry =
+            listed.map_err(|error| ExitReason::usage(in_file(&error, &options.args.config)))?;
+
+        // A name that only DNS links to this seed may be wrong. The caller needs `me` to check it
+        // again later.
+        let is_new_name = entry != me && Some(entry) != former;
+        return Ok(FoundEntry { entry, looked_up: is_new_name.then_some(me) });
+    }
 }
 
 /// Refuses an address that neither CONFIG nor the seed's last list has.

@@ -7,9 +7,17 @@ use crate::os;
 /// The addresses at which other machines may reach this one. An IPv6 link-local address is left
 /// out, because every interface has one. Empty if the system does not list its interfaces.
 pub fn addresses() -> Vec<IpAddr> {
-    let mut all = os::interface_addresses().unwrap_or_default();
-    all.retain(|ip| !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local()));
-    all
+    let all = os::interface_addresses().unwrap_or_default().into_iter();
+    let outer = all.filter(|own| !own.is_on_loopback).map(|own| own.ip);
+    outer.filter(|ip| ip.is_ipv4() || !is_link_local(*ip)).collect()
+}
+
+/// Whether an address is valid on one link only, as those in 169.254.0.0/16 and fe80::/10 are.
+pub fn is_link_local(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(ip) => ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    }
 }
 
 /// Whether this machine is known to have a network. Without that knowledge a missing route proves

@@ -50,6 +50,14 @@ pub use {
     },
 };
 
+/// An address of an interface that is up.
+pub struct InterfaceAddress {
+    /// The name of the interface, such as `eth0`.
+    pub interface: String,
+    pub ip: std::net::IpAddr,
+    pub is_on_loopback: bool,
+}
+
 /// An IPv6 address of this machine.
 pub struct OwnIpv6 {
     pub ip: std::net::Ipv6Addr,

@@ -9,7 +9,7 @@ use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::os::OwnIpv6;
+use crate::os::{InterfaceAddress, OwnIpv6};
 
 /// Time after which a pending connect to this machine counts as refused. None if the system reports
 /// a refusal at once.
@@ -74,23 +74,22 @@ pub fn is_lookup_temporary(error: &io::Error) -> bool {
     text.ends_with("Temporary failure in name resolution") || text.ends_with("Try again")
 }
 
-/// The addresses of the interfaces that are up, except those of the loopback interface.
+/// The addresses of the interfaces that are up.
 ///
 /// # Errors
 ///
 /// On Linux, if a sandbox forbids AF_NETLINK.
-pub fn interface_addresses() -> io::Result<Vec<IpAddr>> {
-    let up = getifaddrs()?.filter(|interface| {
-        interface.flags.contains(InterfaceFlags::IFF_UP)
-            && !interface.flags.contains(InterfaceFlags::IFF_LOOPBACK)
-    });
+pub fn interface_addresses() -> io::Result<Vec<InterfaceAddress>> {
+    let up = getifaddrs()?.filter(|interface| interface.flags.contains(InterfaceFlags::IFF_UP));
 
     let addresses = up.filter_map(|interface| {
         let address = interface.address?;
-        match address.as_sockaddr_in() {
-            Some(v4) => Some(IpAddr::from(v4.ip())),
-            None => address.as_sockaddr_in6().map(|v6| IpAddr::from(v6.ip())),
-        }
+        let ip = match address.as_sockaddr_in() {
+            Some(v4) => IpAddr::from(v4.ip()),
+            None => IpAddr::from(address.as_sockaddr_in6()?.ip()),
+        };
+        let is_on_loopback = interface.flags.contains(InterfaceFlags::IFF_LOOPBACK);
+        Some(InterfaceAddress { interface: interface.interface_name, ip, is_on_loopback })
     });
     Ok(addresses.collect())
 }

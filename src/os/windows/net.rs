@@ -1,10 +1,11 @@
 //! Sockets and interfaces.
 
 use std::io;
-use std::net::IpAddr;
 use std::time::Duration;
 
 use tokio::net::{TcpSocket, TcpStream};
+
+use crate::os::{InterfaceAddress, OwnIpv6};
 
 /// Error codes of Winsock.
 const WSAEHOSTDOWN: i32 = 10_064;
@@ -30,16 +31,18 @@ pub fn is_lookup_temporary(error: &io::Error) -> bool {
     error.raw_os_error() == Some(WSATRY_AGAIN)
 }
 
-pub fn ipv6_addresses() -> Vec<crate::os::OwnIpv6> {
+pub fn ipv6_addresses() -> Vec<OwnIpv6> {
     Vec::new()
 }
 
-pub fn interface_addresses() -> io::Result<Vec<IpAddr>> {
-    let all = if_addrs::get_if_addrs()?.into_iter();
-    Ok(all
-        .filter(|interface| interface.is_oper_up() && !interface.is_loopback())
-        .map(|interface| interface.ip())
-        .collect())
+pub fn interface_addresses() -> io::Result<Vec<InterfaceAddress>> {
+    let up = if_addrs::get_if_addrs()?.into_iter().filter(|interface| interface.is_oper_up());
+    let addresses = up.map(|interface| InterfaceAddress {
+        ip: interface.ip(),
+        is_on_loopback: interface.is_loopback(),
+        interface: interface.name,
+    });
+    Ok(addresses.collect())
 }
 
 /// Windows gives up after five retransmissions, which take some seconds.
