@@ -1,12 +1,14 @@
 //! `--advertise auto` on a machine whose addresses change. Each test has a network namespace with one interface.
 
+mod choosing;
+
 use std::fs;
 use std::process::Stdio;
 
 use crate::harness::{Running, Sandbox};
 use crate::support::process::{PEER, SEED};
 use crate::support::require::require;
-use crate::support::wait::until;
+use crate::support::wait::{poll, until};
 
 /// Runs a command line in a new namespace, whose interface `v0` has these addresses.
 fn start(sandbox: &Sandbox, addresses: &[&str], line: &str) -> Running {
@@ -30,7 +32,8 @@ fn change(sandbox: &Sandbox, process: &Running, words: &str) {
 }
 
 fn wait_for_line(sandbox: &Sandbox, text: &str) {
-    until(text, || sandbox.log().contains(text).then_some(()));
+    let found = poll(|| sandbox.log().contains(text).then_some(()));
+    assert!(found.is_some(), "no line with {text:?} in\n{}", sandbox.log());
 }
 
 const OPTIONS: &str = "--advertise auto --insecure --ephemeral";
