@@ -45,7 +45,7 @@ pub enum ArgsError {
     InsecureHttp(IpAddr),
     /// Other hosts cannot connect to `0.0.0.0`.
     #[error(
-        "{0} is no address that others can reach; add --advertise IP (in the environment RUMORMILL_ADVERTISE=IP) with the one to tell them, or with a host name, or with auto"
+        "{0} is no address that others can reach; add --advertise IP (in the environment RUMORMILL_ADVERTISE=IP) with the one to tell them, or with a host name, auto, interface:NAME or a subnet"
     )]
     NoAdvertise(IpAddr),
     /// Other hosts cannot reach the advertised address.
@@ -159,7 +159,8 @@ pub struct Common {
     pub network: String,
 
     /// Address to which others connect, when IP is 0.0.0.0 or :: or a port is forwarded. HOST is an
-    /// IP, a name, or auto for this machine's address on the way to the other nodes
+    /// IP, a name, auto for this machine's address on the way to the other nodes, interface:NAME,
+    /// or a subnet such as 10.8.0.0/24
     // This field is released as an IP address, so the programs take the value out with another
     // parser.
     #[arg(long, env = "RUMORMILL_ADVERTISE", value_name = "HOST[:PORT]", value_parser = values::ip)]
@@ -520,7 +521,7 @@ impl PeerArgs {
     }
 
     /// Checks the arguments, reads the seed list file (CONFIG), and returns the peer's settings.
-    /// Their own address `me` follows from `advertise`. If that is a name or `auto`, `me` is
+    /// Their own address `me` follows from `advertise`. Unless that is an IP address, `me` is
     /// provisional, and the caller replaces and checks it after the lookup.
     pub(crate) fn resolve_with(&self, advertise: &Advertise) -> Result<PeerConfig, ArgsError> {
         if self.max_links < self.links {
