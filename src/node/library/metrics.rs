@@ -110,26 +110,26 @@ fn of_peer(peer: &PeerMachine, mailbox: &Mailbox, now: Time) -> Sample {
                 peer.rumors().author.last_number(),
             ),
             Counter.metric("gossip_received", "Messages accepted from others", gossip.received),
-            Counter.metric("gossip_duplicates", "Payloads that came again", gossip.duplicates),
+            Counter.metric("gossip_duplicates", "Messages that this peer has received again", gossip.duplicates),
             Counter.metric(
                 "gossip_payloads_sent",
                 "Payloads pushed or sent on request",
                 gossip.payloads_sent,
             ),
-            Counter.metric("gossip_wanted", "Messages asked for", gossip.wants),
+            Counter.metric("gossip_wanted", "Messages that this peer has requested from others", gossip.wants),
             Counter.metric(
                 "gossip_missed",
-                "Messages dropped before they were fetched",
+                "Messages lost to this peer: others dropped them before it fetched them",
                 peer.rumors().missed(),
             ),
-            Counter.metric("gossip_refused", "Messages refused", gossip.refused),
+            Counter.metric("gossip_refused", "Received messages that this peer has refused, as too old, too long or beyond a limit", gossip.refused),
             Counter.metric(
                 "gossip_forged",
                 "Messages that their origin has not signed",
                 gossip.forged,
             ),
             Counter.metric("sync_rounds", "Anti-entropy rounds begun", gossip.sync.rounds),
-            Counter.metric("sync_digests_matched", "Digests that matched", gossip.sync.matched),
+            Counter.metric("sync_digests_matched", "Anti-entropy digests of other peers that showed the same messages", gossip.sync.matched),
             Counter.metric(
                 "sync_messages_sent",
                 "Messages sent because of anti-entropy",
@@ -139,14 +139,14 @@ fn of_peer(peer: &PeerMachine, mailbox: &Mailbox, now: Time) -> Sample {
             Counter.metric("store_writes_received", "Writes taken from others", store.received),
             Counter.metric(
                 "store_writes_repaired",
-                "Writes sent because contexts differed",
+                "Writes sent to a replica whose version vector showed that it lacked them",
                 store.repaired,
             ),
-            Counter.metric("store_writes_refused", "Writes refused", store.refused),
-            Counter.metric("store_snapshots", "Snapshots of the store taken over", store.snapshots),
+            Counter.metric("store_writes_refused", "Writes from other replicas that were invalid or beyond a limit", store.refused),
+            Counter.metric("store_snapshots", "Snapshots of another replica's store that this one has merged", store.snapshots),
             Counter.metric(
                 "store_requests_behind",
-                "Requests for which this replica was behind",
+                "Requests refused because this replica lacked writes that they needed",
                 store.behind,
             ),
         ],
@@ -176,7 +176,7 @@ fn gauges_of_peer(peer: &PeerMachine, mailbox: &Mailbox, now: Time) -> Vec<Metri
         // These are *contacts*: peers that this one is given, to find a network without seeds.
         Gauge.metric(
             "contacts_apart",
-            "Named peers that belong to another network",
+            "Peers given to this one as contacts that belong to another network",
             number(peer.contacts_apart()),
         ),
         Gauge.metric(
@@ -214,7 +214,7 @@ fn gauges_of_peer(peer: &PeerMachine, mailbox: &Mailbox, now: Time) -> Vec<Metri
         Gauge.metric("store_keys", "Keys of the store", number(store.keys().len())),
         Gauge.metric(
             "store_bytes",
-            "Bytes of keys, values and metadata, to which clients may add up to --max-store-bytes",
+            "Bytes of keys, values and metadata; at --max-store-bytes, clients cannot add more",
             number(store.bytes()),
         ),
         Gauge.metric(
@@ -224,7 +224,7 @@ fn gauges_of_peer(peer: &PeerMachine, mailbox: &Mailbox, now: Time) -> Vec<Metri
         ),
         Gauge.metric(
             "store_disk_bytes",
-            "Bytes of the database, its journal and its reserve",
+            "Bytes of the database, its journal and the space reserved for a full disk",
             peer.replica().disk.room().map_or(0, |room| room.used),
         ),
         Gauge.metric(
@@ -237,17 +237,17 @@ fn gauges_of_peer(peer: &PeerMachine, mailbox: &Mailbox, now: Time) -> Vec<Metri
         // replicas exchange the vector whenever they compare their stores.
         Gauge.metric(
             "store_context_replicas",
-            "Lives of replicas that have written, which every comparison and many a write name",
+            "Entries of the store's version vector: the runs of replicas that have written",
             number(store.context().len()),
         ),
         Gauge.metric(
             "store_context_bytes",
-            "Bytes that naming them takes, of 524288 at most",
+            "Bytes of the store's version vector, of 524288 at most",
             number(store.context().size()),
         ),
         Gauge.metric(
             "store_ended_lives",
-            "Lives of replicas that are over, and named no more",
+            "Ended runs of replicas whose entries were dropped from the version vector",
             number(store.seals().lives()),
         ),
     ]
@@ -268,7 +268,11 @@ fn of_seed(seed: &SeedMachine, now: Time) -> Sample {
     let (held, waiting) = seed.claim_counts();
     Sample {
         gauges: vec![
-            Gauge.metric("voting", "Whether this seed votes", seed.is_voting().into()),
+            Gauge.metric(
+                "voting",
+                "Whether this seed votes; an empty seed first reads the registries of the others",
+                seed.is_voting().into(),
+            ),
             Gauge.metric(
                 "quorum",
                 "Whether a quorum of seeds with working disks is connected",
@@ -280,7 +284,11 @@ fn of_seed(seed: &SeedMachine, now: Time) -> Sample {
                 "How far the clock that differs most is from this one's",
                 skew.as_secs(),
             ),
-            Gauge.metric("claims_held", "Locks for which this seed has voted", number(held)),
+            Gauge.metric(
+                "claims_held",
+                "Locks for which this seed's vote stands at present",
+                number(held),
+            ),
             Gauge.metric(
                 "claims_waiting",
                 "Peers that wait for a lock at this seed",
