@@ -149,8 +149,8 @@ pub struct Common {
     pub ephemeral: bool,
 
     /// File with the network's pre-shared keys, one a line, 64 hexadecimal digits each; encrypts
-    /// and authenticates every link. The first key is used to dial, all are accepted, and SIGHUP
-    /// rereads the file. It must not be readable by others
+    /// and authenticates every link. All keys are accepted, an outgoing connection tries them in
+    /// order, and SIGHUP rereads the file. It must not be readable by others
     #[arg(long, env = "RUMORMILL_KEY_FILE", value_name = "FILE")]
     pub key_file: Option<PathBuf>,
 
@@ -166,8 +166,8 @@ pub struct Common {
     #[arg(long, env = "RUMORMILL_ADVERTISE", value_name = "HOST[:PORT]", value_parser = values::ip)]
     pub advertise: Option<IpAddr>,
 
-    /// Allow an IP other than loopback without --key-file, and HTTP on one without a token; links
-    /// are then not encrypted
+    /// Start although an IP other than loopback has no --key-file, or HTTP on such an IP has no
+    /// token. Without a key, links are not encrypted
     #[arg(long, env = "RUMORMILL_INSECURE")]
     pub insecure: bool,
 
@@ -305,8 +305,8 @@ pub struct SeedArgs {
     #[arg(value_name = "CONFIG", index = 3)]
     pub config: PathBuf,
 
-    /// Suspect timeout of the peers. If more than a third of all members are reported dead within
-    /// it, the seed probes each of them twice
+    /// The suspect timeout that the peers use; this does not set theirs. If more than a third of
+    /// all members are reported dead within it, the seed probes each of them twice
     #[arg(long, env = "RUMORMILL_SUSPECT_TIMEOUT", value_name = "DUR", default_value = values::SUSPECT_TIMEOUT.as_str(), allow_hyphen_values = true, value_parser = values::silence)]
     pub suspect_timeout: Duration,
 
@@ -394,7 +394,7 @@ pub struct PeerArgs {
     pub config: Option<PathBuf>,
 
     /// Join a network without seeds through these peers, by IP or host name; not with CONFIG. The
-    /// first peer of all names itself
+    /// first peer of a network gives its own address
     #[arg(long, env = "RUMORMILL_PEERS", value_name = "IP:PORT,...", value_delimiter = ',', value_parser = values::peer)]
     pub peers: Option<Vec<Addr>>,
 
@@ -402,11 +402,11 @@ pub struct PeerArgs {
     #[arg(long = "tag", env = "RUMORMILL_TAG", value_name = "NAME=VALUE", value_delimiter = ',', value_parser = values::tag)]
     pub tags: Vec<(String, String)>,
 
-    /// Interval of generated messages
+    /// Interval of the sample messages that this peer publishes by itself
     #[arg(long, env = "RUMORMILL_GOSSIP_INTERVAL", value_name = "DUR", default_value = "5s", allow_hyphen_values = true, value_parser = values::duration)]
     pub gossip_interval: Duration,
 
-    /// Number of messages to generate; 0 for none
+    /// Number of sample messages that this peer publishes by itself; 0 for none
     #[arg(
         long,
         env = "RUMORMILL_GOSSIP_COUNT",
@@ -416,9 +416,9 @@ pub struct PeerArgs {
     )]
     pub gossip_count: u64,
 
-    /// With --key-file: do not check the signatures of messages, and do not sign once no member
-    /// checks. This saves 25 to 70 µs a message at each peer, and lets any member publish in
-    /// another's name
+    /// With --key-file: do not check the signatures of messages, and stop signing when no member
+    /// checks any more. This saves 25 to 70 µs a message at each peer, and lets any member publish
+    /// in another's name
     #[arg(long, env = "RUMORMILL_UNSIGNED_GOSSIP")]
     pub unsigned_gossip: bool,
 
@@ -439,17 +439,19 @@ pub struct PeerArgs {
     #[arg(long, env = "RUMORMILL_FANOUT", value_name = "K", default_value = "2", value_parser = few())]
     pub fanout: usize,
 
-    /// Maximum time that a request waits for the writes in its metadata; with 0s it gets 503 at
-    /// once
+    /// Maximum time that a request waits for the writes that its client has seen, as its
+    /// causal-metadata shows; with 0s it gets 503 at once
     #[arg(long, env = "RUMORMILL_CAUSAL_WAIT", value_name = "DUR", default_value = "1s", value_parser = values::wait)]
     pub causal_wait: Duration,
 
     /// Maximum size of the store in bytes of keys, values and metadata, as 1000000, 512MiB or 2GiB.
-    /// Beyond it, this peer refuses writes of its clients that add to the store
+    /// Beyond it, this peer refuses writes of its clients that add to the store, but still stores
+    /// those of other peers
     #[arg(long, env = "RUMORMILL_MAX_STORE_BYTES", value_name = "N", default_value = "1GiB", allow_hyphen_values = true, value_parser = values::bytes)]
     pub max_store_bytes: usize,
 
-    /// Maximum length in characters of keys that clients write, up to 1024
+    /// Maximum length of the store's keys that clients write, in characters despite the name; up to
+    /// 1024
     #[arg(long, env = "RUMORMILL_MAX_KEY_BYTES", value_name = "N", default_value = "50", allow_negative_numbers = true, value_parser = key_length())]
     pub max_key_bytes: usize,
 

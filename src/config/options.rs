@@ -50,8 +50,8 @@ pub struct PeerOptions {
     #[arg(long, env = "RUMORMILL_DRAIN_TIMEOUT", value_name = "DUR", default_value = "25s", value_parser = super::values::wait)]
     pub(crate) drain_timeout: Duration,
 
-    /// Time without progress after which a message, query, tag or lock is delivered although the
-    /// writes or messages before it are missing; with 0s nothing waits
+    /// A message, query, tag or grant of a lock waits for the writes or messages before it. After
+    /// this time without progress in fetching those, it is delivered anyway; with 0s nothing waits
     #[arg(long, env = "RUMORMILL_DELIVERY_WAIT", value_name = "DUR", default_value = "5s", value_parser = super::values::wait)]
     pub(crate) delivery_wait: Duration,
 
