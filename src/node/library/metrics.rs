@@ -110,26 +110,42 @@ fn of_peer(peer: &PeerMachine, mailbox: &Mailbox, now: Time) -> Sample {
                 peer.rumors().author.last_number(),
             ),
             Counter.metric("gossip_received", "Messages accepted from others", gossip.received),
-            Counter.metric("gossip_duplicates", "Messages that this peer has received again", gossip.duplicates),
+            Counter.metric(
+                "gossip_duplicates",
+                "Messages that this peer has received again",
+                gossip.duplicates,
+            ),
             Counter.metric(
                 "gossip_payloads_sent",
                 "Payloads pushed or sent on request",
                 gossip.payloads_sent,
             ),
-            Counter.metric("gossip_wanted", "Messages that this peer has requested from others", gossip.wants),
+            Counter.metric(
+                "gossip_wanted",
+                "Messages that this peer has requested from others",
+                gossip.wants,
+            ),
             Counter.metric(
                 "gossip_missed",
                 "Messages lost to this peer: others dropped them before it fetched them",
                 peer.rumors().missed(),
             ),
-            Counter.metric("gossip_refused", "Received messages that this peer has refused, as too old, too long or beyond a limit", gossip.refused),
+            Counter.metric(
+                "gossip_refused",
+                "Received messages that were too old, too long or beyond a limit",
+                gossip.refused,
+            ),
             Counter.metric(
                 "gossip_forged",
                 "Messages that their origin has not signed",
                 gossip.forged,
             ),
             Counter.metric("sync_rounds", "Anti-entropy rounds begun", gossip.sync.rounds),
-            Counter.metric("sync_digests_matched", "Anti-entropy digests of other peers that showed the same messages", gossip.sync.matched),
+            Counter.metric(
+                "sync_digests_matched",
+                "Anti-entropy digests of other peers that showed the same messages",
+                gossip.sync.matched,
+            ),
             Counter.metric(
                 "sync_messages_sent",
                 "Messages sent because of anti-entropy",
@@ -139,11 +155,19 @@ fn of_peer(peer: &PeerMachine, mailbox: &Mailbox, now: Time) -> Sample {
             Counter.metric("store_writes_received", "Writes taken from others", store.received),
             Counter.metric(
                 "store_writes_repaired",
-                "Writes sent to a replica whose version vector showed that it lacked them",
+                "Writes sent to replicas that turned out to lack them",
                 store.repaired,
             ),
-            Counter.metric("store_writes_refused", "Writes from other replicas that were invalid or beyond a limit", store.refused),
-            Counter.metric("store_snapshots", "Snapshots of another replica's store that this one has merged", store.snapshots),
+            Counter.metric(
+                "store_writes_refused",
+                "Writes from other replicas that were invalid or beyond a limit",
+                store.refused,
+            ),
+            Counter.metric(
+                "store_snapshots",
+                "Snapshots of another replica's store that this one has merged",
+                store.snapshots,
+            ),
             Counter.metric(
                 "store_requests_behind",
                 "Requests refused because this replica lacked writes that they needed",
