@@ -28,8 +28,10 @@ impl Machines {
 
         for place in 0..count.into() {
             machines.run(place, "ip -4 address flush dev eth0");
-            machines
-                .run(place, "ip link add lan0 up type veth peer name lan1; ip link set lan1 up");
+            machines.run(
+                place,
+                "ip link add lan0 up arp off type veth peer name lan1; ip link set lan1 up",
+            );
         }
         machines
     }
@@ -100,6 +102,8 @@ impl Machines {
 fn a_peer_that_starts_before_its_vpn_moves_there_with_its_data() {
     require!(Namespaces, Mounts);
     let machines = Machines::new(2, "10.77.0.1:5000\n");
+    // The seed's probes of a wrong address get no answer at all.
+    machines.connect_lan(0, "192.168.0.1/24");
     machines.connect_vpn(0);
     let _seed = machines.start(0, &format!("{SEED} 10.77.0.1 5000 c"));
 
@@ -126,6 +130,7 @@ fn without_seeds_a_peer_that_starts_before_its_vpn_moves_there() {
     require!(Namespaces, Mounts);
     let machines = Machines::new(2, "");
     let options = format!("--peers 10.77.0.1:6000 --ephemeral {FAST_TIMERS}");
+    machines.connect_lan(0, "192.168.0.1/24");
     machines.connect_vpn(0);
     let _first = machines.start_auto(0, &options, "10.77.0.1");
     machines.ask(0, "put colour 7");
