@@ -1,5 +1,7 @@
 //! Contacts that are not the address of a member: host names, and further addresses of a machine.
 
+use std::time::Duration;
+
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::machine::commands::PeerCommand;
 use rumormill::proto::machine::operator::OperatorCommand;
@@ -94,4 +96,207 @@ fn removing_each_silent_contact_as_advised_ends_the_wait() {
         hosts.pass(10);
         hosts.assert_network(&[newcomer, late], &[]);
     });
+}
+
+/// The place of the second address of the machine at this place.
+const fn second(place: u8) -> u8 {
+    100 + place
+}
+
+impl Hosts {
+    /// Starts an empty peer whose machine also has its [`second`] address.
+    fn start_with_two_addresses(&mut self, place: u8, named: &[u8]) -> NodeId {
+        let id = self.start(place, named);
+        self.world.add_address(id, peer_addr(second(place)));
+        id
+    }
+
+    /// Starts a peer with two addresses that founds a network, and writes a key.
+    fn founder(&mut self, place: u8, key: &str) -> NodeId {
+        let id = self.start_with_two_addresses(place, &[place]);
+        self.pass(3);
+        self.put(id, key);
+        id
+    }
+
+    /// Runs for some seconds, in which a peer must not be ready without a key.
+    #[track_caller]
+    fn assert_never_ready_empty(&mut self, id: NodeId, seconds: u32) {
+        for _ in 0..seconds * 100 {
+            self.world.run_for(Duration::from_millis(10));
+            let peer = self.peer(id);
+            assert!(!peer.is_ready() || peer.replica().store().keys().len() > 0);
+        }
+    }
+}
+
+#[test]
+fn a_contact_is_followed_from_its_second_address() {
+    for_all(numbers(8, 80), |number| {
+        let mut hosts = Hosts::new(number);
+        let first = hosts.founder(0, "a");
+        // The newcomer may also name the advertised address, and its own second one.
+        let named: &[u8] = match number / 2 % 4 {
+            0 => &[second(0)],
+            1 => &[second(0), 0],
+            2 => &[second(0), second(1)],
+            _ => &[second(0), second(1), 0, 1],
+        };
+        let newcomer = hosts.start_with_two_addresses(1, named);
+
+        hosts.assert_never_ready_empty(newcomer, 2);
+        hosts.assert_network(&[first, newcomer], &["a"]);
+        hosts.pass(20);
+        hosts.assert_network(&[first, newcomer], &["a"]);
+        assert_eq!(hosts.logged("suspected") + hosts.logged("not reached"), 0, "number {number}");
+    });
+}
+
+#[test]
+fn peers_that_name_each_other_by_second_addresses_become_one_network() {
+    for_all(numbers(12, 120), |number| {
+        let mut hosts = Hosts::new(number);
+        // After the longest pause, the contacts that have not started yet count as dead.
+        let pause = [0, 1, 10][number as usize % 3];
+        let mut all = Vec::new();
+        for place in 0..4 {
+            all.push(hosts.start_with_two_addresses(place, &[0, 1, 2, 3].map(second)));
+            hosts.pass(pause);
+        }
+        hosts.pass(10);
+        hosts.put(all[3], "a");
+        hosts.pass(1);
+        hosts.assert_network(&all, &["a"]);
+
+        // No dial of a second address disturbs the links.
+        let changes = hosts.logged("neighbour");
+        hosts.pass(30);
+        assert_eq!(hosts.logged("neighbour"), changes, "number {number}");
+    });
+}
+
+#[test]
+fn a_first_peer_that_restarts_empty_is_found_although_all_name_its_second_address() {
+    for_all(numbers(4, 40), |number| {
+        let mut hosts = Hosts::new(number);
+        let all = [0, 1, 2].map(|place| hosts.start_with_two_addresses(place, &[second(0)]));
+        hosts.pass(5);
+        hosts.put(all[0], "a");
+        hosts.pass(1);
+
+        hosts.restart_empty(&all[..1]);
+        hosts.assert_never_ready_empty(all[0], 5);
+        hosts.assert_network(&all, &["a"]);
+    });
+}
+
+#[test]
+fn admitting_a_second_address_joins_its_network_and_lets_a_removed_peer_in_again() {
+    for_all(numbers(4, 40), |number| {
+        let mut hosts = Hosts::new(number);
+        let mut all = hosts.network(&[0, 1], &[0], &["a"]);
+        all.push(hosts.founder(10, "b"));
+
+        for _ in 0..2 {
+            hosts.admit(all[1], second(10));
+            hosts.pass(2);
+            hosts.assert_network(&all, &["a", "b"]);
+        }
+
+        hosts.remove(all[0], peer_addr(10));
+        hosts.pass(5);
+        hosts.assert_waits(all[2], "removed from the network");
+        hosts.admit(all[1], second(10));
+        hosts.pass(5);
+        hosts.assert_network(&all, &["a", "b"]);
+        assert_eq!(hosts.logged("suspected"), 0, "number {number}");
+    });
+}
+
+#[test]
+fn a_second_address_that_passes_to_another_network_joins_it_only_when_admitted() {
+    for_all(numbers(4, 40), |number| {
+        let mut hosts = Hosts::new(number);
+        let first = hosts.founder(0, "a");
+        let survivor = hosts.start(1, &[second(0)]);
+        let other = hosts.network(&[10, 11], &[10], &["b"]);
+
+        hosts.world.crash(first);
+        hosts.world.add_address(other[0], peer_addr(second(0)));
+        if number / 2 % 2 == 1 {
+            hosts.world.crash(survivor);
+            hosts.world.start(survivor);
+        }
+        hosts.pass(20);
+        hosts.assert_network(&[survivor], &["a"]);
+        hosts.assert_network(&other, &["b"]);
+        assert!(hosts.logged("address taken by another network") > 0, "number {number}");
+
+        hosts.admit(survivor, second(0));
+        hosts.pass(10);
+        hosts.assert_network(&[survivor, other[0], other[1]], &["a", "b"]);
+    });
+}
+
+#[test]
+fn an_empty_peer_waits_beside_a_contact_whose_own_address_it_cannot_reach() {
+    for_all(numbers(32, 160), |number| {
+        let (is_silent, is_by_name) = (number >> 1 & 1 == 1, number >> 2 & 1 == 1);
+        let mut hosts = Hosts::new(number);
+        let first = hosts.founder(0, "a");
+        hosts.world.places.remove(&peer_addr(0));
+        if is_silent {
+            hosts.world.dns.silent.insert(peer_addr(0));
+        }
+        hosts.world.dns.of_peers.insert(service(), peer_addr(second(0)));
+        let contact = if is_by_name { service() } else { peer_addr(second(0)) };
+
+        // It names itself too, which ends only the wait for silent contacts.
+        let newcomer = hosts.start_naming(1, vec![contact, peer_addr(1)]);
+        hosts.assert_never_ready_empty(newcomer, 30);
+        hosts.assert_waits(newcomer, &format!("no link to its address {}", peer_addr(0)));
+        assert_eq!(hosts.logged("named peer not reached"), 1, "number {number}");
+
+        // The address begins to work, the contact stops, or the operator gives it up.
+        let way_out = number >> 3 & 3;
+        match way_out {
+            0 => {
+                hosts.world.dns.silent.clear();
+                hosts.world.add_address(first, peer_addr(0));
+            }
+            1 => hosts.world.crash(first),
+            2 => hosts.remove(newcomer, contact),
+            _ => hosts.remove(newcomer, peer_addr(0)),
+        }
+        hosts.pass(5);
+        if way_out == 0 {
+            hosts.assert_network(&[first, newcomer], &["a"]);
+        } else {
+            hosts.assert_network(&[newcomer], &[]);
+        }
+    });
+}
+
+#[test]
+fn an_empty_peer_waits_beside_a_contact_that_advertises_the_same_address() {
+    for_all(numbers(2, 20), |number| {
+        let mut hosts = Hosts::new(number);
+        hosts.founder(0, "a");
+        let twin = hosts.start(0, &[second(0)]);
+        hosts.assert_never_ready_empty(twin, 30);
+        hosts.assert_waits(twin, "advertises the same address");
+    });
+}
+
+#[test]
+fn a_suspicion_names_another_process_at_the_address_as_its_reason() {
+    let mut hosts = Hosts::new(0);
+    let all = hosts.network(&[0, 1, 2], &[0], &["a"]);
+    hosts.world.crash(all[2]);
+    hosts.world.add_address(all[1], peer_addr(2));
+    hosts.pass(5);
+
+    hosts.assert_network(&all[..2], &["a"]);
+    assert!(hosts.logged("another process answers at its address") > 0);
+    assert_eq!(hosts.logged("connection refused"), 0);
 }

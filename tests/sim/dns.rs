@@ -1,4 +1,5 @@
-//! The addresses of seeds with host names, as DNS gives them, and as a host tries them.
+//! The addresses at which a dial ends: those that DNS gives for a host name, as a host tries them,
+//! and the further addresses of a node.
 
 use std::time::Duration;
 
@@ -30,6 +31,12 @@ pub(super) struct Resolved {
 }
 
 impl World {
+    /// Gives a node a further address, as a second interface does. A dial there reaches the node,
+    /// which still advertises its first address. It takes the address from any earlier node.
+    pub fn add_address(&mut self, id: NodeId, addr: Addr) {
+        self.places.insert(addr, id);
+    }
+
     /// The answer of DNS to this node.
     pub(super) fn look_up(&self, caller: NodeId, name: Addr) -> Option<Addr> {
         let answers =

@@ -115,6 +115,15 @@ advice! {
     NETWORKS_JOINED:
         "both networks now have the members and keys of both; to keep networks apart, give each its own --network",
         "both networks now have the members and keys of both; to keep networks apart, give each its own network()";
+    CONTACT_UNREACHED:
+        "this peer has to reach the address that its contact advertises: open that port, or set --advertise there",
+        "this peer has to reach the address that its contact advertises: open that port, or set advertise() there";
+    GIVE_UP_CONTACT:
+        "to start without its data, remove it with DELETE /view",
+        "to start without its data, remove it with operate(OperatorCommand::Remove)";
+    SAME_ADDRESS:
+        "the process there advertises the same address as this peer; give each its own with --advertise",
+        "the process there advertises the same address as this peer; give each its own with advertise()";
     REMOVE_SILENT:
         "if it is gone for good, remove it with DELETE /view",
         "if it is gone for good, remove it with operate(OperatorCommand::Remove)";

@@ -94,7 +94,7 @@ pub(super) enum Dial {
     Lists(Addr),
     /// The connection will carry direct requests.
     Calls(Addr),
-    /// A probe of a host name, to learn the address of the peer that runs there.
+    /// A probe of a host name or of an alias, to learn the address of the peer that runs there.
     Name(Addr),
     /// A probe of a lost peer. Only an answer has a consequence.
     Search(Addr),
@@ -174,6 +174,9 @@ pub(super) struct Connections {
     last_number: Conn,
     /// When the oldest one-off session is overdue.
     overdue: Alarm,
+    /// Whether a dial of this process has arrived at this process. Until then, a refusal as
+    /// `Myself` is that of another process with the same address.
+    pub has_reached_itself: bool,
 }
 
 impl Connections {

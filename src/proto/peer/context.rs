@@ -230,8 +230,10 @@ impl Context {
 
     /// Opens a connection, with a time limit that follows the link. Returns its number.
     pub fn dial(&mut self, to: Addr, purpose: Purpose, dial: Dial) -> Conn {
-        // A probe of a host name only finds an address, so any network may answer it.
-        let hello = self.hello(to, purpose, matches!(dial, Dial::Name(_)));
+        // A probe of a name only finds an address, so any network may answer it. But an alias at
+        // which a member has run is that member's, and may have passed to another network.
+        let joins = matches!(dial, Dial::Name(_)) && !self.lineage.has_met(&to);
+        let hello = self.hello(to, purpose, joins);
         self.open_measured(to, hello, dial)
     }
 

@@ -106,6 +106,9 @@ impl PeerMachine {
     /// Answers the hello of a connection that another node has opened: refuses it, or welcomes it
     /// and begins the session for its purpose.
     fn incoming(&mut self, conn: Conn, hello: &Greeting) {
+        let is_own = hello.from == self.cx.me() && hello.incarnation == self.cx.own.incarnation();
+        self.cx.connections.has_reached_itself |= is_own;
+
         if !self.check_callers_network(conn, hello) {
             return;
         }
@@ -302,6 +305,10 @@ impl PeerMachine {
             return;
         };
 
+        let of_other_process = match &result {
+            Ok((welcome, _)) if !dial.is_answered_by(welcome) => Some(welcome.clone()),
+            _ => None,
+        };
         let result = match result {
             Ok((welcome, version)) => self.accept_welcome(conn, dial, welcome, version),
             // Without seeds, the refusal may come from a peer of another network.
@@ -318,6 +325,10 @@ impl PeerMachine {
             && let Err(error) = &result
         {
             self.question_failed(to, error);
+        }
+
+        if let Some(welcome) = of_other_process {
+            self.follow_contact(dial.address(), welcome);
         }
 
         // A probe needs nothing but the handshake.
@@ -339,6 +350,10 @@ impl PeerMachine {
     ) -> OpenResult {
         let to = dial.address();
         if !dial.is_answered_by(&welcome) || !self.can_be(&to, welcome.identity) {
+            // A peer that has accepted the link would take a plain close for a crash of this one.
+            if matches!(dial, Dial::Link(_)) && welcome.role == Role::Peer {
+                self.cx.turn().send(conn, Parting::Unlink);
+            }
             self.cx.turn().close(conn);
             return Err(OpenError::Garbage);
         }
@@ -354,6 +369,17 @@ impl PeerMachine {
             list_lookup::request(&mut self.cx, Remote { conn, addr: to }, version);
         }
         Ok(welcome)
+    }
+
+    /// Handles the welcome of a peer that advertises another address than the `dialled` one. If
+    /// that is a contact, the welcome counts as the answer to the probe of a host name.
+    fn follow_contact(&mut self, dialled: Addr, welcome: Welcome) {
+        let Authority::Peers(seedless) = &mut self.authority else { return };
+        if welcome.role == Role::Peer && seedless.treat_as_name(&self.cx, dialled) {
+            let result = Ok(welcome);
+            self.data.dial_ended(&self.cx, Dial::Name(dialled), &result);
+            seedless.name_answered(&mut self.cx, dialled, result);
+        }
     }
 
     /// Ends a poll's wait for a member whose dial has failed, if the error shows that it is absent.

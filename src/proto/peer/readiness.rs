@@ -5,6 +5,7 @@ use super::data_state::Lack;
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
 use crate::proto::machine::readiness::{Obstacle, ObstacleKind, Readiness, waiting_for};
+use crate::proto::message::Refused;
 
 /// The end of the reason while the disk is full. That is no obstacle, because the peer still reads
 /// and deletes. `health.js` of the dashboard recognises the first words.
@@ -54,7 +55,8 @@ impl PeerMachine {
             return Some(obstacle);
         }
         if let Some((contact, reason)) = self.data.refusal() {
-            let words = format!("refused by {contact}: {}", reason.words());
+            let why = if reason == Refused::Myself { advice::SAME_ADDRESS } else { reason.words() };
+            let words = format!("refused by {contact}: {why}");
             return Some(Obstacle::new(ObstacleKind::Refused, words));
         }
         if let Some(silent) = self.silence.silent() {
@@ -97,6 +99,11 @@ impl PeerMachine {
             Lack::Silent(peer) => {
                 format!("{peer} may have the data, and does not answer; {}", advice::REMOVE_SILENT)
             }
+            Lack::Unreached { contact, peer } => format!(
+                "{contact} may have the data, and no link to its address {peer} has opened; {}; {}",
+                advice::CONTACT_UNREACHED,
+                advice::GIVE_UP_CONTACT
+            ),
             Lack::Answer(awaited) => {
                 waiting_for("no replica that has the data has answered", &awaited)
             }

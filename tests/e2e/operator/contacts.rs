@@ -7,7 +7,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Running, Sandbox};
+use crate::harness::{Running, Sandbox, fresh_key};
 use crate::support::http::{self, Response};
 use crate::support::namespaces::Namespaces;
 use crate::support::process::PEER;
@@ -61,8 +61,11 @@ impl Machines {
 
     /// The answer of the peer on a machine, if it listens.
     fn ask(&self, place: usize, request: &str, body: &str) -> Option<Response> {
+        self.ask_at(SocketAddr::new(Namespaces::host(place), 8_000), request, body)
+    }
+
+    fn ask_at(&self, to: SocketAddr, request: &str, body: &str) -> Option<Response> {
         let enter = self.0.hosts.as_ref().unwrap().entry();
-        let to = SocketAddr::new(Namespaces::host(place), 8_000);
         let send = move || {
             enter();
             http::send(to, request, &["Host: localhost"], body.as_bytes(), TIMEOUT).ok()
@@ -171,4 +174,100 @@ fn the_advised_removal_of_a_silent_name_ends_the_wait() {
     assert_eq!(machines.change_view(0, "DELETE", "Peers.:6000"), 200);
     machines.wait_until_ready(0);
     assert_eq!(machines.change_view(0, "DELETE", "peers:6000"), 404);
+}
+
+/// A second address of the machine at place 0.
+const SECOND: &str = "10.77.0.101";
+
+impl Machines {
+    /// Starts a peer that listens on all addresses of its machine.
+    fn start(&self, place: usize, advertised: &str, options: &str) -> Running {
+        let own = format!("0.0.0.0 6000 --advertise {advertised} --gossip-count 0");
+        self.run(place, &format!("exec {PEER} {own} {OPTIONS} {options}"))
+    }
+
+    /// Starts a peer that advertises the first address of its machine.
+    fn start_naming(&self, place: usize, contacts: &str, options: &str) -> Running {
+        self.start(place, &address(place), &format!("--peers {contacts} {options}"))
+    }
+
+    /// Starts the first peer of a network at place 0, whose machine gets the [`SECOND`] address.
+    /// The peer names itself by a third one, and has a key.
+    fn start_first(&self, options: &str) -> Running {
+        let add = ["addr", "add", &format!("{SECOND}/24"), "dev", "eth0"];
+        assert!(self.0.command_on(Some(0), "ip", &add).status().unwrap().success());
+        let first = self.start_naming(0, "127.0.0.1:6000", options);
+        self.write_key(0);
+        first
+    }
+}
+
+#[test]
+fn a_newcomer_follows_a_contact_from_its_second_address() {
+    require!(Namespaces, Mounts);
+    for options in ["", "--key-file key"] {
+        let machines = Machines::new(2);
+        machines.0.write_as("key", &fresh_key(), 0o600);
+        let _first = machines.start_first(options);
+
+        let _newcomer = machines.start_naming(1, &format!("{SECOND}:6000"), options);
+        machines.assert_ready_with_key(1);
+        machines.wait_for_network(&[0, 1]);
+
+        let log = machines.0.log();
+        let found = format!("named peer found peer={} name={SECOND}:6000", address(0));
+        assert!(log.contains(&found) && !log.contains("suspected"), "{log}");
+    }
+}
+
+#[test]
+fn a_replica_follows_a_loopback_address_in_its_view() {
+    require!(Namespaces, Mounts);
+    let machines = Machines::new(1);
+    let _first = machines.start_first("");
+
+    let own = SocketAddr::new(Namespaces::host(0), 6_001);
+    let _replica =
+        machines.run(0, &format!("SOCKET_ADDRESS={own} VIEW=127.0.0.1:6000 exec {PEER}"));
+    let status = |request| Some(machines.ask_at(own, request, "")?.status);
+    until("it is ready", || (status("GET /ready")? == 200).then_some(()));
+    assert_eq!(status("GET /kvs/k"), Some(200));
+}
+
+#[test]
+fn admitting_a_second_address_lists_the_advertised_one() {
+    require!(Namespaces, Mounts);
+    let machines = Machines::new(2);
+    let _first = machines.start_first("");
+    let _other = machines.start_naming(1, &address(1), "");
+    machines.wait_until_ready(1);
+
+    let second = format!("{SECOND}:6000");
+    assert_eq!(machines.change_view(1, "PUT", &second), 201);
+    machines.wait_for_network(&[0, 1]);
+    until("it has the key", || machines.ask(1, "GET /kvs/k", "").filter(|got| got.status == 200));
+    assert_eq!(machines.change_view(1, "PUT", &second), 200);
+}
+
+#[test]
+fn a_newcomer_waits_until_its_contact_advertises_an_address_that_it_reaches() {
+    require!(Namespaces, Mounts);
+    let machines = Machines::new(2);
+    let mut first = machines.start(0, "127.0.0.1:7000", "--peers 127.0.0.1:7000");
+    machines.write_key(0);
+
+    // The wait outlasts the time after which the advertised address counts as dead.
+    let _newcomer = machines.start_naming(1, &address(0), "");
+    let dropped = "member dropped peer=127.0.0.1:7000";
+    until(dropped, || machines.0.log().contains(dropped).then_some(()));
+    machines.wait_for_reason(1, "no link to its address 127.0.0.1:7000 has opened");
+    assert_eq!(machines.ask(1, "GET /kvs/k", "").unwrap().status, 503);
+    let warning = format!("not reached peer=127.0.0.1:7000 name={} reason=", address(0));
+    assert!(machines.0.log().contains(&warning), "{}", machines.0.log());
+
+    // The advised step.
+    first.stop("TERM");
+    let _first = machines.start_naming(0, &address(0), "");
+    machines.wait_until_ready(1);
+    machines.wait_for_network(&[0, 1]);
 }

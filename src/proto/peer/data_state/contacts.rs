@@ -11,7 +11,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::machine::{OpenError, OpenResult};
-use crate::proto::message::Refused;
+use crate::proto::message::{Purpose, Refused};
 use crate::proto::peer::connections::Dial;
 use crate::proto::peer::context::Context;
 
@@ -25,8 +25,10 @@ pub(super) enum Doubt {
     Untried,
     /// A dial has timed out, or the member there has died by silence.
     Silent,
-    /// The process there runs with another key or protocol version.
+    /// The process there runs with another key or protocol version, or with this peer's address.
     Refuses(Refused),
+    /// A peer answers there, and advertises this other address. It may not be reachable at that.
+    LeadsTo(Addr),
 }
 
 /// The addresses for which a starting replica without seeds may have to wait.
@@ -87,14 +89,18 @@ impl Contacts {
         let keeps_refusal = self.is_new && matches!(before, Some(Doubt::Refuses(_)));
 
         match result {
-            // A peer runs there, and its report is still needed. For a host name, its address takes
-            // the name's place.
+            // A peer runs there, and its report is still needed. For a host name or an alias, the
+            // peer's own address takes its place. A failure at that address does not show that the
+            // peer is gone, so a new replica also remembers where it has answered.
             Ok(welcome) if is_awaited_or_name => {
                 self.doubts.remove(&to);
+                if self.is_new {
+                    self.doubts.insert(to, Doubt::LeadsTo(welcome.from));
+                }
                 self.doubts.insert(welcome.from, Doubt::Untried);
             }
-            // The process has another key or protocol version, and may well have the data.
-            Err(OpenError::Refused(refusal)) if refusal.reason.needs_operator() => {
+            // The process runs with other settings, and may well have the data.
+            Err(OpenError::Refused(refusal)) if needs_operator(cx, refusal.reason) => {
                 self.doubts.insert(to, Doubt::Refuses(refusal.reason));
             }
             Err(OpenError::Refused(refusal)) => match refusal.reason {
@@ -150,19 +156,43 @@ impl Contacts {
     /// Ends the wait for an address or a host name at an operator's request. It is still dialled,
     /// but no result renews the wait. Returns whether it was awaited.
     pub fn give_up(&mut self, address: Addr) -> bool {
-        let was_awaited = self.doubts.remove(&address).is_some();
-        if was_awaited {
-            self.given_up.insert(address);
+        let mut ended = Vec::new();
+        for (contact, doubt) in self.doubts.iter() {
+            match *doubt {
+                // Either address stands for that peer.
+                Doubt::LeadsTo(peer) if address == *contact || address == peer => {
+                    ended.extend([*contact, peer]);
+                }
+                _ if address == *contact => ended.push(address),
+                _ => {}
+            }
         }
-        was_awaited
+
+        self.doubts.retain(|contact, _| !ended.contains(contact));
+        self.given_up.extend(&ended);
+        !ended.is_empty()
     }
 
-    /// A contact that refuses this peer for its key or protocol version, and that reason.
+    /// A contact that refuses this peer for its settings, and that reason.
     pub fn refusal(&self) -> Option<(Addr, Refused)> {
         self.doubts.iter().find_map(|(peer, doubt)| match doubt {
             Doubt::Refuses(reason) => Some((*peer, *reason)),
-            Doubt::Untried | Doubt::Silent => None,
+            Doubt::Untried | Doubt::Silent | Doubt::LeadsTo(_) => None,
         })
+    }
+
+    /// A contact that has answered with another address, and that address, while there is no link
+    /// to it.
+    pub fn unreached(&self, cx: &Context) -> Option<(Addr, Addr)> {
+        self.awaited(cx, false).find_map(|(contact, doubt)| match doubt {
+            Doubt::LeadsTo(peer) if !cx.neighbours.contains_key(&peer) => Some((contact, peer)),
+            _ => None,
+        })
+    }
+
+    /// Whether a contact is known to run, although this peer has not joined it.
+    pub fn is_one_running(&self, cx: &Context) -> bool {
+        self.refusal().is_some() || self.unreached(cx).is_some()
     }
 
     pub fn has_untried(&self) -> bool {
@@ -192,6 +222,12 @@ impl Contacts {
             return true;
         }
 
+        // Nor does one end the wait for a contact that answers. Once its record has arrived, this
+        // peer is in its network, and waits for it as for any other member.
+        if let Doubt::LeadsTo(member) = doubt {
+            return cx.members.get(&member).is_none_or(|record| record.incarnation == 0);
+        }
+
         // A peer that names itself may be the first of a network whose other members never start.
         if doubt == Doubt::Silent && (self.names_itself || skips_silent) {
             return false;
@@ -204,14 +240,32 @@ impl Contacts {
 
     /// Dials these addresses, unless that was done a moment ago. Returns the time of the next
     /// round.
-    pub fn call(&mut self, cx: &mut Context, awaited: &[Addr]) -> Time {
+    pub fn call(&mut self, cx: &mut Context, awaited: &[(Addr, Doubt)]) -> Time {
         if cx.now() >= self.next_call {
             self.next_call = cx.now() + CALL_AGAIN;
-            // Host names are looked up again anyway.
-            for peer in awaited.iter().filter(|peer| !peer.is_of_name()) {
-                cx.link_to(*peer);
+            for (peer, doubt) in awaited {
+                call_one(cx, *peer, *doubt);
             }
         }
         self.next_call
+    }
+}
+
+/// Whether a process refuses this peer until an operator has corrected a setting.
+fn needs_operator(cx: &Context, reason: Refused) -> bool {
+    let has_same_address = reason == Refused::Myself && !cx.connections.has_reached_itself;
+    reason.needs_operator() || has_same_address
+}
+
+/// Dials an address to clear up a doubt about it.
+fn call_one(cx: &mut Context, peer: Addr, doubt: Doubt) {
+    match doubt {
+        // The probe shows whether the contact still runs, and its answer leads to a new link.
+        Doubt::LeadsTo(member) if cx.neighbours.contains_key(&member) => {}
+        Doubt::LeadsTo(_) if cx.connections.is_dialling(Dial::Name(peer)) => {}
+        Doubt::LeadsTo(_) => _ = cx.dial(peer, Purpose::Probe, Dial::Name(peer)),
+        // Other host names are looked up again anyway.
+        _ if peer.is_of_name() => {}
+        _ => cx.link_to(peer),
     }
 }

@@ -74,6 +74,8 @@ pub(super) enum Lack {
     Writes { count: u64, peer: Addr, others: Vec<Addr> },
     /// This address may have the data, and is silent.
     Silent(Addr),
+    /// This contact runs, and no link has opened with the address `peer` that it advertises.
+    Unreached { contact: Addr, peer: Addr },
     /// No synced replica has answered. This one waits for these addresses.
     Answer(Vec<Addr>),
 }
@@ -213,7 +215,7 @@ impl DataState {
     }
 
     /// Why this replica is not ready, for an operator. None if it is ready. The first cause that
-    /// applies is given: missing writes, a silent contact, or answers that are due.
+    /// applies is given: missing writes, an unreached or silent contact, or answers that are due.
     pub fn lack(&self, cx: &Context) -> Option<Lack> {
         if self.is_ready() {
             return None;
@@ -232,6 +234,10 @@ impl DataState {
         // peer's start, or until `check` notices that the missing writes no longer count. So there
         // is no address to name.
         let Some(starting) = &self.starting else { return Some(Lack::Answer(Vec::new())) };
+
+        if let Some((contact, peer)) = starting.contacts.unreached(cx) {
+            return Some(Lack::Unreached { contact, peer });
+        }
 
         // A *contact*, which is a peer that the settings name, may have the data and is silent. The
         // argument `false` is `skips_silent`, so silent contacts are included.
@@ -757,9 +763,9 @@ impl DataState {
             return false;
         }
 
-        // A contact that refuses this peer may have the data. A member that has started after this
-        // peer knows no more about that contact, so there has to be an older member.
-        starting.contacts.refusal().is_none() || older(&cx.members, &cx.me(), 1) > 0
+        // A contact that runs and was not joined may have the data. A member that has started after
+        // this peer knows no more about that contact, so there has to be an older member.
+        !starting.contacts.is_one_running(cx) || older(&cx.members, &cx.me(), 1) > 0
     }
 
     /// Whether writes of a synced member are missing, and are not stalled yet.
@@ -901,8 +907,7 @@ impl DataState {
         }
 
         // The contacts that are still awaited are dialled again and again.
-        let addresses: Vec<Addr> = awaited.iter().map(|(peer, _)| *peer).collect();
-        let next_call = starting.contacts.call(cx, &addresses);
+        let next_call = starting.contacts.call(cx, &awaited);
         self.next_check.set_earlier(next_call);
 
         // If only silent contacts remain after the time limit, this peer's list of members counts
@@ -1119,11 +1124,11 @@ fn silent_from(cx: &Context, peer: &Addr, asked: Time) -> Time {
 }
 
 /// Whether another peer is known to run: a neighbour, a member that has started, or a contact that
-/// refuses this peer.
+/// has answered.
 fn knows_running_peer(cx: &Context, starting: &Starting) -> bool {
     !cx.neighbours.is_empty()
         || cx.members.members().any(|(peer, record)| *peer != cx.me() && record.incarnation > 0)
-        || starting.contacts.refusal().is_some()
+        || starting.contacts.is_one_running(cx)
 }
 
 /// Number of the oldest members that ask for themselves after this many seconds without a synced

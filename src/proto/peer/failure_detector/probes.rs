@@ -94,12 +94,16 @@ pub(super) struct Probe {
 
 impl Probe {
     /// Describes a probe that no process has answered, for the suspicion that may follow.
-    /// `failed_outright` is set for an error such as a refused connection, and not for a time-out.
-    pub fn finding(&self, failed_outright: bool) -> Finding {
+    /// `failed_outright` is set for an `error` such as a refused connection, and not for a
+    /// time-out.
+    pub fn finding(&self, error: &OpenError, failed_outright: bool) -> Finding {
         let is_link_lost = self.reasons.contains(&Reason::LinkLost);
         let has_notice = self.reasons.iter().any(|reason| matches!(reason, Reason::Notice { .. }));
         let is_silent = self.reasons.contains(&Reason::Silent);
         let reason = match (is_link_lost, has_notice, failed_outright) {
+            (_, _, true) if *error != OpenError::Unreachable => {
+                "another process answers at its address"
+            }
             (false, _, false) if is_silent => Finding::SILENCE.reason,
             (true, _, true) => "link lost and connection refused",
             (true, _, false) => "link lost and no answer to a handshake",
@@ -294,7 +298,7 @@ impl Probes {
             ProbeFailure::Later(at) => self.timers.set(Timer::Again(peer), at),
             ProbeFailure::NoRoom => cx.turn().over_limit(Limit::Doubts, Some(peer)),
             ProbeFailure::NotFound { failed_outright } => {
-                let finding = probe.finding(failed_outright);
+                let finding = probe.finding(&error, failed_outright);
                 return Some(Outcome::NotFound(probe, finding));
             }
         }

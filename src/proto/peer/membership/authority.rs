@@ -238,6 +238,7 @@ fn react_without_seeds(seedless: &mut Seedless, cx: &mut Context, event: &PeerEv
             seedless.link_down(link.conn);
         }
         PeerEvent::Answered(member) => seedless.answered(cx, *member),
+        PeerEvent::LinkFailed { peer, error } => seedless.link_failed(cx, *peer, error),
         PeerEvent::AddressLost { witnesses } => seedless.address_lost(cx, witnesses),
         _ => {}
     }

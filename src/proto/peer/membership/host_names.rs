@@ -6,6 +6,10 @@
 //!
 //! A name may also stand for many peers, as a headless Service does. So each of its addresses that
 //! is no member is treated like a name of its own.
+//!
+//! So is an *alias*: a contact at which a peer answers that advertises another address. For
+//! example, a peer that listens on all interfaces and advertises 10.0.0.7 also answers at
+//! 127.0.0.1.
 
 use std::time::Duration;
 
@@ -29,6 +33,8 @@ const MAX_ADDRESSES: usize = 16;
 pub(super) struct HostNames {
     /// The names and addresses to probe, each with the address of the peer that has last answered.
     found: SortedMap<Addr, Option<Addr>>,
+    /// The aliases in `found`. Unlike the addresses of a name, they do not depend on DNS.
+    aliases: SortedSet<Addr>,
     /// The addresses of each name that are in `found` themselves.
     resolved: SortedMap<Addr, Vec<Addr>>,
     /// The peers that an operator has removed here. They may still have an entry in DNS.
@@ -82,9 +88,10 @@ impl HostNames {
         self.untried.extend(&new);
         self.resolved.insert(name, addresses);
 
-        // Forget the addresses that no name has any more. The names themselves stay.
+        // Forget the addresses that no name has any more. The names and the aliases stay.
         let stays = |entry: &Addr| {
-            entry.is_of_name() || self.resolved.values().any(|addresses| addresses.contains(entry))
+            let is_in_dns = self.resolved.values().any(|addresses| addresses.contains(entry));
+            entry.is_of_name() || self.aliases.contains(entry) || is_in_dns
         };
         self.found.retain(|entry, _| stays(entry));
         self.untried.retain(stays);
@@ -92,8 +99,40 @@ impl HostNames {
         !new.is_empty()
     }
 
+    /// Adds an alias, or forgets where it has led. It is probed until it leads to a member.
+    pub fn add_alias(&mut self, alias: Addr) {
+        self.aliases.insert(alias);
+        self.found.insert(alias, None);
+    }
+
     pub fn is_empty(&self) -> bool {
         self.found.is_empty()
+    }
+
+    /// Whether this is one of the host names, an address of one, or an alias.
+    pub fn is_name(&self, address: &Addr) -> bool {
+        self.found.contains_key(address)
+    }
+
+    /// Each name that has led to another address than itself, and that address.
+    pub fn leads(&self) -> impl Iterator<Item = (Addr, Addr)> {
+        let leads = self.found.iter().filter_map(|(name, found)| Some((*name, (*found)?)));
+        leads.filter(|(name, peer)| name != peer)
+    }
+
+    /// The other address to which a name has led.
+    pub fn lead_of(&self, name: &Addr) -> Option<Addr> {
+        self.leads().find(|(other, _)| other == name).map(|(_, peer)| peer)
+    }
+
+    /// Ends the invitation of each alias whose member has been seen to run. No record does that,
+    /// because an alias has none.
+    pub fn end_invitations(&self, cx: &mut Context) {
+        for (alias, peer) in self.leads() {
+            if cx.has_seen(&peer) {
+                cx.lineage.end_invitation(alias, 0);
+            }
+        }
     }
 
     /// For each host name the address last found, or else the name itself.
@@ -103,7 +142,7 @@ impl HostNames {
 
     /// Whether this is one of the host names, or the address that one has led to.
     pub fn contains(&self, address: &Addr) -> bool {
-        self.found.contains_key(address) || self.addresses().any(|found| found == *address)
+        self.is_name(address) || self.addresses().any(|found| found == *address)
     }
 
     /// The host names that have not led to a current member.

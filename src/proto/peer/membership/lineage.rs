@@ -63,7 +63,7 @@ impl Lineage {
 
     /// Notes an address of the settings. It is invited unless it has been a member.
     pub(super) fn name(&mut self, peer: Addr) {
-        if !self.met.contains_key(&peer) {
+        if !self.has_met(&peer) {
             self.invited.entry(peer).or_default();
         }
     }
@@ -81,6 +81,11 @@ impl Lineage {
 
     pub fn is_invited(&self, peer: &Addr) -> bool {
         self.invited.contains_key(peer)
+    }
+
+    /// Whether a member has run at this named address.
+    pub fn has_met(&self, peer: &Addr) -> bool {
+        self.met.contains_key(peer)
     }
 
     /// Ends an invitation, because the process at the address is the member that was known there.

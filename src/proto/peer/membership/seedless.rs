@@ -82,6 +82,8 @@ enum Timer {
     FindNames,
     /// Probe lost peers.
     Search,
+    /// Probe the contacts that have not been seen to run.
+    ProbeContacts,
 }
 
 /// What is remembered of a past member after its record was dropped.
@@ -109,6 +111,9 @@ pub struct Seedless {
     /// it is not a member.
     contacts: SortedSet<Addr>,
     names: HostNames,
+    /// The addresses that an operator has admitted here. If one is an alias, the admission passes
+    /// to its peer.
+    admitted: SortedSet<Addr>,
     strangers: Strangers,
     pub reachability: Reachability,
     absence: Option<Absence>,
@@ -138,6 +143,7 @@ impl Seedless {
         match self.timers.due(cx.now()) {
             Some((_, Timer::FindNames)) => self.find_names(cx),
             Some((_, Timer::Search)) => self.search(cx),
+            Some((_, Timer::ProbeContacts)) => self.probe_unseen_contacts(cx),
             // The only other timer is for the warnings about other networks.
             None => self.strangers.warn(cx, is_named(&self.contacts, &self.names)),
         }
@@ -386,6 +392,7 @@ impl Seedless {
         }
         // A named address may link from any network only until a member is seen to run there.
         cx.lineage.end_invitations(&cx.members);
+        self.names.end_invitations(cx);
 
         // Past members give way to present ones. A record that is dropped here is not forwarded.
         if cx.members.len() > MAX_RECORDS {
@@ -614,7 +621,52 @@ impl Seedless {
     /// Handles a failed dial, which another network may have refused. Returns the error that the
     /// dial ends with.
     pub fn dial_failed(&mut self, cx: &mut Context, dial: Dial, failure: OpenFailure) -> OpenError {
-        self.strangers.dial_failed(cx, is_named(&self.contacts, &self.names), dial, failure)
+        let is_named = is_named(&self.contacts, &self.names);
+        let error = self.strangers.dial_failed(cx, is_named, dial, failure);
+
+        // The contact is an alias of a process that advertises this peer's address.
+        let contact = dial.address();
+        if is_refused_as_own(&error) && self.contacts.contains(&contact) {
+            self.treat_as_name(cx, contact);
+            self.unlist(cx, contact);
+            self.name_not_found(cx, contact, &error);
+        }
+        error
+    }
+
+    /// Handles a link that could not be opened, if it was to lead to a contact for the first time.
+    pub fn link_failed(&mut self, cx: &mut Context, peer: Addr, error: &OpenError) {
+        if cx.has_seen(&peer) {
+            return;
+        }
+
+        // A refusal does not show whose it is, so the contact may be an alias. A probe finds out,
+        // unless the contact's record arrives over another link before.
+        if let OpenError::Refused(refusal) = error
+            && matches!(refusal.reason, Refused::Full | Refused::AlreadyLinked | Refused::Leaving)
+        {
+            self.timers.set_if_unset(Timer::ProbeContacts, cx.now() + search::SEARCH_INTERVAL);
+            return;
+        }
+
+        let Some((name, _)) = self.names.leads().find(|(_, led_to)| *led_to == peer) else {
+            return;
+        };
+        let reason = error.to_string();
+        if cx.is_new_line("named peer not reached", peer, &reason) {
+            let keys = vec![
+                ("peer", peer.to_string()),
+                ("name", name.to_string()),
+                ("reason", reason),
+                ("advice", advice::CONTACT_UNREACHED.to_owned()),
+            ];
+            cx.turn().note(Severity::Warn, "named peer not reached", keys);
+        }
+    }
+
+    fn probe_unseen_contacts(&self, cx: &mut Context) {
+        let unseen = self.contacts.iter().copied().filter(|peer| !cx.has_seen(peer)).collect();
+        search::probe(cx, unseen);
     }
 
     /// Notes that a peer has accepted a connection.
@@ -777,7 +829,39 @@ impl Seedless {
         }
     }
 
-    /// Handles the result of probing a host name.
+    /// Treats a contact as a host name from now on, because it has turned out to be an alias.
+    /// Returns false if the address is neither a contact nor a name.
+    pub fn treat_as_name(&mut self, cx: &Context, address: Addr) -> bool {
+        if self.contacts.remove(&address) {
+            self.names.add_alias(address);
+            self.timers.set_if_unset(Timer::FindNames, cx.now() + search::SEARCH_INTERVAL);
+        }
+        self.names.is_name(&address)
+    }
+
+    /// Ends the record under which an alias was listed before it had answered.
+    fn unlist(&mut self, cx: &mut Context, alias: Addr) {
+        let Some(listed) = cx.members.get(&alias) else { return };
+        if listed.status == Status::Left || cx.has_seen(&alias) {
+            return;
+        }
+
+        // A leave overrides a death only with a higher incarnation.
+        let incarnation = listed.incarnation.saturating_add((listed.status == Status::Dead).into());
+        let record = record_now(cx, incarnation, Status::Left);
+
+        // Neighbours may have got the record, and would bring it back unless it has left.
+        if cx.neighbours.is_empty() {
+            cx.members.edit().remove(&alias);
+            cx.report(PeerEvent::MemberForgotten { peer: alias, record });
+            cx.report(PeerEvent::MembersChanged);
+        } else {
+            cx.members.edit().merge(alias, record.clone());
+            self.spread(cx, vec![(alias, record)], None);
+        }
+    }
+
+    /// Handles the result of probing a host name or an alias.
     pub fn name_answered(&mut self, cx: &mut Context, name: Addr, result: OpenResult) {
         match result {
             Ok(welcome) if welcome.from.is_for_peers() => self.name_found(cx, name, &welcome),
@@ -786,20 +870,29 @@ impl Seedless {
         }
     }
 
-    /// Links to the peer that has answered the probe of a host name in the settings. Its address
-    /// counts from now on as one that the operator has named.
+    /// Links to the peer that has answered at a host name or an alias. Its address counts from now
+    /// on as one that the operator has named.
     fn name_found(&mut self, cx: &mut Context, name: Addr, welcome: &Welcome) {
-        // A named address is *invited*: its peer may link even if it belongs to another network,
-        // which joins the two. That holds only until the first member has run there, since the
-        // address may later pass to an unrelated network. So it ends at once if that has happened
-        // already.
         let peer = welcome.from;
+        let was_found_before = self.names.lead_of(&name) == Some(peer);
+        let is_admitted = self.admitted.remove(&name) && cx.lineage.is_invited(&name);
         self.names.found(name, peer);
-        cx.lineage.name(peer);
-        cx.lineage.end_invitations(&cx.members);
+        if name != peer {
+            self.unlist(cx, name);
+        }
+        self.invite_found(cx, name, welcome);
 
-        // A process that has left or was removed is not linked until it restarts.
+        // A process that has left or was removed is not linked until it restarts or is admitted.
         if has_left(&cx.members, welcome) {
+            if is_admitted {
+                self.admit(cx, peer);
+            }
+            return;
+        }
+
+        // An alias that has left is probed as a past member, which brings no news.
+        let listed = cx.members.alive(&peer).map(|record| record.incarnation);
+        if was_found_before && listed == Some(welcome.incarnation) {
             return;
         }
 
@@ -821,12 +914,30 @@ impl Seedless {
         cx.link_to(peer);
     }
 
+    /// *Invites* the peer that has answered at `name`: it may link even if it belongs to another
+    /// network, which joins the two.
+    fn invite_found(&mut self, cx: &mut Context, name: Addr, welcome: &Welcome) {
+        // An alias passes its own invitation on, as if the operator had named the peer's address.
+        let peer = welcome.from;
+        if name != peer && cx.lineage.is_invited(&name) {
+            let known = cx.members.get(&peer).map_or(0, |record| record.incarnation);
+            cx.lineage.invite(peer, known);
+            self.reached(cx, welcome);
+        }
+
+        // Any other invitation holds only until the first member has run at the address, since that
+        // may later pass to an unrelated network. So it ends at once if that has happened already.
+        cx.lineage.name(peer);
+        cx.lineage.end_invitations(&cx.members);
+        self.names.end_invitations(cx);
+    }
+
     /// Handles a failed probe of a host name. A starting replica waits for each name until a probe
     /// has had a conclusive result.
     fn name_not_found(&mut self, cx: &mut Context, name: Addr, error: &OpenError) {
         match error {
             // The name leads to this peer itself.
-            OpenError::Refused(refusal) if refusal.reason == Refused::Myself => {
+            _ if is_refused_as_own(error) && cx.connections.has_reached_itself => {
                 self.names.remove(&name);
                 return;
             }
@@ -835,12 +946,15 @@ impl Seedless {
             _ => self.names.set_tried(&name),
         }
 
-        let severity = match error {
-            OpenError::Unresolved => Severity::Warn,
-            OpenError::Refused(refusal) if refusal.reason.needs_operator() => Severity::Warn,
-            _ => Severity::Info,
+        let (severity, reason) = match error {
+            _ if is_refused_as_own(error) => (Severity::Warn, advice::SAME_ADDRESS.to_owned()),
+            OpenError::Unresolved => (Severity::Warn, error.to_string()),
+            OpenError::Refused(refusal) if refusal.reason.needs_operator() => {
+                (Severity::Warn, error.to_string())
+            }
+            _ => (Severity::Info, error.to_string()),
         };
-        cx.log_reason(severity, "named peer not found", "name", name, error.to_string());
+        cx.log_reason(severity, "named peer not found", "name", name, reason);
     }
 
     // Commands of an operator.
@@ -863,6 +977,16 @@ impl Seedless {
                 cx.dial(peer, Purpose::Probe, Dial::Search(peer));
             }
             return OperatorReply::AlreadyMember;
+        }
+
+        // A known alias is not listed. A probe finds out which peer answers there by now.
+        self.admitted.insert(peer);
+        if let Some(member) = self.names.lead_of(&peer) {
+            cx.lineage.invite(peer, cx.members.get(&peer).map_or(0, |record| record.incarnation));
+            self.names.add_alias(peer);
+            self.find_names(cx);
+            let is_member = cx.members.alive(&member).is_some();
+            return if is_member { OperatorReply::AlreadyMember } else { OperatorReply::Admitted };
         }
 
         // The new record needs a higher incarnation to override that of a death or leave. A peer
@@ -890,6 +1014,7 @@ impl Seedless {
 
         // The address no longer counts as one that an operator has named.
         self.contacts.remove(&peer);
+        self.admitted.remove(&peer);
         self.names.removed(&peer);
         cx.lineage.forget(&peer);
 
@@ -959,6 +1084,11 @@ fn has_left(members: &Registry, welcome: &Welcome) -> bool {
     members.get(&welcome.from).is_some_and(|record| {
         record.status == Status::Left && record.incarnation >= welcome.incarnation
     })
+}
+
+/// Whether the called process has refused a dial because it has this peer's address.
+fn is_refused_as_own(error: &OpenError) -> bool {
+    matches!(error, OpenError::Refused(refusal) if refusal.reason == Refused::Myself)
 }
 
 /// Whether a contact has to be dialled although it is not listed as dead.

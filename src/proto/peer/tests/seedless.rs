@@ -410,6 +410,8 @@ fn a_peer_waits_for_an_unresolved_contact_but_not_for_a_refusing_one() {
         (refused(Refused::Myself, Vec::new()), 1, 1),
     ] {
         let mut stage = stage_of(vec![named()]);
+        let is_me = error == refused(Refused::Myself, Vec::new());
+        stage.peer.cx.connections.has_reached_itself = is_me;
         let fail = |stage: &mut Stage| {
             while let Some(conn) = stage.dialled(named()) {
                 stage.effects.clear();
@@ -428,7 +430,6 @@ fn a_peer_waits_for_an_unresolved_contact_but_not_for_a_refusing_one() {
         fail(&mut stage);
         stage.effects.clear();
         stage.pass(Duration::from_secs(6));
-        let is_me = error == refused(Refused::Myself, Vec::new());
         assert_eq!(stage.dialled(named()).is_none(), is_me, "{error:?}: it may start yet");
     }
 }
