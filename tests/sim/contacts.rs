@@ -8,6 +8,7 @@ use rumormill::proto::machine::operator::OperatorCommand;
 
 use super::addresses::Hosts;
 use super::chaos::{for_all, numbers, peer_addr};
+use super::heal::bits;
 use super::node::NodeId;
 
 fn service() -> Addr {
@@ -299,4 +300,42 @@ fn a_suspicion_names_another_process_at_the_address_as_its_reason() {
     hosts.assert_network(&all[..2], &["a"]);
     assert!(hosts.logged("another process answers at its address") > 0);
     assert_eq!(hosts.logged("connection refused"), 0);
+}
+
+#[test]
+fn the_advised_admission_lets_a_removed_peer_in_at_any_replica() {
+    for_all(numbers(6, 60), |number| {
+        let mut hosts = Hosts::new(number);
+        let all = hosts.network(&[0, 1], &[0], &["a"]);
+        hosts.remove(all[0], peer_addr(1));
+        hosts.pass(5);
+        hosts.assert_waits(all[1], "PUT /view lets it in again");
+
+        // In the last case the replica has no record of the removal, as it has none after a day.
+        let case = number / 2 % 3;
+        if case == 2 {
+            hosts.restart_empty(&all[..1]);
+            hosts.pass(5);
+        }
+        hosts.admit(all[usize::from(case == 1)], 1);
+        hosts.pass(10);
+        hosts.assert_network(&all, &["a"]);
+    });
+}
+
+#[test]
+fn the_advised_removal_of_vanished_members_makes_the_last_peer_ready() {
+    for_all(numbers(2, 20), |number| {
+        let mut hosts = Hosts::new(number);
+        let all = hosts.network(&[0, 1, 2], &[0], &["a"]);
+        hosts.world.cut(bits(&all[..2]));
+
+        for place in [0, 1] {
+            hosts.pass(10);
+            hosts.assert_waits(all[2], "alone");
+            hosts.remove(all[2], peer_addr(place));
+        }
+        hosts.pass(1);
+        hosts.assert_network(&all[2..], &["a"]);
+    });
 }

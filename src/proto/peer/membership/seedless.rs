@@ -111,8 +111,8 @@ pub struct Seedless {
     /// it is not a member.
     contacts: SortedSet<Addr>,
     names: HostNames,
-    /// The addresses that an operator has admitted here. If one is an alias, the admission passes
-    /// to its peer.
+    /// The addresses that an operator has admitted here. The first answer may show that the
+    /// admission has to be repeated, for the peer behind an alias or for a removed one.
     admitted: SortedSet<Addr>,
     strangers: Strangers,
     pub reachability: Reachability,
@@ -365,6 +365,9 @@ impl Seedless {
         link: Remote,
         records: Vec<(Addr, Record)>,
     ) {
+        let is_newly_admitted = self.admitted.contains(&link.addr)
+            && cx.members.alive(&link.addr).is_some_and(|record| record.incarnation == 0);
+
         let mut learned = Learned::default();
         for (peer, mut record) in records {
             // Only seeds vote, so no record of this network has voters.
@@ -403,6 +406,13 @@ impl Seedless {
         // All new records are forwarded. Only `news` concerns living members, and causes events.
         send_changes(cx, learned.history, Some(link.conn));
         self.spread(cx, learned.news, Some(link.conn));
+
+        // The admitted peer had been removed, of which this one had no record. Only now is the
+        // incarnation known that the admission has to override.
+        let is_removed = cx.members.get(&link.addr).is_some_and(|own| own.status == Status::Left);
+        if is_newly_admitted && is_removed {
+            self.admit(cx, link.addr);
+        }
 
         // The failure detector probes each of these members before this peer believes its death.
         for member in learned.deaths {
