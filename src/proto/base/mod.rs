@@ -23,6 +23,7 @@ pub(crate) mod round_trip;
 pub(crate) mod runs;
 pub mod signature;
 pub mod sorted;
+#[cfg(feature = "encryption")]
 pub(crate) mod text;
 pub mod time;
 pub mod timers;
