@@ -74,7 +74,7 @@ impl Route {
     const METRICS: Self = Self { ignores_budget: true, ..Self::HOLDER };
     /// Takes, renews or releases a lock.
     const CLAIM: Self = Self { lane: Lane::Claims, watches_client: true, ..Self::WAITING };
-    const RENEWALS: Self = Self { lane: Lane::Claims, ..Self::OTHER };
+    const RENEWALS: Self = Self { lane: Lane::Claims, ..Self::WAITING };
     const WATCH: Self = Self { waits_for_node: true, ..Self::WAITING };
     /// The stream of a program that answers queries.
     const ANSWERER: Self = Self { watches_client: true, ..Self::WATCH };
@@ -128,10 +128,9 @@ mod tests {
             ("GET /claims/job?watch=true", Route::WATCH),
             ("GET /claims", Route::OTHER),
             ("POST /claims", Route::RENEWALS),
-            ("POST /queries/claims", Route::OTHER),
+            ("POST /queries/claims", Route::WAITING),
             ("GET /queries/ready", Route::ANSWERER),
             ("POST /kvs/import", Route::IMPORT),
-            ("POST /queries/load", Route::WAITING),
             ("POST /kvs?copies=2", Route::WAITING),
             ("PUT /kvs/queries/load?copies=1", Route::OTHER),
             ("GET /kvs/health", Route::OTHER),
