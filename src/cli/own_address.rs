@@ -133,7 +133,7 @@ pub(super) struct OwnAddress<'a> {
     pub advertise: &'a Advertise,
     /// The IP of the arguments.
     pub given: IpAddr,
-    /// The address to which the port is bound. Its IP is `::` if `0.0.0.0` stands for both families.
+    /// The address to which the port is bound: `::` if `0.0.0.0` stands for both families.
     pub listen: SocketAddr,
     /// The seeds, or the peers in the settings.
     pub contacts: &'a [Addr],

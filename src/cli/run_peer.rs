@@ -196,8 +196,8 @@ impl<'a> PeerProcess<'a> {
         Ok(())
     }
 
-    /// Loads a peer, and starts it at `port`: the first one, or its successor after a move. Without a
-    /// data directory it begins with its predecessor's `carried_state`.
+    /// Loads a peer, and starts it at `port`: the first one, or its successor after a move. Without
+    /// a data directory it begins with its predecessor's `carried_state`.
     async fn start_peer(
         &mut self,
         port: Port,
