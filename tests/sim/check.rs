@@ -347,6 +347,11 @@ impl Checks {
 
     /// A peer has marked a member as dead. In a calm network that member may not run (invariant 4).
     fn check_death_at_peer(&mut self, turn: Turn<'_>, member: &Addr) {
+        // A contact that answers for another network counts as dead, until an operator joins the two.
+        if turn.node.peer().is_some_and(|peer| peer.contacts_apart() > 0) {
+            return;
+        }
+
         // Without seeds each peer decides by itself. With seeds `check_commit` judges the deaths.
         if self.open && self.is_calm(turn.now) && self.running.contains_key(member) {
             let what = format!("drops {member}, which runs and can be reached");
