@@ -304,12 +304,29 @@ fn a_lost_link_is_acted_on_at_once_after_one_fresh_handshake() {
 }
 
 #[test]
-fn a_silent_neighbour_is_suspected_after_the_timeout_and_not_before() {
+fn a_silent_neighbour_is_suspected_only_after_a_failed_probe() {
     let mut stage = Stage::new(3, 3);
-    stage.pass(Duration::from_millis(14_900));
-    assert_eq!(stage.events(suspected), 0);
-    stage.pass(Duration::from_millis(200));
+    stage.pass(Duration::from_millis(15_100));
+    assert_eq!(stage.events(suspected), 0, "the probes are under way");
+
+    let probes = (0..3).map(|number| stage.probing(number).unwrap());
+    for conn in probes.collect::<Vec<_>>() {
+        stage.give(Input::OpenFailed { conn, error: OpenError::TimedOut.into() });
+    }
     assert_eq!(stage.events(suspected), 3);
+}
+
+#[test]
+fn a_probe_that_fails_early_does_not_shorten_the_suspect_timeout() {
+    let mut stage = Stage::new(1, 1);
+    let mut fail_probe_after = |millis| {
+        stage.pass(Duration::from_millis(millis));
+        let conn = stage.probing(0).unwrap();
+        stage.give(Input::OpenFailed { conn, error: OpenError::TimedOut.into() });
+        stage.peer.suspects(&addr(0))
+    };
+    assert!(!fail_probe_after(14_100), "as if there were no route to its host");
+    assert!(fail_probe_after(1_000));
 }
 
 #[test]

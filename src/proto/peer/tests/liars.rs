@@ -122,6 +122,8 @@ fn an_impossible_incarnation_in_a_probe_is_not_adopted_for_the_link() {
         conn.into_iter().for_each(|conn| stage.hear(conn, Message::Ping(1)));
     });
     stage.pass(Duration::from_millis(200));
+    let probe = stage.probing(4).expect("a probe for the silence");
+    stage.give(Input::OpenFailed { conn: probe, error: OpenError::TimedOut.into() });
     assert!(stage.peer.suspects(&addr(4)));
     stage.hear(conn, Message::Ping(1));
     stage.pass(Duration::from_secs(3));
