@@ -170,6 +170,10 @@ fn add_peers(
     let all_at_once = rng.random_bool(0.3);
     let peers: u8 = rng.random_range(4..=10);
 
+    // Without seeds, the contacts of some runs are second addresses of the peers.
+    let alias_of = |place: u8| peer_addr(100 + place);
+    let share_of_aliases = if rule == Rule::Peers && rng.random_bool(0.4) { 0.5 } else { 0.0 };
+
     let mut starts = Vec::new();
     for place in 0..peers {
         // All peers name the first peer as a contact, and some other peers. The first peer names
@@ -177,8 +181,14 @@ fn add_peers(
         let membership = match rule {
             Rule::Seeds | Rule::Changing => Membership::Voted,
             Rule::Peers => {
-                let contacts = (0..peers).filter(|other| *other == 0 || rng.random_bool(0.3));
-                Membership::Open(contacts.map(peer_addr).collect())
+                let named = (0..peers).filter(|other| *other == 0 || rng.random_bool(0.3));
+                let mut contacts = Vec::new();
+                for other in named.collect::<Vec<_>>() {
+                    let is_alias = rng.random_bool(share_of_aliases);
+                    world.tally.add("aliases named", is_alias.into());
+                    contacts.push(if is_alias { alias_of(other) } else { peer_addr(other) });
+                }
+                Membership::Open(contacts)
             }
         };
 
@@ -191,6 +201,7 @@ fn add_peers(
             .max_links(*[7, 8, 64].choose(rng).unwrap())
             .with_flaw(flaw);
         let id = world.add(addr, Kind::Peer(config));
+        world.add_address(id, alias_of(place));
 
         let delay = if all_at_once { 0 } else { rng.random_range(0..8_000) };
         let is_contact_of_all = place == 0 && rule == Rule::Peers;
@@ -252,13 +263,19 @@ fn wait_for_healing(world: &mut World, injector: &mut FaultInjector) -> Option<D
     healed_at.map(|at| at.since(calm_since))
 }
 
-/// Sends `PUT /view` to each peer that reports another network at a contact's address. A member
-/// that has lost its disk looks like one once it has met a peer that its old network has never
-/// known.
+/// Sends `PUT /view` to each peer that reports another network at a contact's address, in the two
+/// cases that docs/design/without-seeds.md names as limits.
 fn join_reported_networks(world: &mut World) {
     for id in world.peers_up() {
         let is_apart = world.nodes[id].peer().is_some_and(|peer| peer.contacts_apart() > 0);
-        if is_apart && world.tally.get("replicas lost") > 0 {
+
+        // The first link of a peer was lost before its record had crossed it.
+        let addr = world.nodes[id].addr;
+        let is_unknown =
+            world.nodes[0].peer().is_some_and(|first| first.members().get(&addr).is_none());
+        let has_lost_first_link = is_unknown && world.tally.get("forgotten connections") > 0;
+
+        if is_apart && (world.tally.get("replicas lost") > 0 || has_lost_first_link) {
             world.tally.one("joins by an operator");
             let order = OperatorCommand::Admit(peer_addr(0));
             world.command(id, PeerCommand::Operate { token: 0, order });
@@ -446,7 +463,8 @@ const OF_SEEDS: [&str; 12] = [
 ];
 
 /// Kinds of events that must also occur, but only in networks without seeds.
-const WITHOUT_SEEDS: [&str; 4] = [
+const WITHOUT_SEEDS: [&str; 5] = [
+    "aliases named",
     "forgotten connections",
     "groups stopped",
     "dials of vanished machines",
