@@ -81,6 +81,7 @@ mod clocks;
 pub(crate) mod conditions;
 #[cfg(test)]
 mod contacts;
+#[cfg(test)]
 mod crowds;
 #[cfg(test)]
 mod data_state;
