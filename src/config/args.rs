@@ -54,7 +54,7 @@ pub enum ArgsError {
     /// A seed cannot use port 0, because it must listen on the port that CONFIG lists.
     #[error("a seed cannot take port 0; name the port that {} lists for it", .0.display())]
     SeedPort(PathBuf),
-    #[error("{}: does not list {me}; add it there, or start the seed with an address of the list", config.display())]
+    #[error("{}: does not list {me}; add it there, or start the seed with an address of the list, which --advertise can choose by interface or subnet", config.display())]
     NotListed {
         config: PathBuf,
         /// The seed's address, as others know it.
