@@ -65,7 +65,7 @@ class Fanout:
         self._by_prefix: dict[str, set[MessageFeed]] = {}
         self._unfiltered: set[MessageFeed] = set()
         self._had, self._unread = _Ids(), unread
-        #: The busy subscriptions of the last message, if a stream of their own would help.
+        #: The busy subscriptions of the last message, if there are others that they could hold up.
         self.busy: list[MessageFeed] = []
         self._second_began, self._bytes = 0, Counter[MessageFeed]()
 
@@ -113,13 +113,8 @@ class Fanout:
             for feed in feeds:
                 feed.add(message)
             self._unread.count(message, len(feeds))
-            if clock is not None and self._would_move_help(feeds):
+            if clock is not None and len(feeds) < len(self.feeds):
                 self._find_busy(feeds, bytes_of(message), clock)
-
-    def _would_move_help(self, feeds: list[MessageFeed]) -> bool:
-        """A move frees the other subscriptions. And only a stream for one subscription pauses while nobody reads."""
-        is_shared = isinstance(self._unread, Backlogs)
-        return len(feeds) < len(self.feeds) or (is_shared and len(feeds) == 1)
 
     def _find_busy(self, feeds: list[MessageFeed], size: int, clock: int) -> None:
         if abs(clock - self._second_began) > _SECOND:

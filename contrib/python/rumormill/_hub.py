@@ -1,8 +1,8 @@
 """The streams of messages of a client. A hub is one stream, with its thread and its subscriptions.
 
 A stream that falls too far behind the peer loses messages of all its topics, also of the quiet ones. But a stream for
-each subscription would cost thousands of idle threads. So all subscriptions begin on one shared hub. If some become
-busy while the budget has room, they move to a hub of their own, which resumes where the shared one was.
+each subscription would cost thousands of idle threads. So subscriptions share one hub once the reserve of the budget is
+used. If some of those become busy, they move to a hub of their own, which resumes where the shared one was.
 
 The peer filters the stream, and a request cannot be changed. So a new subscription ends the connection, and the thread
 resumes the stream with the new topics. The peer first sends what the older subscriptions still lack, and then the event
@@ -20,7 +20,7 @@ import json
 from collections import deque
 
 from ._backlogs import Backlogs, ReadAhead
-from ._budget import Share
+from ._budget import RESERVE, Share
 from ._connection import Connection
 from ._data import Gap
 from ._errors import Refused, is_from_earlier_release, log
@@ -34,6 +34,9 @@ from ._waiting import FOR_EVER, Wakeup, backoff, now
 
 # Time in seconds after which the topics of closed subscriptions are taken out of the filter, all at once.
 _NARROW_AFTER = 1.0
+# Number of hubs up to which even a quiet subscription gets its own. It then keeps its connection when others begin or a
+# flood comes. Behind a balancer, a new connection may reach another peer, which reports a gap.
+_OWN_STREAMS = RESERVE
 # Time in seconds after which a paused stream looks whether the program has read on. A reader wakes no thread.
 _LOOK_AGAIN = 0.1
 
@@ -45,7 +48,9 @@ class Hubs:
         self._shared = Hub(peer, Share(peer.pool), Backlogs(), is_shared=True)
 
     def join(self, feed: MessageFeed) -> None:
-        self._shared.join([feed])
+        has_own = len(self._shared.share.users) < _OWN_STREAMS
+        hub = self._shared.sibling(is_shared=False) if has_own else self._shared
+        hub.join([feed])
 
     def leave(self, feed: MessageFeed) -> None:
         if feed.leave_hub:

@@ -78,9 +78,9 @@ class RoomTest(PeerCase):
     def test_idle_subscriptions_keep_few_threads_however_many_files_there_are(self) -> None:
         script = """
             rooms = [client.subscribe(f"room/{number}") for number in range(200)]
-            print(threading.active_count())
+            print(threading.active_count() <= 10)
         """
-        self.assertEqual(self.output_of(script, with_files(1024)), ["2"])
+        self.assertEqual(self.output_of(script, with_files(1024)), ["True"])
 
 
 class BeyondTest(PeerCase):

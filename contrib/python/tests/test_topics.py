@@ -26,6 +26,7 @@ def unread(subscription: rumormill.Subscription[Any]) -> list[str]:
     return ["gap" if item == Gap() else item.payload for item in iter(lambda: subscription.next(0), None)]
 
 
+@mock.patch("rumormill._hub._OWN_STREAMS", 0)
 class TopicTest(PeerCase):
     def assert_each_gets_its_topics(self, client: rumormill.Client) -> None:
         with client.subscribe(["news", "room/1"], prefix="room/") as many, client.subscribe("room/*") as plain:
@@ -107,6 +108,7 @@ class TopicTest(PeerCase):
             self.assertLess(len(kept), 150)
 
 
+@mock.patch("rumormill._hub._OWN_STREAMS", 0)
 @mock.patch("rumormill._backlogs._MOST_BYTES", 200_000)
 class BacklogTest(PeerCase):
     def publish(self, client: rumormill.Client, topic: str, payloads: list[str]) -> None:
@@ -141,33 +143,32 @@ class BacklogTest(PeerCase):
             self.assertEqual(rest, [("2", True), ("3", False)])
 
 
-@mock.patch("rumormill._fanout._BUSY_BYTES", 0)
 class OwnStreamTest(PeerCase):
-    """Each subscription is busy from its first message on."""
-
-    def subscribe_alone(self, client: rumormill.Client, topic: str) -> rumormill.Subscription[Any]:
-        subscription = client.subscribe([topic, "move"], gaps=True)
-        self.assertEqual(client.publish("move", "text"), getattr(next(subscription), "id", "gap"))
-        until("it has moved", lambda: not client._hubs.get()._shared.feeds)
-        return subscription
+    @mock.patch("rumormill._fanout._BUSY_BYTES", 0)
+    def test_the_first_subscriptions_never_resume_which_a_balancer_could_turn_into_a_gap(self) -> None:
+        proxy, publisher = Proxy(self), self.peer.connect()
+        client = rumormill.connect(proxy.address)
+        subscriptions = [client.subscribe(str(number)) for number in range(8)]
+        for number, subscription in enumerate(subscriptions):
+            for _ in range(2):
+                self.assertEqual(publisher.publish(str(number), "text"), next(subscription).id)
+        self.assertEqual(proxy.connections, 8)
+        self.assertEqual([line.count("topic=") for line in proxy.requests], [1] * 8)
 
     @mock.patch("rumormill._backlogs._MOST_BYTES", 20_000)
     @mock.patch("rumormill._backlogs._READ_AHEAD_BYTES", 20_000)
     def test_an_unread_subscription_leaves_further_messages_at_the_peer(self) -> None:
         client, payloads = self.peer.connect(), [str(number) for number in range(200)]
-        slow, closed = (self.subscribe_alone(client, "busy") for _ in range(2))
-        self.assertEqual(next(slow).topic, "move")
-        with slow, closed, client.subscribe("busy") as reader:
-            for payload in payloads:
-                self.assertEqual(client.publish("busy", payload), next(reader).id)
-            until("both have paused", lambda: len(slow._feed.items) == len(closed._feed.items) == 64)
-
-            closed.close()
+        with client.subscribe("busy", gaps=True) as slow, client.subscribe("busy") as reader:
+            with client.subscribe("busy") as closed:
+                for payload in payloads:
+                    self.assertEqual(client.publish("busy", payload), next(reader).id)
+                until("both have paused", lambda: len(slow._feed.items) == len(closed._feed.items) == 64)
             with client.subscribe("quiet") as successor:
                 self.assertEqual(client.publish("quiet", "text"), next(successor).id)
             self.assertEqual([getattr(slow.next(TIMEOUT), "payload", "gap") for _ in payloads], payloads)
 
-    def test_a_stream_that_is_behind_holds_up_no_other_subscription(self) -> None:
+    def test_a_stream_that_is_behind_holds_up_none_of_the_first_subscriptions(self) -> None:
         def deliver(fanout: Fanout, text: str) -> None:
             if '"busy"' in text:
                 done.wait()
@@ -175,9 +176,12 @@ class OwnStreamTest(PeerCase):
 
         client, done, real_deliver = self.peer.connect(), threading.Event(), Fanout.deliver
         self.addCleanup(done.set)
-        with self.subscribe_alone(client, "busy"), mock.patch.object(Fanout, "deliver", deliver):
+        # A closed subscription leaves its stream to a later one.
+        for _ in range(10):
+            client.subscribe("earlier").close()
+        busy, *quiet, further = map(client.subscribe, ["busy", *["quiet"] * 7, "busy"])
+        with busy, further, mock.patch.object(Fanout, "deliver", deliver):
             client.publish("busy", "text")
-            quiet = [client.subscribe("quiet") for _ in range(10)]
             client.publish("quiet", "text")
             for subscription in quiet:
                 self.assertIsNotNone(subscription.next(TIMEOUT))
@@ -200,7 +204,9 @@ class BusyTest(PeerCase):
 
         client, done, real_deliver = self.peer.connect(), threading.Event(), Fanout.deliver
         self.addCleanup(done.set)
-        busy, twin, alarms = [client.subscribe(topic, gaps=True) for topic in ["busy", "busy", "fire"]]
+        *_, busy, twin, alarms = [
+            client.subscribe(topic, gaps=True) for topic in [*"abcdefghi", "busy", "busy", "fire"]
+        ]
         with mock.patch.object(Fanout, "deliver", deliver):
             payloads = self.flood("busy")
             self.assertEqual(client.publish("fire", "text"), getattr(alarms.next(TIMEOUT), "id", "none"))
@@ -212,6 +218,7 @@ class BusyTest(PeerCase):
             received = [getattr(subscription.next(TIMEOUT), "payload", "gap") for _ in range(3001)]
             self.assertEqual(received, [*payloads, "last"])
 
+    @mock.patch("rumormill._hub._OWN_STREAMS", 0)
     def test_a_subscription_stays_on_the_shared_stream_without_room_or_a_thread(self) -> None:
         client = self.peer.connect()
         with client.subscribe("quiet"), client.subscribe("busy", gaps=True) as busy:
@@ -227,6 +234,7 @@ class BusyTest(PeerCase):
             self.assertLess(attempts.call_count, 10)
 
 
+@mock.patch("rumormill._hub._OWN_STREAMS", 0)
 class RestartTest(NetworkCase):
     def test_a_gap_comes_at_once_and_no_message_from_before_a_subscription_follows(self) -> None:
         client, publisher = self.peer.connect(), self.other.connect()
