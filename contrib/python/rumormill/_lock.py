@@ -182,11 +182,16 @@ class Grant(Lease):
         sent, body = now(), {"renewals": [grant._renewal for grant in grants]}
         try:
             answer = run(self._peer.send("POST", "/claims", {}, body, Limit(timeout), is_urgent=True))
-        except Refused:
+        except Error as error:
+            is_from_proxy = error.status is not None and not error.body
+            if not is_from_proxy and not isinstance(error, Refused):
+                raise
+
             # A proxy lacks the route, or the peer was taken back to an earlier release. These locks are still due.
             self._peer.renews_many = False
             for grant in grants:
                 grant.size = 1
+                self._peer.pool.locks.reassign(grant)
             return
 
         failures = {(failure["name"], failure["token"]): failure for failure in answer["failed"]}
@@ -198,7 +203,8 @@ class Grant(Lease):
             elif failure["status"] >= 500:
                 grant.plan(Unavailable(failure["error"]))
             else:
-                grant._lose()
+                # The peer may know the lock by a name that a proxy has changed. A renewal of its own decides.
+                grant.size = 1
 
     def _keep_refusal(self) -> Steps[None]:
         """Lets the store refuse one request. Otherwise a block that never uses it would give missing writes up."""

@@ -154,7 +154,8 @@ class Peer:
         self._has_served = False
         #: Whether the last answer has named a proxy. A peer sends neither `Server` nor `Via`.
         self.has_proxy = False
-        #: Whether a grant has announced that one request renews many locks. Peers up to 0.1.7 cannot do that.
+        #: Whether a grant has announced that one request renews many locks. Peers up to 0.1.7 cannot do that. A
+        #: proxy may lack that route, or change the names in paths: nginx can turn the lock "/a" into "a".
         self.renews_many = False
 
     @property
@@ -239,7 +240,7 @@ class Peer:
             yield from connection.send(request)
             yield from _read(connection, answer)
             self.has_proxy = "server" in answer.headers or "via" in answer.headers
-            self.renews_many |= "max-renewals" in answer.headers
+            self.renews_many |= "max-renewals" in answer.headers and not self.has_proxy
             is_reusable = not answer.will_close and (answer.status < 300 or answer.status in _ORDINARY_REFUSALS)
             if answer.status >= 300:
                 raise error_of(answer, path, is_write, has_session="causal-metadata" in (body or query))

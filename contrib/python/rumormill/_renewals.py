@@ -111,12 +111,19 @@ class Renewals:
         return len(self._share.users)
 
     def add(self, lease: Lease) -> None:
+        lease.plan()
+        self._assign(lease)
+
+    def reassign(self, lease: Lease) -> None:
+        """Finds a thread for a lease whose size has grown. The time of its next renewal stays."""
+        self.remove(lease)
+        self._assign(lease)
+
+    def _assign(self, lease: Lease) -> None:
         renewer = min(self._share.users.copy(), key=_Renewer.requests_a_second, default=None)
         is_full = renewer and renewer.requests_a_second() + lease.size / lease.period > _REQUESTS_A_SECOND
         if renewer is None or (is_full and self._share.has_room()):
             renewer = _Renewer(self._share)
-
-        lease.plan()
         renewer.add(lease)
 
     def remove(self, lease: Lease) -> None:

@@ -9,6 +9,12 @@ import time
 from network import PeerCase
 
 
+def _replaced(data: bytes, replacements: dict[bytes, bytes]) -> bytes:
+    for part, replacement in replacements.items():
+        data = data.replace(part, replacement)
+    return data
+
+
 class Proxy:
     def __init__(self, case: PeerCase) -> None:
         #: The first line of each request.
@@ -21,6 +27,8 @@ class Proxy:
         self.headers = b""
         #: Parts of each answer, and what replaces them.
         self.replacements: dict[bytes, bytes] = {}
+        #: The same for each request.
+        self.rewrites: dict[bytes, bytes] = {}
         #: The number of connections so far.
         self.connections = 0
         #: The sockets of the clients that are connected.
@@ -54,7 +62,7 @@ class Proxy:
                     head = f"HTTP/1.1 {refusal[0]} No\r\nContent-Type: application/json\r\nContent-Length: {len(body)}"
                     client.sendall(f"{head}\r\n\r\n{body}".encode())
                 else:
-                    peer.sendall(data)
+                    peer.sendall(_replaced(data, self.rewrites))
             peer.shutdown(socket.SHUT_RDWR)
         self.clients.remove(client)
 
@@ -62,7 +70,6 @@ class Proxy:
         with contextlib.suppress(OSError):
             while data := peer.recv(100 if self.pause else 1 << 16):
                 time.sleep(self.pause)
-                for part, replacement in self.replacements.items():
-                    data = data.replace(part, replacement)
+                data = _replaced(data, self.replacements)
                 client.sendall(data.replace(b" OK\r\n", b" OK\r\n" + self.headers, 1))
             client.shutdown(socket.SHUT_RDWR)

@@ -186,3 +186,25 @@ class BatchTest(PeerCase):
         with mock.patch.object(Peer, "send", send):
             self.assert_kept(self.hold(proxy, ["a", "b", "c"]))
         self.assertEqual(proxy.requests.count("PATCH /claims HTTP/1.1"), 1)
+
+    def test_locks_behind_a_proxy_that_names_itself_are_renewed_one_by_one(self) -> None:
+        proxy = Proxy(self)
+        proxy.headers = b"Server: nginx\r\n"
+        self.assert_kept(self.hold(proxy, ["a", "b", "c"]))
+        self.assertNotIn("POST /claims HTTP/1.1", proxy.requests)
+
+    def test_locks_whose_names_a_proxy_changes_are_kept(self) -> None:
+        proxy = Proxy(self)
+        proxy.rewrites = {b"/claims/%2F": b"/claims/"}
+        self.assert_kept(self.hold(proxy, ["/a", "/b", "/c"]))
+
+    def test_a_proxy_that_answers_503_for_the_route_gets_single_renewals_from_enough_threads(self) -> None:
+        proxy = Proxy(self)
+        proxy.rewrites = {b"POST /claims ": b"POST /nowhere "}
+        proxy.replacements = {b"404 Not Found\r\ncontent-type: application/json": b"503 No backend"}
+        locks = self.hold(proxy, [str(number) for number in range(20)])
+        # One thread would need 4 s for a round.
+        proxy.pause = 0.1
+        self.assert_kept(locks)
+        proxy.pause = 0
+        self.assertIn("POST /claims HTTP/1.1", proxy.requests)
