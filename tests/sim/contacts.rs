@@ -154,6 +154,30 @@ fn a_contact_is_followed_from_its_second_address() {
 }
 
 #[test]
+fn a_second_address_is_not_searched_for_like_a_lost_member() {
+    for_all(numbers(4, 40), |number| {
+        let mut hosts = Hosts::new(number);
+        let first = hosts.founder(0, "a");
+        let member = hosts.start(1, &[0]);
+        hosts.pass(3);
+
+        // A link opens before the second address answers, so all members get a record of it.
+        let newcomer = hosts.start(2, &[1, second(0)]);
+        hosts.world.dns.silent.insert(peer_addr(second(0)));
+        hosts.world.run_for(Duration::from_millis(300));
+        hosts.world.dns.silent.clear();
+        hosts.pass(5);
+        hosts.assert_network(&[first, member, newcomer], &["a"]);
+
+        // A search alone would take four dials a second at each of the three members.
+        let before = hosts.world.links.len();
+        hosts.pass(20);
+        let dials = hosts.world.links.len() - before;
+        assert!(dials < 3 * 4 * 20, "number {number}: {dials}");
+    });
+}
+
+#[test]
 fn peers_that_name_each_other_by_second_addresses_become_one_network() {
     for_all(numbers(12, 120), |number| {
         let mut hosts = Hosts::new(number);

@@ -722,13 +722,16 @@ impl Seedless {
     }
 
     /// The members other than contacts that have died or left within [`SEARCH_TIME`], the latest
-    /// first.
+    /// first. An address that has left without ever having run, as an alias does, is no loss.
     fn recent_losses(&self, cx: &Context) -> impl Iterator<Item = Addr> {
         let recent = self.gone.iter().filter(|(peer, since)| {
             cx.now().since(**since) < SEARCH_TIME && !self.contacts.contains(peer)
         });
-        let mut by_time: Vec<(u64, Addr)> =
-            recent.filter_map(|(peer, _)| Some((cx.members.get(peer)?.at, *peer))).collect();
+        let mut by_time: Vec<(u64, Addr)> = recent
+            .filter_map(|(peer, _)| Some((*peer, cx.members.get(peer)?)))
+            .filter(|(_, record)| record.status == Status::Dead || record.incarnation > 0)
+            .map(|(peer, record)| (record.at, peer))
+            .collect();
         sort(&mut by_time);
         by_time.into_iter().rev().map(|(_, peer)| peer)
     }
