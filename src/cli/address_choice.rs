@@ -31,6 +31,13 @@ pub(super) fn is_on_interface(ip: IpAddr) -> bool {
     interfaces::is_own((ip, ANYWHERE.port()).into())
 }
 
+/// Whether this machine has an IPv6 address, and no default route over IPv4. A link-local address
+/// does not count as the source of such a route.
+pub(super) fn is_ipv6_machine() -> bool {
+    let has_ipv6 = interfaces::addresses().iter().any(IpAddr::is_ipv6);
+    has_ipv6 && source_for(ANYWHERE).is_none_or(is_link_local)
+}
+
 /// Whether a process that listens on `listen` can be reached at an address of this kind.
 fn is_usable(ip: IpAddr, listen: IpAddr) -> bool {
     let is_family_served = ip.is_ipv4() || listen.is_ipv6();

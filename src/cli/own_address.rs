@@ -51,7 +51,7 @@ pub(super) async fn needs_ipv6(advertise: &Advertise, given: IpAddr, contacts: &
         // The machine's own IPv4 address proves nothing, since it may be that of a bridge.
         Host::Auto | Host::Within(Range::Interface(_)) => {
             let are_all_names = !contacts.is_empty() && contact_ips.is_empty();
-            given == Ipv4Addr::UNSPECIFIED && are_all_names && !has_ipv4_route(contacts).await
+            given == Ipv4Addr::UNSPECIFIED && are_all_names && lead_only_over_ipv6(contacts).await
         }
     }
 }
@@ -61,18 +61,25 @@ fn are_all_ipv6(ips: &[IpAddr]) -> bool {
     !ips.is_empty() && ips.iter().all(IpAddr::is_ipv6)
 }
 
-/// Whether one of these host names has an IPv4 address to which a route leads.
-async fn has_ipv4_route(names: &[Addr]) -> bool {
+/// Whether the nodes with these host names seem to be reachable only over IPv6.
+///
+/// This needs a sign of IPv6, because a firewall may guard only the IPv4 side of a port. That a
+/// name has no address yet is no such sign.
+async fn lead_only_over_ipv6(names: &[Addr]) -> bool {
+    let mut has_ipv6 = false;
     let search = async {
         for name in names {
             let found = look_up(*name).await.unwrap_or_default();
-            if found.into_iter().any(|at| at.is_ipv4() && source_for(at).is_some()) {
+            if found.iter().any(|at| at.is_ipv4() && source_for(*at).is_some()) {
                 return true;
             }
+            has_ipv6 |= found.iter().any(SocketAddr::is_ipv6);
         }
         false
     };
-    timeout(FAMILY_TIMEOUT, search).await.unwrap_or(false)
+    let has_ipv4_route = timeout(FAMILY_TIMEOUT, search).await.unwrap_or(false);
+
+    !has_ipv4_route && (has_ipv6 || address_choice::is_ipv6_machine())
 }
 
 /// Whether a peer may be left out because the others cannot reach its address. Silence is no such

@@ -195,6 +195,17 @@ fn host_names_open_ipv6_only_if_they_have_no_ipv4_route() {
     assert_eq!(machines.try_run(1, "ss -Htln6").unwrap(), "");
 }
 
+#[test]
+fn a_name_without_an_address_opens_no_ipv6_on_a_machine_with_ipv4() {
+    require!(Namespaces, Mounts);
+    let machines = Machines::new(1, "");
+    machines.connect_ipv6(0);
+    machines.connect_lan(0, "192.168.1.1/24");
+
+    let _peer = machines.start_auto(0, "--peers late.test:6000", "192.168.1.1");
+    assert_eq!(machines.try_run(0, "ss -Htln6").unwrap(), "");
+}
+
 /// Makes the machine at place 1 open its connections from a second address.
 fn prefer_another_source(machines: &Machines) {
     machines.run(1, "ip address add 10.77.0.12/24 dev eth0");
