@@ -40,6 +40,8 @@ _TRIES_A_SECOND = 200
 # Most locks that one request renews, and their bytes. At the peer, a longer request would wait behind other clients.
 _BATCH = 100
 _BATCH_BYTES = 4000
+# Share of the remaining time for which a renewal may keep other locks waiting. The rest is for a second try.
+_FIRST_TRY = 2 / 3
 
 _POLLS = "this client has no connection to spare, so it only polls locks such as %r; wait for fewer, or raise ulimit -n"
 _LATE = "this client renews locks such as %r late, and may lose them; hold fewer, or raise their ttl or ulimit -n"
@@ -168,7 +170,7 @@ class Grant(Lease):
         if self.is_lost():
             return
 
-        timeout = max(self._valid_until - now(), FIRST_PAUSE)
+        timeout = max(self._patience(), FIRST_PAUSE)
         if others := [other for other in others if not other.is_lost()]:
             self._renew_all([self, *others], timeout)
             return
@@ -177,6 +179,12 @@ class Grant(Lease):
             self.plan()
         except Refused:
             self._lose()
+
+    def _patience(self) -> float:
+        """The time for a renewal. One that gets no answer must not cost all locks of its thread."""
+        ends = [other._valid_until for other in self._peer.pool.locks.beside(self) if not other.is_lost()]
+        left = min([self._valid_until, *ends]) - now()
+        return _FIRST_TRY * left if ends else left
 
     def _renew_all(self, grants: list[Grant], timeout: float) -> None:
         sent, body = now(), {"renewals": [grant._renewal for grant in grants]}

@@ -126,6 +126,11 @@ class Renewals:
             renewer = _Renewer(self._share)
         renewer.add(lease)
 
+    def beside(self, lease: Lease) -> set[Any]:
+        """The other leases of its thread."""
+        threads = [renewer.leases for renewer in self._share.users.copy() if lease in renewer.leases]
+        return set().union(*threads) - {lease}
+
     def remove(self, lease: Lease) -> None:
         for renewer in self._share.users.copy():
             if lease in renewer.leases:

@@ -143,11 +143,11 @@ class BeyondTest(PeerCase):
 class BatchTest(PeerCase):
     """One request renews many locks."""
 
-    def hold(self, proxy: Proxy, names: list[Any]) -> list[rumormill.Held]:
+    def hold(self, proxy: Proxy, names: list[Any], ttl: float = 3) -> list[rumormill.Held]:
         client, blocks = rumormill.connect(proxy.address), contextlib.ExitStack()
         self.addCleanup(blocks.close)
         blocks.enter_context(contextlib.suppress(rumormill.LockLost))
-        return [blocks.enter_context(client.lock(name, ttl=3)) for name in names]
+        return [blocks.enter_context(client.lock(name, ttl=ttl)) for name in names]
 
     def assert_kept(self, locks: list[rumormill.Held]) -> None:
         locks[-1].wait(4)
@@ -208,3 +208,13 @@ class BatchTest(PeerCase):
         self.assert_kept(locks)
         proxy.pause = 0
         self.assertIn("POST /claims HTTP/1.1", proxy.requests)
+
+    def test_a_request_without_an_answer_is_repeated_in_time(self) -> None:
+        proxy = Proxy(self)
+        locks = self.hold(proxy, ["a", "b", "c"], ttl=9)
+        # The peer waits for the rest of this body.
+        proxy.rewrites = {b"Content-Length: ": b"Content-Length: 9"}
+        until("a renewal hangs", lambda: "POST /claims HTTP/1.1" in proxy.requests)
+        proxy.rewrites = {}
+        locks[-1].wait(7)
+        self.assertEqual([held.name for held in locks if held.lost], [])
