@@ -205,8 +205,8 @@ impl Routes {
 
         // The rest is a guess. A node on `0.0.0.0` guesses IPv4, unless its list speaks against it.
         let has_ipv4 = self.of_interfaces.iter().any(IpAddr::is_ipv4);
-        let family = if has_ipv4 && !self.lists_ipv6 { given } else { listen };
-        self.of_interfaces.retain(|ip| is_usable(*ip, family));
+        let guessed_listener = if has_ipv4 && !self.lists_ipv6 { given } else { listen };
+        self.of_interfaces.retain(|ip| is_usable(*ip, guessed_listener));
 
         // If each listed node has a route, no better one will come. Loopback is the last resort.
         let only_address =

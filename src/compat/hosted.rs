@@ -142,8 +142,8 @@ fn released_effect<R, S, K, L>(
     use interface::Effect as New;
 
     Some(match effect {
-        New::Open { conn, to, hello, within, .. } => {
-            Effect::Open { conn, to, hello: version_10::write_hello(hello), within }
+        New::Open { conn, to, hello, limits } => {
+            Effect::Open { conn, to, hello: version_10::write_hello(hello), within: limits.within }
         }
         New::Answer { conn, answer } => {
             Effect::Answer { conn, answer: version_10::write_answer(answer) }

@@ -158,6 +158,7 @@ pub mod handshake {
     use crate::proto::base::address::Addr;
     use crate::proto::base::identity::Identity;
     use crate::proto::machine::OpenError;
+    use crate::proto::machine::interface::DialLimits;
     use crate::proto::machine::network::Network;
     use crate::proto::message::{Answer, Hello, Welcome};
 
@@ -226,7 +227,7 @@ pub mod handshake {
 
         // This interface has no further addresses to try, and no extra time for a busy process.
         let hints = Vec::new();
-        let limits = handshake::DialLimits { within, patience: Duration::ZERO, redials: true };
+        let limits = DialLimits::within(within);
         let greeted = handshake::greet(&tcp, to, hints, &greeting, limits, security).await;
 
         let (opened, welcome) = greeted.map_err(released_error)?;

@@ -221,7 +221,7 @@ impl NodeLinks {
     /// machine if the effect fails immediately.
     pub fn perform<C, R, K>(&mut self, now: Time, effect: Effect<R, K>) -> Option<Input<C>> {
         match effect {
-            Effect::Open { conn, to, hello, within, .. } => {
+            Effect::Open { conn, to, hello, limits } => {
                 let mut bytes = Vec::new();
                 let encoded = codec::encode_greeting(&hello, VersionRange::ours(), &mut bytes);
                 let (Some(node), Ok(_)) = (self.names.get(&to).cloned(), encoded) else {
@@ -230,7 +230,7 @@ impl NodeLinks {
 
                 // `overdue` fails the connection unless its answer arrives in time. That time is
                 // longer if the network is slow or loses messages.
-                let within = self.delivery.reply_timeout(now, &node, within);
+                let within = self.delivery.reply_timeout(now, &node, limits.within);
                 self.remember(conn, ConnName { node, number: conn, is_opened_here: true });
                 self.opening.insert(conn, now + within);
                 self.queue(now, conn, "open", &bytes, Duration::ZERO);

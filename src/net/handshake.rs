@@ -27,7 +27,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
 use crate::proto::base::identity::Identity;
 use crate::proto::machine::OpenError;
-use crate::proto::machine::interface::OpenFailure;
+use crate::proto::machine::interface::{DialLimits, OpenFailure};
 use crate::proto::machine::network::Network;
 use crate::proto::message::lineage::Origin;
 use crate::proto::message::{Answer, Greeting, Purpose, Refusal, Refused, Response, Welcome};
@@ -47,17 +47,6 @@ const UNACKNOWLEDGED: Duration = Duration::from_secs(3);
 /// First delay before redialling a process that closed the connection without answering. Each
 /// further delay is twice as long, because a foreign program may close every connection.
 const REDIAL_PAUSE: Duration = Duration::from_millis(20);
-
-/// How long and how often one dial tries.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct DialLimits {
-    /// The time for connecting and the answer together.
-    pub within: Duration,
-    /// The further time for the answer on a connection that was accepted in time.
-    pub patience: Duration,
-    /// Whether a connection that is closed without an answer is opened again.
-    pub redials: bool,
-}
 
 /// A connection that has completed its handshake, with any bytes already read beyond it.
 #[derive(Debug)]

@@ -43,7 +43,7 @@ use self::listener::Port;
 use self::log::{HostLog, NodeLog};
 use self::platform::Platform;
 use crate::clock::Clock;
-use crate::net::handshake::{DialLimits, Established};
+use crate::net::handshake::Established;
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
 use crate::proto::base::limits::Limit;
@@ -671,9 +671,9 @@ impl<M: Hosted> Host<M> {
             Effect::Reply(reply) => {
                 M::on_reply(&mut self.waiters, &mut self.log, self.clock, reply)
             }
-            Effect::Open { conn, to, hello, within, patience, redials } => {
+            Effect::Open { conn, to, hello, limits } => {
                 let hints = self.machine.network().hints(&to);
-                self.conns.open(conn, to, hints, hello, DialLimits { within, patience, redials });
+                self.conns.open(conn, to, hints, hello, limits);
             }
             Effect::Answer { conn, answer } => self.conns.answer(&mut self.log, conn, &answer),
             Effect::Close { conn } => self.conns.close(&mut self.log, conn),

@@ -9,7 +9,7 @@ use rumormill::proto::base::sorted::SortedSet;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::Conn;
 use rumormill::proto::machine::commands::{PeerCommand, ToHost, ToPeerMachine};
-use rumormill::proto::machine::interface::StateMachine;
+use rumormill::proto::machine::interface::{DialLimits, StateMachine};
 use rumormill::proto::machine::network::Network;
 use rumormill::proto::message::{
     Answer, Envelope, Message, Purpose, Response, Role, ToPeer, ToSeed, Welcome,
@@ -54,9 +54,7 @@ impl StateMachine for StubPeer {
                     conn: LINE,
                     to: self.seed,
                     hello: hello.into(),
-                    within,
-                    patience: Duration::ZERO,
-                    redials: true,
+                    limits: DialLimits::within(within),
                 });
             }
             Input::Opened { conn, .. } => {

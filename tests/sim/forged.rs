@@ -9,7 +9,7 @@ use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::Conn;
 use rumormill::proto::machine::commands::{ToHost, ToPeerMachine};
-use rumormill::proto::machine::interface::StateMachine;
+use rumormill::proto::machine::interface::{DialLimits, StateMachine};
 use rumormill::proto::machine::network::Network;
 use rumormill::proto::membership::change::ChangeKind;
 use rumormill::proto::membership::registry::{Record, Status};
@@ -89,9 +89,7 @@ impl Liar {
             conn: self.used,
             to,
             hello: hello.into(),
-            within: Duration::from_secs(1),
-            patience: Duration::ZERO,
-            redials: true,
+            limits: DialLimits::within(Duration::from_secs(1)),
         });
     }
 

@@ -90,9 +90,7 @@ fn of_any<R, K>(
 ) -> Effect {
     use interface::Effect as Of;
     match effect {
-        Of::Open { conn, to, hello, within, patience, redials } => {
-            Effect::Open { conn, to, hello, within, patience, redials }
-        }
+        Of::Open { conn, to, hello, limits } => Effect::Open { conn, to, hello, limits },
         Of::Answer { conn, answer } => Effect::Answer { conn, answer },
         Of::Send { conn, message } => Effect::Send { conn, message },
         Of::SendMany { conns, message } => Effect::SendMany { conns, message },

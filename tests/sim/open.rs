@@ -9,7 +9,7 @@ use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::Conn;
 use rumormill::proto::machine::commands::{PeerCommand, ToHost, ToPeerMachine};
 use rumormill::proto::machine::config::Membership;
-use rumormill::proto::machine::interface::StateMachine;
+use rumormill::proto::machine::interface::{DialLimits, StateMachine};
 use rumormill::proto::machine::network::Network;
 use rumormill::proto::machine::operator::OperatorCommand;
 use rumormill::proto::membership::registry::{Record, Status};
@@ -123,9 +123,7 @@ impl Slanderer {
                 conn: self.used,
                 to,
                 hello: hello.into(),
-                within: secs(1),
-                patience: Duration::ZERO,
-                redials: true,
+                limits: DialLimits::within(secs(1)),
             });
         }
         self.others.rotate_left(1);

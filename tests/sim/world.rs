@@ -695,8 +695,8 @@ impl World {
         self.observe_effect(id, &effect);
 
         match effect {
-            Effect::Open { conn, to, hello, within, patience, .. } => {
-                self.dial(id, conn, to, hello, within, patience)
+            Effect::Open { conn, to, hello, limits } => {
+                self.dial(id, conn, to, hello, limits.within, limits.patience)
             }
             Effect::Answer { conn, answer } => self.answer(id, conn, answer),
             Effect::Send { conn, message } => self.send(id, conn, message),

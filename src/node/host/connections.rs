@@ -13,14 +13,14 @@ use super::queue::Priority;
 use crate::net::codec::{
     DecodeError, EncodeError, Encoder, Numbering, ProtocolVersion, VersionRange,
 };
-use crate::net::handshake::{self, DialLimits, Established};
+use crate::net::handshake::{self, Established};
 use crate::net::secure::Security;
 use crate::net::transport::Transport;
 use crate::proto::base::address::Addr;
 use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::Conn;
-use crate::proto::machine::interface::{Input, OpenFailure};
+use crate::proto::machine::interface::{DialLimits, Input, OpenFailure};
 use crate::proto::message::{Envelope, Greeting, Hello, Purpose, Response, Role, Welcome};
 use crate::task::{self, Tasks};
 

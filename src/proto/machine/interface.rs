@@ -96,23 +96,32 @@ impl From<OpenError> for OpenFailure {
     }
 }
 
+/// How long and how often one dial tries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct DialLimits {
+    /// The timeout for connecting and the answer together.
+    pub within: Duration,
+    /// The further time for the answer, if the other machine has accepted the connection in time.
+    /// A process runs there then.
+    pub patience: Duration,
+    /// Whether a connection that is closed without an answer is opened again.
+    pub redials: bool,
+}
+
+impl DialLimits {
+    /// The limits for a process that should run, and should answer in this time.
+    pub fn within(within: Duration) -> Self {
+        Self { within, patience: Duration::ZERO, redials: true }
+    }
+}
+
 /// An effect that a machine requests. `R` is the type of its replies ([`StateMachine::Reply`]), and
 /// `K` that of its durable changes ([`StateMachine::Change`]).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect<R, K> {
-    /// Open a connection and send a hello. `within` is the timeout for connecting and the answer
-    /// together. If the other machine has accepted the connection by then, a process runs there,
-    /// and the answer may be late by `patience`. With `redials`, a connection that is closed
-    /// without an answer is opened again. Answered with [`Input::Opened`] or
+    /// Open a connection and send a hello. Answered with [`Input::Opened`] or
     /// [`Input::OpenFailed`].
-    Open {
-        conn: Conn,
-        to: Addr,
-        hello: Greeting,
-        within: Duration,
-        patience: Duration,
-        redials: bool,
-    },
+    Open { conn: Conn, to: Addr, hello: Greeting, limits: DialLimits },
     /// Answer an incoming connection. If the answer is a refusal, the host then closes the
     /// connection.
     Answer { conn: Conn, answer: Response },

@@ -1,19 +1,17 @@
 //! One turn of a machine, in which it handles one input: the time, and the effects that it has
 //! requested so far.
 
-use std::convert::Infallible;
-use std::time::Duration;
-
 use super::Conn;
 use super::commands::{SeedWrite, ToHost};
 use super::event::{Event, Severity};
-use super::interface::Effect;
+use super::interface::{DialLimits, Effect};
 use super::operator::OperatorReply;
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::Time;
 use crate::proto::kv::request::{KeyChange, Reply, StoreChange};
 use crate::proto::message::{Answer, Envelope, Greeting, Refusal, Refused, Response, Welcome};
+use std::convert::Infallible;
 
 /// A turn of a machine with replies `R` and durable changes `K`.
 pub(crate) struct Turn<'a, R, K> {
@@ -48,19 +46,10 @@ impl<R, K> Turn<'_, R, K> {
         }
     }
 
-    /// Opens a connection, and adds the time to the hello. [`Effect::Open`] explains the other
-    /// arguments.
-    pub fn open(
-        &mut self,
-        conn: Conn,
-        to: Addr,
-        mut hello: Greeting,
-        within: Duration,
-        patience: Duration,
-        redials: bool,
-    ) {
+    /// Opens a connection, and adds the time to the hello.
+    pub fn open(&mut self, conn: Conn, to: Addr, mut hello: Greeting, limits: DialLimits) {
         hello.base.clock = self.wall().millis();
-        self.effects.push(Effect::Open { conn, to, hello, within, patience, redials });
+        self.effects.push(Effect::Open { conn, to, hello, limits });
     }
 
     pub fn close(&mut self, conn: Conn) {

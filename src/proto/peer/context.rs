@@ -27,7 +27,7 @@ use crate::proto::machine::clock_skew::Clocks;
 use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::config::{Membership, Overlay, PeerConfig};
 use crate::proto::machine::event::Severity;
-use crate::proto::machine::interface::Effect;
+use crate::proto::machine::interface::{DialLimits, Effect};
 use crate::proto::machine::log_dedup::{LogDedup, RateLimit};
 use crate::proto::machine::slow_members::SlowMembers;
 use crate::proto::machine::time_limits::TimeLimits;
@@ -230,8 +230,8 @@ impl Context {
 
     /// Opens a connection, with a time limit that follows the link. Returns its number.
     pub fn dial(&mut self, to: Addr, purpose: Purpose, dial: Dial) -> Conn {
-        // A probe of a name only finds an address, so any network may answer it. But an alias at
-        // which a member has run is that member's, and may have passed to another network.
+        // A probe of a name only finds an address, so any network may answer it. That ends once a
+        // member has answered at an alias, because its machine may pass to another network later.
         let joins = matches!(dial, Dial::Name(_)) && !self.lineage.has_met(&to);
         let hello = self.hello(to, purpose, joins);
         self.open_measured(to, hello, dial)
@@ -260,7 +260,7 @@ impl Context {
         let conn = self.connections.dial(dial);
         let patience = self.patience(dial);
         let redials = self.expects_process_at(&to);
-        self.turn().open(conn, to, hello, within, patience, redials);
+        self.turn().open(conn, to, hello, DialLimits { within, patience, redials });
         conn
     }
 

@@ -12,6 +12,7 @@ use crate::proto::base::advice;
 use crate::proto::base::time::Time;
 use crate::proto::machine::clock_skew::Clocks;
 use crate::proto::machine::event::{Event, Severity};
+use crate::proto::machine::interface::DialLimits;
 use crate::proto::machine::log_dedup::{LogDedup, RateLimit};
 use crate::proto::machine::network::MAX_NAMED;
 use crate::proto::machine::turn::SeedTurn;
@@ -118,8 +119,8 @@ impl SeedContext<'_> {
     fn open_probe(&mut self, peer: Addr, patience: Duration) -> Conn {
         let conn = self.connections.next_conn();
         let hello = self.electorate.hello(Purpose::Probe);
-        let within = self.probe_time(&peer);
-        self.turn.open(conn, peer, hello.into(), within, patience, true);
+        let limits = DialLimits { patience, ..DialLimits::within(self.probe_time(&peer)) };
+        self.turn.open(conn, peer, hello.into(), limits);
         conn
     }
 

@@ -22,6 +22,7 @@ use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::{Backoff, Time};
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::event::Severity;
+use crate::proto::machine::interface::DialLimits;
 use crate::proto::machine::network::Network;
 use crate::proto::machine::time_limits::TimeLimits;
 use crate::proto::machine::turn::SeedTurn;
@@ -526,7 +527,8 @@ impl SeedConnections {
             self.limits.queue_patience()
         };
 
-        turn.open(conn, addr, electorate.hello(Purpose::Council).into(), within, patience, true);
+        let limits = DialLimits { patience, ..DialLimits::within(within) };
+        turn.open(conn, addr, electorate.hello(Purpose::Council).into(), limits);
         self.limits.begin_dial(turn.now, conn, addr);
     }
 
