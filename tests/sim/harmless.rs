@@ -102,6 +102,10 @@ fn stop_together(world: &mut World, group: &[NodeId], longest_pause: Duration) {
 
 /// A calm network with the default settings, whose peers have started one after another.
 fn calm_network(number: u64, peers: u8) -> (World, Vec<NodeId>) {
+    calm_network_with(number, peers, ms(15_000))
+}
+
+fn calm_network_with(number: u64, peers: u8, suspect_timeout: Duration) -> (World, Vec<NodeId>) {
     let mut world = World::new(number);
     world.old_nodes = 0;
     world.conditions.is_orderly = true;
@@ -114,6 +118,7 @@ fn calm_network(number: u64, peers: u8) -> (World, Vec<NodeId>) {
     for place in 0..peers {
         let config = PeerConfig::new(peer_addr(place), Network::without_seeds("simulated"))
             .membership(Membership::Open(vec![peer_addr(0)]))
+            .suspect_timeout(suspect_timeout)
             .gossip_count(0);
         let id = world.add(peer_addr(place), Kind::Peer(config));
         world.start(id);
@@ -146,14 +151,15 @@ fn a_firewall_that_forgets_its_connections_makes_no_suspect() {
 #[test]
 fn a_hung_member_is_removed_at_the_end_of_the_suspect_timeout() {
     for_all(numbers(5, 50), |number| {
-        let (mut world, ids) = calm_network(number, 6);
+        let timeout = ms([15_000, 3_000, 1_000][number as usize % 3]);
+        let (mut world, ids) = calm_network_with(number, 6, timeout);
         world.checks = None;
 
         // A message of the member begins its silence on all links at once.
         world.command(ids[0], PeerCommand::Publish { token: 1, payload: "last".into() });
-        world.run_for(ms(200));
+        world.run_for(ms(20));
         world.hang(ids[0]);
-        world.run_for(ms(15_100));
+        world.run_for(timeout + ms(200));
 
         let is_listed =
             |id: &NodeId| world.nodes[*id].peer().unwrap().members().alive(&peer_addr(0)).is_some();

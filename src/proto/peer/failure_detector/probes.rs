@@ -257,7 +257,9 @@ impl Probes {
         let probe = Probe { peer, incarnation, reasons, started: cx.now(), is_second_attempt };
 
         // A probe that confirms a failure does not wait to find out whether the member is far away.
-        let conn = if probe.is_failure_expected() || probe.reasons.contains(&Reason::Silent) {
+        let conn = if probe.reasons.contains(&Reason::Silent) {
+            cx.dial_within(peer, Purpose::Probe, Dial::Probe(peer), time_for_silent(cx, &peer))
+        } else if probe.is_failure_expected() {
             cx.dial_within(peer, Purpose::Probe, Dial::Probe(peer), cx.probe_time(&peer))
         } else {
             cx.dial(peer, Purpose::Probe, Dial::Probe(peer))
@@ -403,6 +405,12 @@ impl Probes {
             self.start(cx, MemberId { peer, incarnation }, Reason::LinkLost);
         }
     }
+}
+
+/// The time limit for the probe of a silent neighbour. It has to fit into the suspect timeout, after
+/// the wait for a ping.
+pub(super) fn time_for_silent(cx: &Context, peer: &Addr) -> Duration {
+    cx.probe_time(peer).min(cx.config.detection.suspect_timeout / 2)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use super::probes::{Finding, Outcome, Probe, Reason};
+use super::probes::{Finding, Outcome, Probe, Reason, time_for_silent};
 use super::{FailureDetector, Timer};
 use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::machine::{Conn, OpenResult};
@@ -224,5 +224,5 @@ fn silence_before_check(cx: &Context, peer: &Addr) -> Duration {
     }
 
     let unusual = detection.ping_interval.mul_f64(QUIET_INTERVALS).min(timeout);
-    timeout.saturating_sub(cx.probe_time(peer)).max(unusual)
+    timeout.saturating_sub(time_for_silent(cx, peer)).max(unusual)
 }
