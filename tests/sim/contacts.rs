@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rumormill::proto::base::address::Addr;
-use rumormill::proto::machine::commands::PeerCommand;
+use rumormill::proto::machine::commands::{PeerCommand, ToPeerMachine};
 use rumormill::proto::machine::operator::OperatorCommand;
 
 use super::addresses::Hosts;
@@ -96,6 +96,24 @@ fn removing_each_silent_contact_as_advised_ends_the_wait() {
         hosts.world.dns.of_peers.insert(service(), peer_addr(1));
         hosts.pass(10);
         hosts.assert_network(&[newcomer, late], &[]);
+    });
+}
+
+#[test]
+fn removing_a_name_ends_the_wait_for_its_addresses_too() {
+    for_all(numbers(2, 20), |number| {
+        let mut hosts = Hosts::new(number);
+        hosts.lead_to_vanished_machine();
+        hosts.world.dns.silent.insert(peer_addr(51));
+        let newcomer = hosts.start_naming(0, vec![service()]);
+        let addresses = vec![peer_addr(50), peer_addr(51)];
+        hosts.world.command(newcomer, ToPeerMachine::Resolved { name: service(), addresses });
+        hosts.pass(5);
+        hosts.assert_waits(newcomer, "may have the data");
+
+        hosts.remove(newcomer, service());
+        hosts.pass(1);
+        hosts.assert_network(&[newcomer], &[]);
     });
 }
 

@@ -252,7 +252,10 @@ impl PeerMachine {
                     let outcome = seedless.remove(&mut self.cx, peer);
                     // A starting replica may wait for an address that is no member. Ending that
                     // wait counts as a removal too.
-                    let was_awaited = self.data.give_up(peer);
+                    let mut was_awaited = false;
+                    for address in seedless.give_up(peer) {
+                        was_awaited |= self.data.give_up(address);
+                    }
                     if was_awaited { OperatorReply::Removed } else { outcome }
                 }
                 _ => OperatorReply::NotOurs,

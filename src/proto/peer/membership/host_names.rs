@@ -179,6 +179,14 @@ impl HostNames {
         self.untried.remove(name);
     }
 
+    /// Stops waiting for a host name and for its addresses. Returns all of them.
+    pub fn give_up(&mut self, name: Addr) -> Vec<Addr> {
+        let mut all = self.resolved.get(&name).cloned().unwrap_or_default();
+        all.push(name);
+        self.untried.retain(|entry| !all.contains(entry));
+        all
+    }
+
     /// Removes a host name that turned out to lead to this peer itself.
     pub fn remove(&mut self, name: &Addr) {
         self.found.remove(name);

@@ -1041,6 +1041,12 @@ impl Seedless {
         OperatorReply::Removed
     }
 
+    /// Stops waiting for a first answer from a contact, at an operator's request. Returns the
+    /// contact, and for a host name also its addresses.
+    pub fn give_up(&mut self, contact: Addr) -> Vec<Addr> {
+        self.names.give_up(contact)
+    }
+
     pub fn link_down(&mut self, conn: Conn) {
         self.lists_sent.remove(&conn);
     }
