@@ -271,7 +271,7 @@ impl<M: Hosted> Host<M> {
     /// the kept files that follow it.
     fn after_turn(&mut self, now: Time) {
         self.conns.reap_closing_tasks();
-        self.machine.end_turn(&mut self.waiters, now);
+        self.machine.end_turn(&mut self.waiters, &mut self.log, now);
         self.keeper.write_changed_files(&self.machine, &self.waiters, now);
         self.awaited.retain_mut(|is_over| !is_over(&self.machine));
     }

@@ -33,6 +33,7 @@ use crate::proto::machine::commands::{
     LeaveReport, MemberEvent, PeerCommand, PublishError, ToHost, ToPeerMachine,
 };
 use crate::proto::machine::delivery::Delivered;
+use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::members::MemberDiff;
 use crate::proto::machine::network::Network;
 use crate::proto::machine::operator::OperatorReply;
@@ -216,12 +217,24 @@ impl Hosted for PeerMachine {
             .min()
     }
 
-    fn end_turn(&self, waiting: &mut PeerWaiters, now: Time) {
+    fn end_turn(&self, waiting: &mut PeerWaiters, log: &mut HostLog, now: Time) {
         if waiting.ready_since.is_none() && self.is_ready() {
             waiting.ready_since = Some(now);
         }
         waiting.member_values.end_turn(self, now, waiting.ready_since.is_some());
-        waiting.mailbox.end_turn(Clocks { now, wall: self.by_wall(now) });
+
+        let is_warning_due = waiting.mailbox.end_turn(Clocks { now, wall: self.by_wall(now) });
+        if is_warning_due {
+            let advice =
+                "it misses messages; let it read faster, or follow fewer topics".to_owned();
+            let keys = vec![("advice", advice)];
+            log.push(Event::Note {
+                severity: Severity::Warn,
+                what: "subscriber too far behind",
+                keys,
+            });
+            log.flush();
+        }
     }
 
     /// Returns the next command that the callers have left for the machine: first a new start time

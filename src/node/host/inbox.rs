@@ -114,7 +114,7 @@ pub trait Hosted:
     }
 
     /// Called after each turn.
-    fn end_turn(&self, _waiting: &mut Self::Waiters, _now: Time) {}
+    fn end_turn(&self, _waiting: &mut Self::Waiters, _log: &mut HostLog, _now: Time) {}
 
     /// Passes a reply to the caller that waits for it. Log lines about the same event are written
     /// first.

@@ -53,9 +53,10 @@ pub use self::resuming::{Listed, Resumed, Resumption};
 use self::selector::QueueId;
 pub use self::selector::Selector;
 use crate::proto::base::mutex::lock;
-use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::machine::delivery::Delivered;
+use crate::proto::machine::log_dedup::RateLimit;
 
 /// Maximum bytes of the mailbox. It is half of the clients' budget.
 const MAX_MAILBOX_BYTES: usize = 128 << 20;
@@ -121,6 +122,8 @@ struct State {
     end: u64,
     /// The clocks at the host's last turn.
     clocks: Clocks,
+    /// Whether a reader with an open stream has had to skip messages in this turn.
+    has_caused_gap: bool,
     is_closed: bool,
 }
 
@@ -233,9 +236,12 @@ impl State {
         let furthest = behind.iter().copied().max().unwrap_or(0);
         let level = furthest - furthest.div_ceil(CUT_PART);
 
-        for (reader, bytes) in self.readers.values_mut().zip(behind) {
+        // Most absent readers never return, so their gaps are no loss yet.
+        let absent: SortedSet<SubscriberId> = self.absent.iter().map(|absent| absent.id).collect();
+        for ((id, reader), bytes) in self.readers.iter_mut().zip(behind) {
             if bytes > level {
                 reader.skip_oldest(&mut self.queues);
+                self.has_caused_gap |= !absent.contains(id);
             }
         }
         furthest > 0
@@ -257,6 +263,7 @@ pub struct Mailbox {
     next_sweep: Option<Time>,
     /// The time at which read messages expire next.
     next_read_expiry: Time,
+    gap_warnings: RateLimit,
 }
 
 impl Mailbox {
@@ -316,8 +323,10 @@ impl Mailbox {
         self.next_sweep
     }
 
-    /// Keeps the limits, and wakes the subscribers that have got mail.
-    pub fn end_turn(&mut self, clocks: Clocks) {
+    /// Keeps the limits, and wakes the subscribers that have got mail. Returns whether a warning is
+    /// due, because the limits have cost a subscriber messages. That is at most once a minute.
+    pub fn end_turn(&mut self, clocks: Clocks) -> bool {
+        let mut is_warning_due = false;
         if self.is_used() {
             let now = clocks.now;
             let mut state = lock(&self.state);
@@ -333,11 +342,14 @@ impl Mailbox {
                 self.next_read_expiry = now + READ_TIME;
             }
             state.make_room(self.room.map_or(usize::MAX, |room| room()));
+            is_warning_due =
+                std::mem::take(&mut state.has_caused_gap) && self.gap_warnings.allows(now, 1);
         }
 
         for waker in self.to_wake.drain(..) {
             waker.wake();
         }
+        is_warning_due
     }
 }
 

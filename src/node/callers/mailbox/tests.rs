@@ -47,12 +47,19 @@ struct Host {
     /// The payloads that the message list has, by their position.
     listed: SortedMap<u64, Bytes>,
     room: fn() -> usize,
+    warnings: usize,
 }
 
 impl Host {
     fn new() -> Self {
         let now = Time::from_millis(1_000_000);
-        Self { mailbox: Mailbox::default(), now, listed: SortedMap::new(), room: || usize::MAX }
+        Self {
+            mailbox: Mailbox::default(),
+            now,
+            listed: SortedMap::new(),
+            room: || usize::MAX,
+            warnings: 0,
+        }
     }
 
     /// Delivers messages with one topic in one turn. The message list drops them at once.
@@ -71,7 +78,8 @@ impl Host {
     }
 
     fn end_turn(&mut self) {
-        self.mailbox.end_turn(Clocks { now: self.now, wall: self.now });
+        let is_warning_due = self.mailbox.end_turn(Clocks { now: self.now, wall: self.now });
+        self.warnings += usize::from(is_warning_due);
     }
 
     /// Lets time pass, with only the turns that the mailbox asks for.
@@ -208,6 +216,18 @@ fn the_subscriber_that_is_furthest_behind_gets_the_gap() {
     let got = read_all(&mut furthest);
     assert_eq!(got.positions.len() as u64 + got.skipped, 200);
     assert!(got.positions.len() >= 64 && got.positions.ends_with(&[248, 249]), "{got:?}");
+}
+
+#[test]
+fn only_the_gap_of_an_open_stream_is_a_warning() {
+    let mut host = Host::new();
+    drop(host.stream("flood"));
+    (0..200).for_each(|_| host.deliver("flood", 1, MIB));
+    assert_eq!(host.warnings, 0);
+
+    let _stalled = host.subscribe(&["flood"]);
+    (0..200).for_each(|_| host.deliver("flood", 1, MIB));
+    assert_eq!(host.warnings, 1, "one in a minute");
 }
 
 #[test]
