@@ -433,6 +433,9 @@ impl PeerMachine {
             self.detector.log_death(cx, seed, peer, record);
         }
 
+        if record.status == Status::Left {
+            self.detector.leave_recorded(cx.now());
+        }
         self.detector.member_gone(&peer, record.incarnation);
         self.tags.member_gone(cx, &peer);
         self.overlay.member_gone(cx, peer, record);

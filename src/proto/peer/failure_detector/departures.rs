@@ -23,6 +23,9 @@ pub(super) const SEEDS_SEARCH: Duration = Duration::from_secs(10);
 /// announce any number under fake addresses.
 pub(super) const MAX_DEPARTURES: usize = 4_096;
 
+/// Time within which two leaves show that a group stops.
+const GROUP_STOP: Duration = Duration::from_secs(1);
+
 /// A leave that a peer has announced.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Departure {
@@ -65,6 +68,18 @@ impl FailureDetector {
         if is_member || self.departing.len() < MAX_DEPARTURES {
             self.departing.insert(peer, Departure { incarnation, announced: cx.now() });
         }
+    }
+
+    /// Notes that the record of a leave has arrived.
+    pub fn leave_recorded(&mut self, now: Time) {
+        self.last_leaves = [self.last_leaves[1], Some(now)];
+    }
+
+    /// Whether a member that does not answer may have left, with its record still on the way. In a
+    /// group stop the survivors dial many members just as those end, and no seed checks a death.
+    pub(super) fn may_leave_be_under_way(&self, cx: &Context) -> bool {
+        let [second_to_last, _] = self.last_leaves;
+        cx.peers_decide() && second_to_last.is_some_and(|at| cx.now().since(at) < GROUP_STOP)
     }
 
     /// Forgets that a peer announced its leave, because it is gone or back.

@@ -140,6 +140,8 @@ pub(super) struct FailureDetector {
     rests: SortedMap<Addr, Rest>,
     /// Members that announced their leave.
     departing: SortedMap<Addr, Departure>,
+    /// When the last two records of leaves have arrived, the earlier one first.
+    last_leaves: [Option<Time>; 2],
     /// Peers that were found dead before a record of their registration arrived.
     unregistered_dead: SortedSet<Addr>,
     /// Configured peers that have never been seen, and when the wait for each began. They get one
@@ -255,8 +257,14 @@ impl FailureDetector {
     }
 
     /// Whether a member that does not answer is still no suspect: it leaves, its link shows that it
-    /// runs, or its suspicions rest.
+    /// runs, its suspicions rest, or this peer is in no state to judge.
     fn is_excused(&self, cx: &Context, peer: &Addr, finding: Finding) -> bool {
+        // A peer that stops may be one of a group, whose leaves need not reach it. No seed would
+        // keep it from turning such a leave into a death.
+        if cx.peers_decide() && cx.own.is_stopping() {
+            return true;
+        }
+
         // A member may be out of descriptors, or behind a firewall that passes only open
         // connections. A probe fails then, although its messages still arrive.
         let recently = cx.config.detection.suspect_timeout / 2;
@@ -376,9 +384,10 @@ impl FailureDetector {
         let Some(suspicion) = self.suspicions.get(&peer) else { return };
 
         // If this peer was only asked to be a witness, it may leave the report to the peer that has
-        // asked. It reports as well if the seeds have not decided by the first follow-up.
-        let is_for_others = suspicion.follow_ups == 0 && is_followed_by_others(cx, suspicion);
-        if suspicion.reported.is_some() || is_for_others {
+        // asked. It reports as well if the seeds have not decided by the first follow-up. The
+        // record of a leave gets the same time to arrive.
+        let may_wait = is_followed_by_others(cx, suspicion) || self.may_leave_be_under_way(cx);
+        if suspicion.reported.is_some() || (may_wait && suspicion.follow_ups == 0) {
             return;
         }
 
