@@ -9,6 +9,8 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::seq::SliceRandom;
 use rumormill::net::codec::VERSION_12;
+use rumormill::proto::kv::request::Request;
+use rumormill::proto::kv::value::Value;
 use rumormill::proto::machine::OpenError;
 use rumormill::proto::machine::commands::PeerCommand;
 use rumormill::proto::machine::config::{Membership, PeerConfig};
@@ -129,6 +131,12 @@ fn calm_network_with(number: u64, peers: u8, suspect_timeout: Duration) -> (Worl
     (world, ids)
 }
 
+fn write(world: &mut World, id: NodeId) {
+    let request = Request::put("key", Value::new(&1.into()).unwrap());
+    world.command(id, PeerCommand::Store { token: 1, request, seen: None });
+    world.run_for(ms(20));
+}
+
 fn assert_unharmed(world: &World, number: u64) {
     let mut violations = world.checks.as_ref().unwrap().violations.clone();
     violations.extend(unsettled(world));
@@ -172,7 +180,7 @@ fn a_hung_member_is_removed_at_the_end_of_the_suspect_timeout() {
 #[test]
 fn the_oldest_peers_stop_together_and_each_survivor_knows_their_leaves() {
     for_all(numbers(12, 120), |number| {
-        let (mut world, ids) = calm_network(number, 20);
+        let (mut world, ids) = calm_network(number, if number % 5 == 4 { 80 } else { 20 });
         let survivors = [1, 3, 6][number as usize % 3];
         let group = &ids[..ids.len() - survivors];
 
@@ -182,6 +190,59 @@ fn the_oldest_peers_stop_together_and_each_survivor_knows_their_leaves() {
         }
         stop_together(&mut world, group, ms(number / 6 % 2));
         assert_unharmed(&world, number);
+    });
+}
+
+#[test]
+fn a_peer_that_stops_suspects_no_member() {
+    for_all(numbers(2, 20), |number| {
+        let (mut world, ids) = calm_network(number, 4);
+        world.checks = None;
+
+        // No other member confirms its write, so its hand-over takes a while.
+        write(&mut world, ids[0]);
+        ids[1..].iter().for_each(|id| world.hang(*id));
+        world.command(ids[0], PeerCommand::Leave);
+        world.watch = Some(Box::default());
+        world.crash(ids[3]);
+        world.run_for(ms(100));
+
+        assert!(world.nodes[ids[0]].is_up(), "number {number}");
+        assert_eq!(world.logged("suspected"), 0, "number {number}");
+    });
+}
+
+#[test]
+fn only_a_group_stop_delays_the_removal_of_a_killed_member() {
+    for (leaves, is_delayed) in [(1, false), (2, true)] {
+        let (mut world, ids) = calm_network(1, 6);
+        world.checks = None;
+        ids[..leaves].iter().for_each(|id| world.command(*id, PeerCommand::Leave));
+        world.run_for(ms(300));
+        world.crash(ids[2]);
+
+        let mut is_listed_after = |time| {
+            world.run_for(time);
+            world.nodes[ids[5]].peer().unwrap().members().alive(&peer_addr(2)).is_some()
+        };
+        assert_eq!(is_listed_after(ms(100)), is_delayed);
+        assert!(!is_listed_after(ms(2_100)));
+    }
+}
+
+#[test]
+fn peers_that_pass_their_leaves_on_leave_the_survivors_links_to_those_with_data() {
+    for_all(numbers(2, 20), |number| {
+        let (mut world, ids) = calm_network(number, 4);
+        world.checks = None;
+
+        // The hung member keeps the leave of the group from ending.
+        world.hang(ids[2]);
+        ids[..2].iter().for_each(|id| world.command(*id, PeerCommand::Leave));
+        world.run_for(ms(100));
+
+        let neighbours = world.nodes[ids[3]].peer().unwrap().neighbours();
+        assert!(neighbours.iter().all(|addr| *addr == peer_addr(2)), "number {number}");
     });
 }
 

@@ -147,6 +147,14 @@ impl PeerMachine {
                 return self.state_received(link.addr, &state);
             }
 
+            // The neighbour has sent its leave. If this peer stops too, its own leave carries that
+            // on, unless it has begun.
+            Custody::Question { serial: serial @ leave_hand_over::SERIAL, .. } => {
+                if !self.cx.own.is_leaving() {
+                    self.cx.turn().send(conn, Custody::Answer { serial, lacking: Vec::new() });
+                }
+            }
+
             // The neighbour stops, and asks which of its messages this peer lacks. A peer that
             // stays answers, and also announces which writes it has. One that stops too sends its
             // state instead.
@@ -158,7 +166,7 @@ impl PeerMachine {
             }
             Custody::Answer { serial: leave_hand_over::SERIAL, .. } => {
                 if let Some(leave) = &mut self.leave_hand_over {
-                    leave.confirmed(self.cx.now(), link.addr);
+                    leave.confirmed(&mut self.cx, link);
                 }
             }
             // This peer hands over. An answer after the end of the hand-over is ignored.
@@ -342,7 +350,7 @@ impl PeerMachine {
 
         self.lifecycle.begin_leave(cx);
         if cx.peers_decide() {
-            self.leave_hand_over = Some(LeaveHandOver::begin(cx, is_cut_off));
+            self.leave_hand_over = Some(LeaveHandOver::begin(cx));
         } else {
             self.authority.leave(cx, is_cut_off);
         }

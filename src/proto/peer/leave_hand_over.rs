@@ -3,12 +3,16 @@
 //!
 //! No seed keeps the record of the leave, and the neighbours may be leaving too. If only they had
 //! it, the survivors would take this peer for dead, or wait for it. So each neighbour gets the
-//! record, and then the question of a hand-over. Only a member that stays answers that question,
-//! and the answer shows that the record before it has arrived. If that member stops later, its own
-//! leave carries the record on.
+//! record, and then the question of a hand-over. The answer shows that the record before it has
+//! arrived, and makes that neighbour a *holder*.
+//!
+//! A peer answers only until its own leave begins. Each link carries all records, so its own holder
+//! then has the earlier leave too. The last holder of any such chain stays, or has searched in vain
+//! for a member that does.
 
 use std::time::Duration;
 
+use super::connections::Dial;
 use super::context::Context;
 use super::event::PeerEvent;
 use super::hand_over::{ASK_INTERVAL, SEARCH_AFTER};
@@ -20,15 +24,20 @@ use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
 use crate::proto::machine::{Conn, Remote};
+use crate::proto::membership::registry::Status;
+use crate::proto::message::Parting;
 use crate::proto::message::custody::Custody;
 
 /// The number of the question that follows the leave. Those of the hand-over of data begin at 1.
 pub(super) const SERIAL: u64 = 0;
 /// Time after which a peer leaves although too few members have confirmed that.
 const GIVE_UP: Duration = Duration::from_secs(1);
-/// Number of members that should have the leave if other members stop too. Such a group may take
-/// all links between the survivors with it, so a few survivors each get the leave directly.
+/// Number of holders that a leave should have at the end of a group stop. The group may take all
+/// links between the survivors with it, so several of them get the leave directly.
 const HOLDERS_IN_GROUP_STOP: usize = 8;
+/// Maximum number of members that remain at the end of a group stop. With more, either the overlay
+/// holds, or later leaves carry this one to the survivors.
+const FEW_MEMBERS: usize = 32;
 /// Number of members that are dialled in one step. Dials that are under way do not count, because
 /// those to machines that have vanished would use up the time.
 const DIALLED_A_STEP: usize = 4;
@@ -37,28 +46,25 @@ const DIALLED_A_STEP: usize = 4;
 #[derive(Debug)]
 pub(super) struct LeaveHandOver {
     began: Time,
-    /// Whether the hand-over of data has already waited in vain for any member.
-    is_cut_off: bool,
     /// Whether another member was seen to stop, or to have stopped.
     is_group_stop: bool,
     /// The links over which the leave was sent.
     announced: SortedSet<Conn>,
     /// The members that were linked or dialled.
     tried: SortedSet<Addr>,
-    /// The members that stay and have the leave.
+    /// The members that have confirmed the leave.
     holders: SortedSet<Addr>,
     next_step: Alarm,
 }
 
 impl LeaveHandOver {
     /// Begins to pass the leave on. The first step is due at once.
-    pub fn begin(cx: &Context, is_cut_off: bool) -> Self {
+    pub fn begin(cx: &Context) -> Self {
         let mut next_step = Alarm::default();
         next_step.set(cx.now());
 
         Self {
             began: cx.now(),
-            is_cut_off,
             is_group_stop: false,
             announced: SortedSet::new(),
             tried: SortedSet::new(),
@@ -76,43 +82,54 @@ impl LeaveHandOver {
         self.is_group_stop = true;
     }
 
-    /// Notes that a member which stays has the leave.
-    pub fn confirmed(&mut self, now: Time, member: Addr) {
-        self.holders.insert(member);
-        if self.holders.len() >= self.wanted_holders() {
-            self.next_step.set(now);
+    /// Notes that a neighbour has confirmed the leave, and ends its link. Other peers that stop
+    /// may need that link for their data.
+    pub fn confirmed(&mut self, cx: &mut Context, link: Remote) {
+        self.holders.insert(link.addr);
+        if self.holders.len() >= self.wanted_holders(cx) {
+            self.next_step.set(cx.now());
+        } else {
+            cx.turn().send(link.conn, Parting::Leaving);
         }
     }
 
     /// In a single stop one holder is enough, because the overlay spreads the leave from there.
-    fn wanted_holders(&self) -> usize {
-        if self.is_group_stop { HOLDERS_IN_GROUP_STOP } else { 1 }
+    fn wanted_holders(&self, cx: &Context) -> usize {
+        let are_few_left = cx.members.size() <= FEW_MEMBERS;
+        if self.is_group_stop && are_few_left { HOLDERS_IN_GROUP_STOP } else { 1 }
     }
 
     /// Takes the next step: sends the leave over new links, and then reports the end, or dials
     /// further members.
     pub fn wake(&mut self, cx: &mut Context, states: &PeerStates) {
         self.announce(cx);
-        let staying = states.staying(cx);
-        self.is_group_stop |= staying.len() < cx.neighbours.len();
+        self.is_group_stop |= states.staying(cx).len() < cx.neighbours.len();
+
+        let missing = self.wanted_holders(cx).saturating_sub(self.holders.len());
+        let awaited = cx.neighbours.keys().filter(|peer| self.may_confirm(cx, peer)).count();
+        let needs_more = missing > 0 && (awaited > 0 || self.has_untried(cx));
+
+        // A member that has accepted a link would take its end without a word for a death.
+        let is_dialling =
+            self.tried.iter().any(|peer| cx.connections.is_dialling(Dial::Link(*peer)));
 
         let allowance = states.stop_allowance(cx);
         let waited = cx.now().since(self.began);
-        let has_holders = self.holders.len() >= self.wanted_holders();
-        let is_out_of_time = self.is_cut_off || waited >= GIVE_UP + allowance;
-        if has_holders || is_out_of_time || !self.may_find_holder(cx, &staying) {
+        let is_out_of_time = waited >= GIVE_UP + allowance;
+        if is_out_of_time || !(needs_more || is_dialling) {
             self.next_step.cancel();
             return cx.report(PeerEvent::LeavePassedOn);
         }
 
-        if staying.len() < self.wanted_holders() || waited >= SEARCH_AFTER + allowance {
+        let are_answers_late = waited >= SEARCH_AFTER + allowance;
+        if missing > awaited || (missing > 0 && are_answers_late) {
             self.search(cx);
         }
         self.next_step.set(cx.now() + ASK_INTERVAL);
     }
 
     /// Sends the leave and the question over each link that has not had them. A neighbour that
-    /// stops gets them too, because it passes the leave on for as long as it runs.
+    /// is leaving gets them too, because it forwards the record for as long as it runs.
     fn announce(&mut self, cx: &mut Context) {
         let mut new_links = Vec::new();
         for (peer, neighbour) in cx.neighbours.iter() {
@@ -136,17 +153,18 @@ impl LeaveHandOver {
         cx.turn().send_many(new_links, Custody::Question { serial: SERIAL, messages: Vec::new() });
     }
 
-    /// Whether a further confirmation is possible: from a neighbour that is `staying`, or from a
-    /// member that is being dialled or can still be.
-    fn may_find_holder(&self, cx: &Context, staying: &[Remote]) -> bool {
-        // The others know already that a peer which has withdrawn is no member.
-        if !cx.own.is_registered() {
-            return false;
-        }
+    /// Whether a neighbour has neither confirmed this peer's leave nor sent its own.
+    fn may_confirm(&self, cx: &Context, neighbour: &Addr) -> bool {
+        let has_left =
+            cx.members.get(neighbour).is_some_and(|record| record.status == Status::Left);
+        !has_left && !self.holders.contains(neighbour)
+    }
 
-        let awaits_answer = staying.iter().any(|link| !self.holders.contains(&link.addr));
-        let has_untried = cx.members.members().any(|(peer, _)| self.is_worth_dialling(cx, peer));
-        awaits_answer || has_untried || cx.connections.dialled_links() > 0
+    /// Whether a member is left that is worth a dial. The others know already that a peer which has
+    /// withdrawn is no member.
+    fn has_untried(&self, cx: &Context) -> bool {
+        let mut members = cx.members.members();
+        cx.own.is_registered() && members.any(|(peer, _)| self.is_worth_dialling(cx, peer))
     }
 
     /// Opens links to a few random members.

@@ -56,11 +56,9 @@ fn run(network: &Network, line: &str) {
     assert!(status.success(), "{line}");
 }
 
-fn assert_no_deaths(network: &mut Network) {
+fn assert_never_logged(network: &mut Network, event: &str) {
     network.log.read_more();
-    for event in ["suspected", "member dropped"] {
-        assert_eq!(network.log.events(event).count(), 0, "{event}");
-    }
+    assert_eq!(network.log.events(event).count(), 0, "{event}");
 }
 
 #[test]
@@ -89,7 +87,7 @@ fn a_firewall_that_forgets_its_connections_costs_no_member() {
         peers.iter().all(has_new_link).then_some(())
     });
     wait_for_view(&peers);
-    assert_no_deaths(&mut network);
+    assert_never_logged(&mut network, "suspected");
 }
 
 #[test]
@@ -107,7 +105,7 @@ fn survivors_know_the_leaves_of_a_group_whose_machine_then_vanishes() {
         network.hosts().unwrap().unplug(1);
 
         wait_for_view(&survivors);
-        assert_no_deaths(&mut network);
+        assert_never_logged(&mut network, "member dropped");
     }
 }
 

@@ -607,14 +607,10 @@ impl Seedless {
     /// Announces this peer's own leave. The record carries the incarnation, so a delayed copy
     /// cannot remove this peer after a restart. A neighbour that has linked a moment ago needs the
     /// foundings to recognise this peer at its return.
-    ///
-    /// The leaves of others go along, because those peers may have relied on this one.
     pub fn announce_leave(cx: &mut Context, links: Vec<Conn>) {
-        let mut records = all_records(cx);
-        records.retain(|(_, record)| record.status == Status::Left);
-        records.push((cx.me(), record_now(cx, cx.own.incarnation(), Status::Left)));
-
-        let message = with_foundings(cx, Members::Changed(records));
+        let record = record_now(cx, cx.own.incarnation(), Status::Left);
+        let me = cx.me();
+        let message = with_foundings(cx, Members::Changed(vec![(me, record)]));
         cx.turn().send_many(links, message);
     }
 
