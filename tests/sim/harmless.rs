@@ -12,7 +12,7 @@ use rumormill::net::codec::VERSION_12;
 use rumormill::proto::kv::request::Request;
 use rumormill::proto::kv::value::Value;
 use rumormill::proto::machine::OpenError;
-use rumormill::proto::machine::commands::PeerCommand;
+use rumormill::proto::machine::commands::{PeerCommand, ToPeerMachine};
 use rumormill::proto::machine::config::{Membership, PeerConfig};
 use rumormill::proto::machine::network::Network;
 use rumormill::proto::membership::registry::Status;
@@ -264,5 +264,12 @@ fn a_stop_waits_for_its_leave_only_as_long_as_a_member_may_take_it() {
         world.command(ids[0], PeerCommand::Leave);
         world.run_for(ms(1_050));
         assert!(!world.nodes[ids[0]].is_up(), "number {number}: no member answers");
+
+        world.hang(ids[2]);
+        world.command(ids[1], PeerCommand::Leave);
+        world.run_for(ms(100));
+        assert!(world.nodes[ids[1]].is_up(), "number {number}: it waits for the hung member");
+        world.command(ids[1], ToPeerMachine::LeaveNow);
+        assert!(!world.nodes[ids[1]].is_up(), "number {number}: a second signal ends it at once");
     });
 }

@@ -101,14 +101,15 @@ mod of_peer {
     }
 
     /// The neighbours of a peer without seeds. If all links are lost, the last ones stay in the
-    /// file, because the peer dials them after a restart.
+    /// file, because the peer dials them after a restart. So do those from before its leave, which
+    /// ends the links to the members that stay first.
     pub fn neighbours(file: NeighboursFile) -> KeptFile<PeerMachine> {
         let mut kept = KeptFile::<PeerMachine>::new(
             |_, waiters| waiters.own_events,
             None,
             |peer| {
                 let neighbours = peer.neighbours();
-                (!neighbours.is_empty()).then_some(neighbours)
+                (!neighbours.is_empty() && !peer.is_leaving()).then_some(neighbours)
             },
             move |neighbours| file.write(neighbours),
         );

@@ -1,6 +1,8 @@
 //! One turn of a machine, in which it handles one input: the time, and the effects that it has
 //! requested so far.
 
+use std::convert::Infallible;
+
 use super::Conn;
 use super::commands::{SeedWrite, ToHost};
 use super::event::{Event, Severity};
@@ -11,7 +13,6 @@ use crate::proto::base::limits::Limit;
 use crate::proto::base::time::Time;
 use crate::proto::kv::request::{KeyChange, Reply, StoreChange};
 use crate::proto::message::{Answer, Envelope, Greeting, Refusal, Refused, Response, Welcome};
-use std::convert::Infallible;
 
 /// A turn of a machine with replies `R` and durable changes `K`.
 pub(crate) struct Turn<'a, R, K> {

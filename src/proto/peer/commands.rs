@@ -97,7 +97,12 @@ impl PeerMachine {
                 self.replica.write_off(&mut self.cx.turn(), token)
             }
             // This ends a hand-over without waiting for the neighbours.
-            ToPeerMachine::LeaveNow => self.leave(false),
+            ToPeerMachine::LeaveNow => {
+                self.leave(false);
+                if let Some(leave) = &mut self.leave_hand_over {
+                    leave.hurry(self.cx.now());
+                }
+            }
             ToPeerMachine::AwaitCopies { request, writes, copies, within } => {
                 let wanted = WantedCopies { writes, copies };
                 self.copies.wait(&mut self.cx, self.replica.store(), request, wanted, within);

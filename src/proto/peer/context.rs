@@ -230,8 +230,8 @@ impl Context {
 
     /// Opens a connection, with a time limit that follows the link. Returns its number.
     pub fn dial(&mut self, to: Addr, purpose: Purpose, dial: Dial) -> Conn {
-        // A probe of a name only finds an address, so any network may answer it. That ends once a
-        // member has answered at an alias, because its machine may pass to another network later.
+        // A probe of a name only finds an address, so any network may answer it. But once a member
+        // has answered at an alias, only this network may, because the alias may pass to another.
         let joins = matches!(dial, Dial::Name(_)) && !self.lineage.has_met(&to);
         let hello = self.hello(to, purpose, joins);
         self.open_measured(to, hello, dial)

@@ -147,8 +147,8 @@ impl PeerMachine {
                 return self.state_received(link.addr, &state);
             }
 
-            // The neighbour has sent its leave. If this peer stops too, its own leave carries that
-            // on, unless it has begun.
+            // The neighbour has sent its leave. This peer confirms that until it has sent its own,
+            // even if it stops too.
             Custody::Question { serial: serial @ leave_hand_over::SERIAL, .. } => {
                 if !self.cx.own.is_leaving() {
                     self.cx.turn().send(conn, Custody::Answer { serial, lacking: Vec::new() });

@@ -6,9 +6,10 @@
 //! record, and then the question of a hand-over. The answer shows that the record before it has
 //! arrived, and makes that neighbour a *holder*.
 //!
-//! A peer answers only until its own leave begins. Each link carries all records, so its own holder
-//! then has the earlier leave too. The last holder of any such chain stays, or has searched in vain
-//! for a member that does.
+//! A peer answers only until it has sent its own leave. Suppose that B confirms the leave of A, and
+//! later leaves too. B has forwarded A's record over each of its links, so the member that confirms
+//! B's leave has both. The last holder of such a chain stays, or has searched in vain for a member
+//! that does.
 
 use std::time::Duration;
 
@@ -35,8 +36,8 @@ const GIVE_UP: Duration = Duration::from_secs(1);
 /// Number of holders that a leave should have at the end of a group stop. The group may take all
 /// links between the survivors with it, so several of them get the leave directly.
 const HOLDERS_IN_GROUP_STOP: usize = 8;
-/// Maximum number of members that remain at the end of a group stop. With more, either the overlay
-/// holds, or later leaves carry this one to the survivors.
+/// Maximum number of members that remain at the end of a group stop. With more, one holder has to
+/// do: the overlay of so many survivors rarely falls apart, and otherwise later leaves follow.
 const FEW_MEMBERS: usize = 32;
 /// Number of members that are dialled in one step. Dials that are under way do not count, because
 /// those to machines that have vanished would use up the time.
@@ -48,6 +49,8 @@ pub(super) struct LeaveHandOver {
     began: Time,
     /// Whether another member was seen to stop, or to have stopped.
     is_group_stop: bool,
+    /// Whether a second signal demands the end.
+    is_hurried: bool,
     /// The links over which the leave was sent.
     announced: SortedSet<Conn>,
     /// The members that were linked or dialled.
@@ -66,6 +69,7 @@ impl LeaveHandOver {
         Self {
             began: cx.now(),
             is_group_stop: false,
+            is_hurried: false,
             announced: SortedSet::new(),
             tried: SortedSet::new(),
             holders: SortedSet::new(),
@@ -77,13 +81,19 @@ impl LeaveHandOver {
         self.next_step.next()
     }
 
+    /// Lets the next step be the last one, and takes it at once.
+    pub fn hurry(&mut self, now: Time) {
+        self.is_hurried = true;
+        self.next_step.set(now);
+    }
+
     /// Notes that another member stops or no longer runs.
     pub fn mark_group_stop(&mut self) {
         self.is_group_stop = true;
     }
 
-    /// Notes that a neighbour has confirmed the leave, and ends its link. Other peers that stop
-    /// may need that link for their data.
+    /// Notes that a neighbour has confirmed the leave. If this peer still looks for further holders,
+    /// it ends that link, because other peers that stop may need its place for their data.
     pub fn confirmed(&mut self, cx: &mut Context, link: Remote) {
         self.holders.insert(link.addr);
         if self.holders.len() >= self.wanted_holders(cx) {
@@ -109,13 +119,13 @@ impl LeaveHandOver {
         let awaited = cx.neighbours.keys().filter(|peer| self.may_confirm(cx, peer)).count();
         let needs_more = missing > 0 && (awaited > 0 || self.has_untried(cx));
 
-        // A member that has accepted a link would take its end without a word for a death.
+        // A member that has accepted a link would suspect this peer if it closed without `Parting`.
         let is_dialling =
             self.tried.iter().any(|peer| cx.connections.is_dialling(Dial::Link(*peer)));
 
         let allowance = states.stop_allowance(cx);
         let waited = cx.now().since(self.began);
-        let is_out_of_time = waited >= GIVE_UP + allowance;
+        let is_out_of_time = self.is_hurried || waited >= GIVE_UP + allowance;
         if is_out_of_time || !(needs_more || is_dialling) {
             self.next_step.cancel();
             return cx.report(PeerEvent::LeavePassedOn);

@@ -264,6 +264,12 @@ impl PeerMachine {
         self.cx.own.is_stopping()
     }
 
+    /// Whether this peer has handed its data over, and has begun its leave.
+    #[cfg(feature = "durable")]
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.cx.own.is_leaving()
+    }
+
     /// Whether the caller of a direct request can still get the reply.
     pub(crate) fn is_reply_awaited(&self, to: ReplyTo) -> bool {
         self.calls.is_awaited(&self.cx, to)

@@ -284,6 +284,11 @@ impl PeerMachine {
             // The neighbour answers with its list, and with the writes that its replica has.
             Seedless::send_list(cx, conn);
         }
+
+        // A peer that is leaving has opened the link only for its leave, and needs no data.
+        if cx.own.is_leaving() {
+            return;
+        }
         if opened_here {
             // This fetches messages that were published before the link was up.
             self.gossip.begin_sync(&mut cx.turn(), conn, true);
