@@ -19,7 +19,7 @@ use rumormill::proto::membership::registry::Status;
 
 use super::chaos::{for_all, numbers, peer_addr};
 use super::check::Checks;
-use super::conditions::Vacancy;
+use super::conditions::{Delay, Vacancy};
 use super::node::{Kind, NodeId};
 use super::settle::unsettled;
 use super::world::World;
@@ -228,6 +228,38 @@ fn only_a_group_stop_delays_the_removal_of_a_killed_member() {
         assert_eq!(is_listed_after(ms(100)), is_delayed);
         assert!(!is_listed_after(ms(2_100)));
     }
+}
+
+#[test]
+fn a_witness_still_counts_after_its_leave() {
+    let (mut world, ids) = calm_network(1, 5);
+    world.checks = None;
+
+    // The suspicions of the hung member begin while the leaves of a group delay the verdict.
+    world.command(ids[0], PeerCommand::Publish { token: 1, payload: "last".into() });
+    world.run_for(ms(20));
+    world.hang(ids[0]);
+    world.run_for(ms(14_500));
+    ids[1..3].iter().for_each(|id| world.command(*id, PeerCommand::Leave));
+    world.run_for(ms(800));
+    world.command(ids[3], PeerCommand::Leave);
+
+    world.run_for(ms(5_000));
+    assert_eq!(world.nodes[ids[4]].peer().unwrap().members().size(), 1);
+}
+
+#[test]
+fn a_distant_member_answers_its_probe_although_the_suspect_timeout_is_short() {
+    let (mut world, _) = calm_network_with(1, 4, ms(1_000));
+    world.conditions.latency = Delay::exactly(ms(280));
+    world.checks.as_mut().unwrap().calm_since = None;
+    world.run_for(ms(120_000));
+
+    world.checks.as_mut().unwrap().calm_since = Some(world.now);
+    world.run_for(ms(4_000));
+    world.forget_connections();
+    settle(&mut world);
+    assert_unharmed(&world, 1);
 }
 
 #[test]

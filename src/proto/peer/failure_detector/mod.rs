@@ -41,7 +41,7 @@ use crate::proto::base::time::{Backoff, Time};
 use crate::proto::base::timers::{Timers, earliest};
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::log_dedup::RateLimit;
-use crate::proto::membership::registry::{Record, Registry};
+use crate::proto::membership::registry::{Record, Registry, Status};
 
 /// Maximum number of open suspicions. A peer could not keep probing more suspects anyway.
 const MAX_SUSPICIONS: usize = 4_096;
@@ -432,9 +432,14 @@ impl FailureDetector {
         peer: &Addr,
         suspicion: &Suspicion,
     ) -> Option<Vec<Addr>> {
-        // A witness counts only while it is a member or a neighbour.
-        let witnesses: Vec<Addr> =
-            suspicion.witnesses.iter().copied().filter(|other| cx.has_peer(other)).collect();
+        // A witness counts while it is a member or a neighbour. Without seeds it also counts after
+        // its leave, because the verdict may have waited for that, and no other witness may be left.
+        let has_left = |other: &Addr| {
+            cx.peers_decide()
+                && cx.members.get(other).is_some_and(|record| record.status == Status::Left)
+        };
+        let counts = |other: &Addr| cx.has_peer(other) || has_left(other);
+        let witnesses: Vec<Addr> = suspicion.witnesses.iter().copied().filter(counts).collect();
         if !witnesses.is_empty() {
             return Some(witnesses);
         }
@@ -625,7 +630,6 @@ mod tests {
     use super::*;
     use crate::proto::machine::config::PeerConfig;
     use crate::proto::machine::network::Network;
-    use crate::proto::membership::registry::Status;
     use crate::proto::peer::membership::own_state::SeedQuorum;
 
     fn addr(port: u16) -> Addr {

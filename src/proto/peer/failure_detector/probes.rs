@@ -407,10 +407,11 @@ impl Probes {
     }
 }
 
-/// The time limit for the probe of a silent neighbour. It has to fit into the suspect timeout, after
-/// the wait for a ping.
+/// The time limit for the probe of a silent neighbour. Near by it fits into the suspect timeout,
+/// after the wait for a ping. A distant neighbour gets its whole allowance.
 pub(super) fn time_for_silent(cx: &Context, peer: &Addr) -> Duration {
-    cx.probe_time(peer).min(cx.config.detection.suspect_timeout / 2)
+    let detection = &cx.config.detection;
+    detection.probe_timeout.min(detection.suspect_timeout / 2) + cx.limits.allowance(peer)
 }
 
 #[cfg(test)]
