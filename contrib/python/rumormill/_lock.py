@@ -181,8 +181,10 @@ class Grant(Lease):
             self._lose()
 
     def _patience(self) -> float:
-        """The time for a renewal. One that gets no answer must not cost all locks of its thread."""
-        ends = [other._valid_until for other in self._peer.pool.locks.beside(self) if not other.is_lost()]
+        """The time for a renewal. A renewal without an answer must not cost all locks of its thread."""
+        others = [other for other in self._peer.pool.locks.beside(self) if not other.is_lost()]
+        # A lock whose next try would come too late gains nothing if this one is cut short.
+        ends = [other._valid_until for other in others if other.due < other._valid_until]
         left = min([self._valid_until, *ends]) - now()
         return _FIRST_TRY * left if ends else left
 
@@ -198,8 +200,7 @@ class Grant(Lease):
             # A proxy lacks the route, or the peer was taken back to an earlier release. These locks are still due.
             self._peer.renews_many = False
             for grant in grants:
-                grant.size = 1
-                self._peer.pool.locks.reassign(grant)
+                grant._renew_alone_from_now()
             return
 
         failures = {(failure["name"], failure["token"]): failure for failure in answer["failed"]}
@@ -212,7 +213,11 @@ class Grant(Lease):
                 grant.plan(Unavailable(failure["error"]))
             else:
                 # The peer may know the lock by a name that a proxy has changed. A renewal of its own decides.
-                grant.size = 1
+                grant._renew_alone_from_now()
+
+    def _renew_alone_from_now(self) -> None:
+        self.size = 1
+        self._peer.pool.locks.reassign(self)
 
     def _keep_refusal(self) -> Steps[None]:
         """Lets the store refuse one request. Otherwise a block that never uses it would give missing writes up."""
