@@ -108,9 +108,10 @@ fn removing_a_name_ends_the_wait_for_its_addresses_too() {
         let newcomer = hosts.start_naming(0, vec![service()]);
         let addresses = vec![peer_addr(50), peer_addr(51)];
         hosts.world.command(newcomer, ToPeerMachine::Resolved { name: service(), addresses });
-        hosts.pass(5);
+        hosts.pass(1);
         hosts.assert_waits(newcomer, "may have the data");
 
+        // The suspect timeout would end the wait for the addresses only later.
         hosts.remove(newcomer, service());
         hosts.pass(1);
         hosts.assert_network(&[newcomer], &[]);

@@ -104,11 +104,10 @@ fn stop_together(world: &mut World, group: &[NodeId], longest_pause: Duration) {
 
 /// A calm network with the default settings, whose peers have started one after another.
 fn calm_network(number: u64, peers: u8) -> (World, Vec<NodeId>) {
-    calm_network_with(number, peers, ms(15_000))
+    calm_network_in(World::new(number), peers, ms(15_000))
 }
 
-fn calm_network_with(number: u64, peers: u8, suspect_timeout: Duration) -> (World, Vec<NodeId>) {
-    let mut world = World::new(number);
+fn calm_network_in(mut world: World, peers: u8, suspect_timeout: Duration) -> (World, Vec<NodeId>) {
     world.old_nodes = 0;
     world.conditions.is_orderly = true;
     let mut checks = Checks::new(1);
@@ -160,7 +159,7 @@ fn a_firewall_that_forgets_its_connections_makes_no_suspect() {
 fn a_hung_member_is_removed_at_the_end_of_the_suspect_timeout() {
     for_all(numbers(5, 50), |number| {
         let timeout = ms([15_000, 3_000, 1_000][number as usize % 3]);
-        let (mut world, ids) = calm_network_with(number, 6, timeout);
+        let (mut world, ids) = calm_network_in(World::new(number), 6, timeout);
         world.checks = None;
 
         // A message of the member begins its silence on all links at once.
@@ -250,16 +249,16 @@ fn a_witness_still_counts_after_its_leave() {
 
 #[test]
 fn a_distant_member_answers_its_probe_although_the_suspect_timeout_is_short() {
-    let (mut world, _) = calm_network_with(1, 4, ms(1_000));
+    let mut world = World::new(1);
     world.conditions.latency = Delay::exactly(ms(280));
-    world.checks.as_mut().unwrap().calm_since = None;
-    world.run_for(ms(120_000));
+    let (mut world, _) = calm_network_in(world, 4, ms(1_000));
+    world.run_for(ms(20_000));
 
-    world.checks.as_mut().unwrap().calm_since = Some(world.now);
-    world.run_for(ms(4_000));
+    let suspicions_before = world.tally.get("suspicions");
     world.forget_connections();
     settle(&mut world);
     assert_unharmed(&world, 1);
+    assert_eq!(world.tally.get("suspicions"), suspicions_before);
 }
 
 #[test]
