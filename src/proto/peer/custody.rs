@@ -350,7 +350,7 @@ impl PeerMachine {
 
         self.lifecycle.begin_leave(cx);
         if cx.peers_decide() {
-            self.leave_hand_over = Some(LeaveHandOver::begin(cx));
+            self.leave_hand_over = Some(LeaveHandOver::begin(cx, is_cut_off));
         } else {
             self.authority.leave(cx, is_cut_off);
         }

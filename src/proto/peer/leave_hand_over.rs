@@ -33,6 +33,9 @@ use crate::proto::message::custody::Custody;
 pub(super) const SERIAL: u64 = 0;
 /// Time after which a peer leaves although too few members have confirmed that.
 const GIVE_UP: Duration = Duration::from_secs(1);
+/// The same time if the hand-over of data has already waited in vain for any answer. Both together
+/// stay within 2 s.
+const GIVE_UP_IF_CUT_OFF: Duration = Duration::from_millis(600);
 /// Number of holders that a leave should have at the end of a group stop. The group may take all
 /// links between the survivors with it, so several of them get the leave directly.
 const HOLDERS_IN_GROUP_STOP: usize = 8;
@@ -47,6 +50,8 @@ const DIALLED_A_STEP: usize = 4;
 #[derive(Debug)]
 pub(super) struct LeaveHandOver {
     began: Time,
+    /// The time after which this peer gives up, without the allowance for distance.
+    give_up_after: Duration,
     /// Whether another member was seen to stop, or to have stopped.
     is_group_stop: bool,
     /// Whether a second signal demands the end.
@@ -62,12 +67,13 @@ pub(super) struct LeaveHandOver {
 
 impl LeaveHandOver {
     /// Begins to pass the leave on. The first step is due at once.
-    pub fn begin(cx: &Context) -> Self {
+    pub fn begin(cx: &Context, is_cut_off: bool) -> Self {
         let mut next_step = Alarm::default();
         next_step.set(cx.now());
 
         Self {
             began: cx.now(),
+            give_up_after: if is_cut_off { GIVE_UP_IF_CUT_OFF } else { GIVE_UP },
             is_group_stop: false,
             is_hurried: false,
             announced: SortedSet::new(),
@@ -125,7 +131,7 @@ impl LeaveHandOver {
 
         let allowance = states.stop_allowance(cx);
         let waited = cx.now().since(self.began);
-        let is_out_of_time = self.is_hurried || waited >= GIVE_UP + allowance;
+        let is_out_of_time = self.is_hurried || waited >= self.give_up_after + allowance;
         if is_out_of_time || !(needs_more || is_dialling) {
             self.next_step.cancel();
             return cx.report(PeerEvent::LeavePassedOn);
