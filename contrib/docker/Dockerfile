@@ -1,4 +1,4 @@
-# docker build -f contrib/docker/Dockerfile -t rumormill:0.1.7 .
+# docker build -f contrib/docker/Dockerfile -t rumormill:0.1.8 .
 FROM rust:1.90-slim-bookworm AS build
 WORKDIR /src
 COPY . .
