@@ -198,6 +198,15 @@ class BatchTest(PeerCase):
         proxy.rewrites = {b"/claims/%2F": b"/claims/"}
         self.assert_kept(self.hold(proxy, ["/a", "/b", "/c"]))
 
+    def test_locks_whose_names_a_proxy_changes_get_enough_threads(self) -> None:
+        proxy = Proxy(self)
+        proxy.rewrites = {b"/claims/%2F": b"/claims/"}
+        locks = self.hold(proxy, [f"/{number}" for number in range(20)])
+        renewals = locks[0]._grant._peer.pool.locks
+        # Each of these locks needs a request a second, and a thread gets two.
+        until("the locks are spread", lambda: renewals.threads() >= 5)
+        self.assert_kept(locks)
+
     def test_a_proxy_that_answers_503_for_the_route_gets_single_renewals_from_enough_threads(self) -> None:
         proxy = Proxy(self)
         proxy.rewrites = {b"POST /claims ": b"POST /nowhere "}
@@ -218,3 +227,12 @@ class BatchTest(PeerCase):
         proxy.rewrites = {}
         locks[-1].wait(7)
         self.assertEqual([held.name for held in locks if held.lost], [])
+
+    def test_a_lock_without_a_further_try_cuts_no_renewal_short(self) -> None:
+        proxy = Proxy(self)
+        kept, doomed = (held._grant for held in self.hold(proxy, ["kept", "doomed"], ttl=600))
+        # The renewal of this lock has failed, and the next one would come after its end.
+        doomed._valid_until = doomed.due - 1
+        with mock.patch.object(Peer, "send", autospec=True, side_effect=Peer.send) as send:
+            kept.renew_with([])
+        self.assertGreater(send.call_args.kwargs["limit"].end, doomed._valid_until)
