@@ -45,11 +45,11 @@ class Hubs:
     """The hubs of one client."""
 
     def __init__(self, peer: Peer) -> None:
-        self._shared = Hub(peer, Share(peer.pool), Backlogs(), is_shared=True)
+        self._shared = Hub(peer, Share(peer.pool), Backlogs(), may_pause=False)
 
     def join(self, feed: MessageFeed) -> None:
         has_own = len(self._shared.share.users) < _OWN_STREAMS
-        hub = self._shared.sibling(is_shared=False) if has_own else self._shared
+        hub = self._shared.sibling(may_pause=True) if has_own else self._shared
         hub.join([feed])
 
     def leave(self, feed: MessageFeed) -> None:
@@ -61,9 +61,9 @@ class Hubs:
 class Hub:
     """The part that the program's threads share with the thread of the stream."""
 
-    def __init__(self, peer: Peer, share: Share[Hub], backlogs: Backlogs, is_shared: bool) -> None:
+    def __init__(self, peer: Peer, share: Share[Hub], backlogs: Backlogs, may_pause: bool) -> None:
         self.peer, self.share, self.backlogs = peer, share, backlogs
-        self.unread = backlogs if is_shared else ReadAhead()
+        self.unread = ReadAhead() if may_pause else backlogs
         self.worker, self.wakeup = Worker("subscriptions"), Wakeup()
         self.feeds: set[MessageFeed] = set()
         #: The changes of `feeds` that the thread has yet to take.
@@ -74,8 +74,8 @@ class Hub:
         self.synced: Connection | None = None
         self.interrupted: Connection | None = None
 
-    def sibling(self, is_shared: bool) -> Hub:
-        return Hub(self.peer, self.share, self.backlogs, is_shared)
+    def sibling(self, may_pause: bool) -> Hub:
+        return Hub(self.peer, self.share, self.backlogs, may_pause)
 
     def join(self, feeds: list[MessageFeed], reader: _Reader | None = None) -> None:
         for feed in feeds:
@@ -84,8 +84,6 @@ class Hub:
         self.share.add(self)
         if self.unread is self.backlogs:
             self.backlogs.feeds.update(feeds)
-        else:
-            self.backlogs.feeds.difference_update(feeds)
 
         self.joined.extend(feeds)
         self._interrupt(self.synced)
@@ -169,7 +167,7 @@ class _Reader:
             new, self._last_id = new[1:], None
         for feed in new:
             self._hub.leave(feed)
-            self._hub.sibling(is_shared=False).join([feed])
+            self._hub.sibling(may_pause=False).join([feed])
         self._remove_closed()
         self._update_filter()
         is_one_topic = len(self._filter.names) == 1 and not self._filter.prefixes
@@ -197,7 +195,8 @@ class _Reader:
     def _move_busy(self) -> None:
         """Lets a new hub go on from here for the busy subscriptions, so they lose and repeat no message."""
         feeds = self._fanout.take_busy()
-        hub = self._hub.sibling(is_shared=len(feeds) > 1)
+        # A paused stream would leave the backlog to the peer, which may keep less than this client does.
+        hub = self._hub.sibling(may_pause=False)
         try:
             hub.join(feeds, _Reader(hub, self._fanout.successor(feeds, hub.unread), self._last_id))
         except RuntimeError:

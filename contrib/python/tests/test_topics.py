@@ -219,6 +219,24 @@ class BusyTest(PeerCase):
             self.assertEqual(received, [*payloads, "last"])
 
     @mock.patch("rumormill._hub._OWN_STREAMS", 0)
+    @mock.patch("rumormill._backlogs._READ_AHEAD_BYTES", 0)
+    def test_a_subscription_that_has_moved_leaves_no_unread_messages_to_the_peer(self) -> None:
+        client = self.peer.connect()
+        with client.subscribe("quiet"), client.subscribe("busy") as busy:
+            payloads = self.flood("busy")
+            until("the client has all messages", lambda: len(busy._feed.items) == len(payloads))
+
+    @mock.patch("rumormill._hub._OWN_STREAMS", 0)
+    @mock.patch("rumormill._backlogs._READ_AHEAD_BYTES", 0)
+    def test_nor_does_one_that_an_earlier_peer_gives_its_own_stream(self) -> None:
+        proxy = Proxy(self)
+        proxy.rewrites = {b"clock=": b"unknown="}
+        client = rumormill.connect(proxy.address)
+        with client.subscribe("quiet"), client.subscribe("busy") as busy:
+            payloads = self.flood("busy")
+            until("the client has all messages", lambda: len(busy._feed.items) == len(payloads))
+
+    @mock.patch("rumormill._hub._OWN_STREAMS", 0)
     def test_a_subscription_stays_on_the_shared_stream_without_room_or_a_thread(self) -> None:
         client = self.peer.connect()
         with client.subscribe("quiet"), client.subscribe("busy", gaps=True) as busy:
