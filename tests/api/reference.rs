@@ -47,6 +47,8 @@ const SOURCES: &[(&str, Unit, &str, &str)] = &[
     ("runs of one publisher whose", Count, "MAX_LIVES", ""),
     ("memory of the messages that wait for subscribers", Bytes, "MAX_MAILBOX_BYTES", ""),
     ("that memory while other clients", Bytes, "MIN_MAILBOX_BYTES", ""),
+    ("the newest deliveries on all topics", Bytes, "NEWEST_BYTES", ""),
+    ("what a subscription of the library", Bytes, "SUBSCRIPTION_BYTES", ""),
     ("time for which messages are kept for a stream", Time, "MAX_ABSENCE", ""),
     ("memory of the topics of such streams", Bytes, "MAX_ABSENT_BYTES", ""),
     ("size of the store", Bytes, "--max-store-bytes", ""),

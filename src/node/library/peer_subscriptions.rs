@@ -32,7 +32,8 @@ use crate::proto::message::topic::topic_of;
 ///
 /// The peer keeps each message until its subscriptions have read it, so a program may be at least
 /// 64 MiB behind. All subscriptions share that memory. When it runs out, the one that is furthest
-/// behind gets [`Received::Missed`] in place of its oldest messages.
+/// behind gets [`Received::Missed`] in place of its oldest messages. That never happens to one with
+/// at most 65,536 unread messages of 32 MiB in all.
 ///
 /// ```
 #[doc = include_str!("../../example_setup.txt")]

@@ -12,7 +12,9 @@
 //! connection.
 //!
 //! After each turn the host brings the mailbox back within its limit. The subscriber that is
-//! furthest behind then skips its oldest messages, and gets their number instead.
+//! furthest behind then skips its oldest messages, and gets their number instead. A subscriber that
+//! is only a little behind is *spared*, and its messages do not count against the limit. So no
+//! number of stalled or absent subscribers costs it a message.
 
 // | module | job |
 // | --- | --- |
@@ -20,11 +22,13 @@
 // | `selector` | the parts of a filter, and the search for those that match |
 // | `queue`, `queues` | the messages of one selector; all queues, and their memory |
 // | `gaps` | the places at which messages have not reached the peer |
+// | `newest` | the position at which the newest deliveries begin |
 // | `reader` | what one subscriber has not read |
 // | `resuming` | subscribers that begin in the past |
 
 mod gaps;
 mod kept;
+mod newest;
 mod queue;
 mod queues;
 mod reader;
@@ -44,6 +48,7 @@ use std::time::Duration;
 use self::gaps::Gaps;
 #[cfg(feature = "http")]
 pub use self::kept::KeptMessage;
+use self::newest::Newest;
 pub use self::queue::Positioned;
 use self::queues::Queues;
 use self::reader::Reader;
@@ -58,10 +63,11 @@ use crate::proto::base::time::Time;
 use crate::proto::machine::delivery::Delivered;
 use crate::proto::machine::log_dedup::RateLimit;
 
-/// Maximum bytes of the mailbox. It is half of the clients' budget.
+/// Maximum bytes of the mailbox, without the messages of spared subscribers. It is half of the
+/// clients' budget.
 const MAX_MAILBOX_BYTES: usize = 128 << 20;
 /// Bytes that the mailbox may take even while other clients leave none of their budget. Otherwise
-/// they would cause gaps for a subscriber that keeps up.
+/// they would cause gaps for the absent subscriber of a quiet topic.
 const MIN_MAILBOX_BYTES: usize = 16 << 20;
 /// Divisor of the mailbox's limit: messages that were read may take that part. A quarter is 32 MiB,
 /// the most that Linux holds for a client that does not read.
@@ -122,6 +128,9 @@ struct State {
     end: u64,
     /// The clocks at the host's last turn.
     clocks: Clocks,
+    /// Bytes by which spared readers have kept the queues above their limit. The search for what
+    /// has to give way is repeated only once that has changed.
+    spared_excess: usize,
     /// Whether a reader with an open stream has had to skip messages in this turn.
     has_caused_gap: bool,
     is_closed: bool,
@@ -207,44 +216,64 @@ impl State {
         self.remove_reader(absent.id);
     }
 
-    /// Frees messages until the mailbox fits into `room` bytes, within its own limits.
-    fn make_room(&mut self, room: usize) {
+    /// Frees messages until the mailbox fits into `room` bytes, within its own limits. The messages
+    /// of spared subscribers may exceed that. The newest deliveries begin at the position `newest`.
+    fn make_room(&mut self, room: usize, newest: u64) {
         let room = room.min(MAX_MAILBOX_BYTES).saturating_sub(self.absent_bytes);
         let limit = room.max(MIN_MAILBOX_BYTES);
 
         // Skipped messages count as read, so they are freed in the next round.
         loop {
             self.queues.limit_read(limit as u64 / READ_PART);
-            if self.queues.bytes() <= limit {
+            let excess = self.queues.bytes().saturating_sub(limit);
+            if excess.abs_diff(self.spared_excess) <= self.spared_excess / CUT_PART as usize {
+                return;
+            }
+            self.spared_excess = 0;
+            if excess == 0 {
                 return;
             }
 
             // The earlier stream of a client that has resumed is only a precaution. It must not
             // cause a gap for a subscriber that still reads.
-            let has_freed = self.remove_resumed() || self.skip_furthest_behind();
+            let has_freed = self.remove_resumed() || self.skip_furthest_behind(limit, newest);
             if !has_freed {
+                self.spared_excess = excess;
                 return;
             }
         }
     }
 
     /// Lets the reader that is furthest behind skip some messages, and also those that are nearly
-    /// as far behind. Returns false if no reader is behind.
-    fn skip_furthest_behind(&mut self) -> bool {
+    /// as far behind. Spared readers skip none. Returns false if the others fit into `limit`.
+    fn skip_furthest_behind(&mut self, limit: usize, newest: u64) -> bool {
+        let mut readers: Vec<_> = self.readers.iter_mut().collect();
+        readers.retain(|(_, reader)| !reader.is_spared(&self.queues, newest));
+
+        // The readers of one queue share its messages, so only the longest backlog there counts.
+        let mut longest = SortedMap::<QueueId, u64>::new();
+        for (queue, bytes) in readers.iter().flat_map(|(_, reader)| reader.backlogs(&self.queues)) {
+            let known = longest.entry(queue).or_default();
+            *known = bytes.max(*known);
+        }
+        if longest.values().sum::<u64>() + self.queues.read_bytes() <= limit as u64 {
+            return false;
+        }
+
         let behind: Vec<u64> =
-            self.readers.values().map(|reader| reader.bytes_behind(&self.queues)).collect();
+            readers.iter().map(|(_, reader)| reader.bytes_behind(&self.queues)).collect();
         let furthest = behind.iter().copied().max().unwrap_or(0);
         let level = furthest - furthest.div_ceil(CUT_PART);
 
         // Most absent readers never return, so their gaps are no loss yet.
         let absent: SortedSet<SubscriberId> = self.absent.iter().map(|absent| absent.id).collect();
-        for ((id, reader), bytes) in self.readers.iter_mut().zip(behind) {
+        for ((id, reader), bytes) in readers.into_iter().zip(behind) {
             if bytes > level {
                 reader.skip_oldest(&mut self.queues);
                 self.has_caused_gap |= !absent.contains(id);
             }
         }
-        furthest > 0
+        true
     }
 }
 
@@ -254,6 +283,7 @@ pub struct Mailbox {
     state: Arc<Mutex<State>>,
     /// Number of deliveries so far, which is the position of the next one.
     deliveries: u64,
+    newest: Newest,
     /// The subscribers that have got mail in this turn. They are woken at its end, so that each
     /// reads many messages at once.
     to_wake: Vec<Waker>,
@@ -296,6 +326,7 @@ impl Mailbox {
     pub fn add(&mut self, delivered: &Delivered) {
         let position = self.deliveries;
         self.deliveries += 1;
+        self.newest.add(position, delivered.message.gossip.payload.len());
         if !self.is_used() {
             return;
         }
@@ -341,7 +372,7 @@ impl Mailbox {
                 state.queues.expire_read(self.deliveries);
                 self.next_read_expiry = now + READ_TIME;
             }
-            state.make_room(self.room.map_or(usize::MAX, |room| room()));
+            state.make_room(self.room.map_or(usize::MAX, |room| room()), self.newest.start());
             is_warning_due =
                 std::mem::take(&mut state.has_caused_gap) && self.gap_warnings.allows(now, 1);
         }

@@ -29,6 +29,10 @@ impl Queues {
         self.packer.bytes() + self.entries * ENTRY_BYTES
     }
 
+    pub fn read_bytes(&self) -> u64 {
+        self.read_bytes
+    }
+
     pub fn get(&self, id: QueueId) -> Option<&Queue> {
         self.queues.get(&id).map(Box::as_ref)
     }

@@ -9,6 +9,10 @@ use super::selector::QueueId;
 use super::{CUT_PART, SubscriberId};
 use crate::proto::base::sorted::SortedMap;
 
+/// Bytes that each subscription of the library may be behind, whatever the others take. That is
+/// enough for 65,536 messages with 32 MiB of payload.
+const SUBSCRIPTION_BYTES: u64 = 48 << 20;
+
 /// The next thing that a subscriber gets.
 pub enum Mail {
     /// Messages in the order of their delivery. Empty if there is nothing to read.
@@ -178,9 +182,28 @@ impl Reader {
         true
     }
 
+    /// Whether it must not get a gap, even if the mailbox is full. The newest deliveries begin at
+    /// the position `newest`.
+    ///
+    /// Any number of clients may open streams, so those are spared only within the same newest
+    /// messages. The program decides how many subscriptions it has, so each has a share of its own.
+    pub fn is_spared(&self, all: &Queues, newest: u64) -> bool {
+        if self.position().is_none_or(|position| position >= newest) {
+            return true;
+        }
+
+        let has_gap = self.unread.values().any(|unread| unread.skipped > 0);
+        !self.is_resumable && !has_gap && self.bytes_behind(all) <= SUBSCRIPTION_BYTES
+    }
+
+    /// Bytes of its unread messages in each queue in which it is behind.
+    pub fn backlogs(&self, all: &Queues) -> impl Iterator<Item = (QueueId, u64)> {
+        self.unread.values().map(|unread| (unread.queue, unread.bytes(all)))
+    }
+
     /// Bytes of its unread messages.
     pub fn bytes_behind(&self, all: &Queues) -> u64 {
-        self.unread.values().map(|unread| unread.bytes(all)).sum()
+        self.backlogs(all).map(|(_, bytes)| bytes).sum()
     }
 
     /// Leaves out the oldest part of its unread messages, to make room. That spares the queues in

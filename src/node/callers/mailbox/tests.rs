@@ -209,13 +209,45 @@ fn the_subscriber_that_is_furthest_behind_gets_the_gap() {
         for topic in &topics {
             host.deliver(topic, 1, MIB);
         }
-        assert!(host.mailbox.bytes() <= MAX_MAILBOX_BYTES);
+        assert!(host.mailbox.bytes() <= MAX_MAILBOX_BYTES + 64 * MIB);
     }
 
     assert_eq!(read_all(&mut slow), Got::whole(0..50));
     let got = read_all(&mut furthest);
     assert_eq!(got.positions.len() as u64 + got.skipped, 200);
     assert!(got.positions.len() >= 64 && got.positions.ends_with(&[248, 249]), "{got:?}");
+}
+
+#[test]
+fn ended_and_stalled_streams_cost_no_subscriber_the_newest_messages() {
+    let mut host = Host::new();
+    let topics: Vec<_> = (0..10).map(|number| number.to_string()).collect();
+    let mut stalled: Vec<_> = topics.iter().map(|topic| host.stream(topic)).collect();
+    stalled.truncate(5);
+    topics.iter().for_each(|topic| host.deliver(topic, 20, MIB));
+
+    let mut pausing = host.stream("t");
+    (0..63).for_each(|_| host.deliver("t", 1, MIB));
+    assert_eq!(read_all(&mut pausing.subscriber), Got::whole(200..263));
+
+    host.end_turn();
+    assert!(host.mailbox.bytes() <= MAX_MAILBOX_BYTES);
+}
+
+#[test]
+fn each_subscription_of_the_library_keeps_32_mib_until_it_has_a_gap() {
+    let mut host = Host::new();
+    let topics: Vec<_> = (0..10).map(|number| number.to_string()).collect();
+    let mut all: Vec<_> = topics.iter().map(|topic| host.subscribe(&[topic])).collect();
+    topics.iter().for_each(|topic| host.deliver(topic, 32, MIB));
+    for subscriber in &mut all {
+        assert_eq!(read_all(subscriber).positions.len(), 32);
+    }
+
+    for _ in 0..200 {
+        topics.iter().for_each(|topic| host.deliver(topic, 1, MIB));
+    }
+    assert!(host.mailbox.bytes() <= MAX_MAILBOX_BYTES, "{}", host.mailbox.bytes());
 }
 
 #[test]
@@ -296,6 +328,21 @@ fn the_mailbox_gives_way_to_other_clients() {
     }
     let got = read_all(&mut stream.subscriber);
     assert_eq!(got.positions, Vec::from_iter(got.skipped..100));
+}
+
+#[test]
+fn other_clients_cost_no_subscriber_the_newest_messages() {
+    let mut host = Host { room: || 0, ..Host::new() };
+    let quiet = host.stream("alerts").id;
+    host.deliver("alerts", 1, 10);
+    host.deliver("unwanted", 100, MIB);
+
+    let mut pausing = host.stream("t");
+    (0..63).for_each(|_| host.deliver("t", 1, MIB));
+    assert_eq!(read_all(&mut pausing.subscriber), Got::whole(101..164));
+
+    let mut resumed = host.resume(selectors(&["alerts"], &[]), 0, quiet);
+    assert_eq!(read_all(&mut resumed.subscriber), Got::whole([0]));
 }
 
 #[test]
@@ -533,7 +580,8 @@ proptest! {
                 Step::Drop { index } if index < all.len() => drop(all.remove(index)),
                 Step::Read { .. } | Step::Drop { .. } => {}
             }
-            prop_assert!(host.mailbox.bytes() <= MAX_MAILBOX_BYTES);
+            let spared = 64 * MIB * all.len();
+            prop_assert!(host.mailbox.bytes() <= MAX_MAILBOX_BYTES + spared);
         }
 
         for Judged { mut subscriber, wanted, mut got, .. } in all {

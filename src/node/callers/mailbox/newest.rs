@@ -1,0 +1,49 @@
+//! The position at which the newest deliveries begin.
+
+use std::collections::VecDeque;
+
+/// Bytes of the deliveries that count as the newest. The message list keeps no more, so a stream
+/// never gets a gap for a message that `old=true` would give to a new one.
+const NEWEST_BYTES: usize = 64 << 20;
+/// Bytes of the deliveries that are counted together.
+const BLOCK_BYTES: usize = 1 << 20;
+/// Approximate bytes that a kept message takes beside its payload.
+const OVERHEAD_BYTES: usize = 200;
+
+/// Consecutive deliveries.
+struct Block {
+    /// The position of the first one.
+    start: u64,
+    bytes: usize,
+}
+
+/// The sizes of the newest deliveries, on all topics.
+#[derive(Default)]
+pub(super) struct Newest {
+    blocks: VecDeque<Block>,
+    bytes: usize,
+}
+
+impl Newest {
+    /// Counts the delivery at a position.
+    pub fn add(&mut self, position: u64, payload_bytes: usize) {
+        let bytes = OVERHEAD_BYTES + payload_bytes;
+        self.bytes += bytes;
+        match self.blocks.back_mut() {
+            Some(last) if last.bytes < BLOCK_BYTES => last.bytes += bytes,
+            _ => self.blocks.push_back(Block { start: position, bytes }),
+        }
+
+        while let Some(oldest) = self.blocks.front()
+            && self.bytes - oldest.bytes >= NEWEST_BYTES
+        {
+            self.bytes -= oldest.bytes;
+            self.blocks.pop_front();
+        }
+    }
+
+    /// The position of the oldest of them.
+    pub fn start(&self) -> u64 {
+        self.blocks.front().map_or(0, |oldest| oldest.start)
+    }
+}
