@@ -91,7 +91,10 @@ async fn messages(
         Some(id) => {
             // An invalid id is a lost position: the client is notified, and gets only new messages.
             let cursor = id.parse::<Cursor>().ok();
-            Start::After(if may_repeat { cursor.map(Cursor::with_repeats) } else { cursor })
+            let last = if may_repeat { cursor.map(Cursor::with_repeats) } else { cursor };
+
+            // A client with `clock` follows the topics that it adds only from `synced` on.
+            Start::After { last, wants_added_past: !has_clock }
         }
         None if has_old => Start::Oldest,
         None => Start::Now,

@@ -96,8 +96,13 @@ pub enum Start {
     Now,
     /// With all that the peer holds or fetches.
     Oldest,
-    /// After an earlier event. None if its id cannot be read.
-    After(Option<Cursor>),
+    /// After an earlier event.
+    After {
+        /// None if the event's id cannot be read.
+        last: Option<Cursor>,
+        /// Whether the dropped messages of topics that the client adds are a gap.
+        wants_added_past: bool,
+    },
 }
 
 /// The first cursor of a feed.
@@ -134,14 +139,14 @@ impl Beginning {
                 let position = first_listed_since(machine, blank.began);
                 Self { cursor: Cursor { position, ..blank }, continuity: Continuity::New }
             }
-            Start::After(Some(last)) if last.run == run && last.position <= end => {
+            Start::After { last: Some(last), .. } if last.run == run && last.position <= end => {
                 Self { cursor: last, continuity: Continuity::Exact }
             }
             // Positions begin anew in each run, so the reader starts at the oldest delivery. `read`
             // has the last publication time that the client has got from each publisher, and goes
             // on changing. Its copy `read_before` stays fixed, and identifies the repeats to skip.
             // `began` is by the clock of another run, so it may be in the future.
-            Start::After(Some(Cursor { began, read, .. })) => {
+            Start::After { last: Some(Cursor { began, read, .. }), .. } => {
                 let began = began.min(now);
                 let position = first_listed_since(machine, began);
                 let read_before = read.clone();
@@ -149,7 +154,7 @@ impl Beginning {
                 Self { cursor, continuity: Continuity::Lost }
             }
             // The client's cursor cannot be read.
-            Start::After(None) => Self { cursor: fresh, continuity: Continuity::Lost },
+            Start::After { last: None, .. } => Self { cursor: fresh, continuity: Continuity::Lost },
         }
     }
 }
@@ -240,15 +245,16 @@ impl MessageFeed {
 
         let _turn = match start {
             Start::Now => None,
-            Start::Oldest | Start::After(_) => OPENING_IN_PAST.acquire().await.ok(),
+            Start::Oldest | Start::After { .. } => OPENING_IN_PAST.acquire().await.ok(),
         };
 
         // This runs between two inputs of the machine. So no message is delivered after the reader
         // has taken its position, but before the mailbox keeps messages for it.
         peer.with_machine(move |machine, waiting, now| {
+            let wants_added_past = matches!(start, Start::After { wants_added_past: true, .. });
             let beginning = Beginning::of(machine, now, start);
             let Cursor { position: from, subscriber: earlier, .. } = beginning.cursor;
-            let resumption = Resumption { selectors, from, earlier, room };
+            let resumption = Resumption { selectors, from, earlier, wants_added_past, room };
             Self::new(machine, waiting, now, beginning, resumption)
         })
         .await
@@ -407,7 +413,7 @@ mod tests {
     async fn a_feed_that_begins_with_a_gap_is_synced_without_a_further_message() {
         let peer = start_alone().await;
         peer.publish_to("other", "unwanted").await.unwrap();
-        let of_another_run = Start::After(Some(Cursor::default()));
+        let of_another_run = Start::After { last: Some(Cursor::default()), wants_added_past: true };
         let mut feed = open_quiet_topic(&peer, of_another_run).await;
 
         let portion = Portion { messages: 1, bytes: 0 };

@@ -21,6 +21,9 @@ pub struct Resumption {
     pub from: u64,
     /// The subscriber of the stream that it continues, or 0.
     pub earlier: SubscriberId,
+    /// Whether the client wants the past of the topics that it adds to that stream, so that their
+    /// dropped messages are a gap.
+    pub wants_added_past: bool,
     /// Returns the bytes that the HTTP clients leave of their budget.
     pub room: fn() -> usize,
 }
@@ -52,7 +55,7 @@ impl Mailbox {
         resumption: Resumption,
         listed: &Listed<'_>,
     ) -> Resumed {
-        let Resumption { selectors, from, earlier, room } = resumption;
+        let Resumption { selectors, from, earlier, wants_added_past, room } = resumption;
         self.room = Some(room);
         self.next_sweep.get_or_insert(clocks.now + SWEEP_INTERVAL);
 
@@ -67,10 +70,13 @@ impl Mailbox {
         }
         let queues = state.open_queues(selectors);
 
-        // A client that adds a topic has lost nothing of it, because it has not followed it.
         let kept_from = match &earlier_queues {
+            Some(earlier_queues) if wants_added_past => {
+                let added = state.not_covered(&queues, earlier_queues);
+                state.last_drop_in(earlier_queues).max(state.whole_from(&added))
+            }
             Some(earlier_queues) => state.last_drop_in(earlier_queues),
-            None => state.last_drop_in(&queues).max(state.last_opening_in(&queues)),
+            None => state.whole_from(&queues),
         };
 
         let mut found = Found::new();
@@ -93,10 +99,18 @@ impl State {
         queues.map(|queue| queue.dropped_below).max().unwrap_or(0)
     }
 
-    /// The position at which the newest of these queues was opened.
-    fn last_opening_in(&self, ids: &[QueueId]) -> u64 {
+    /// The position from which these queues have each of their messages.
+    fn whole_from(&self, ids: &[QueueId]) -> u64 {
         let queues = ids.iter().filter_map(|id| self.queues.get(*id));
-        queues.map(|queue| queue.opened).max().unwrap_or(0)
+        queues.map(|queue| queue.opened.max(queue.dropped_below)).max().unwrap_or(0)
+    }
+
+    /// Those of the queues `ids` that want messages which none of the `earlier` ones has kept.
+    fn not_covered(&self, ids: &[QueueId], earlier: &[QueueId]) -> Vec<QueueId> {
+        let selector_of = |id: &QueueId| self.queues.get(*id).map(|queue| &queue.selector);
+        let earlier: Vec<_> = earlier.iter().filter_map(selector_of).collect();
+        let is_covered = |new: &Selector| earlier.iter().any(|selector| selector.covers(new));
+        ids.iter().copied().filter(|id| !selector_of(id).is_some_and(is_covered)).collect()
     }
 
     /// Searches the message list for the deliveries from a position on that these queues lack.

@@ -26,6 +26,18 @@ impl Selector {
         names.cloned().map(Self::Topic).chain(prefixes.cloned().map(Self::Prefix)).collect()
     }
 
+    /// Whether it matches each message that the other one matches.
+    #[cfg(feature = "http")]
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::All, _) => true,
+            (Self::Prefix(prefix), Self::Topic(text) | Self::Prefix(text)) => {
+                text.starts_with(&**prefix)
+            }
+            _ => self == other,
+        }
+    }
+
     /// Bytes of its topic or prefix.
     pub(super) fn text_bytes(&self) -> usize {
         match self {

@@ -47,6 +47,7 @@ struct Host {
     /// The payloads that the message list has, by their position.
     listed: SortedMap<u64, Bytes>,
     room: fn() -> usize,
+    wants_added_past: bool,
     warnings: usize,
 }
 
@@ -58,6 +59,7 @@ impl Host {
             now,
             listed: SortedMap::new(),
             room: || usize::MAX,
+            wants_added_past: true,
             warnings: 0,
         }
     }
@@ -99,7 +101,8 @@ impl Host {
     fn resume(&mut self, selectors: Vec<Selector>, from: u64, earlier: SubscriberId) -> Resumed {
         let get = |position| Some(delivered(position, self.listed.get(&position)?.clone()));
         let listed = Listed { positions: 0..self.mailbox.deliveries(), get: &get };
-        let resumption = Resumption { selectors, from, earlier, room: self.room };
+        let Self { wants_added_past, room, .. } = *self;
+        let resumption = Resumption { selectors, from, earlier, wants_added_past, room };
         self.mailbox.resume(Clocks { now: self.now, wall: self.now }, resumption, &listed)
     }
 
@@ -419,7 +422,7 @@ fn a_late_subscriber_gets_what_the_list_has_and_shares_it() {
 
 #[test]
 fn a_client_that_resumes_with_other_topics_loses_nothing_of_its_earlier_ones() {
-    let mut host = Host::new();
+    let mut host = Host { wants_added_past: false, ..Host::new() };
     let id = host.stream("room/1").id;
     host.deliver("room/1", 2, 10);
     host.deliver("unwanted", 1, 10);
@@ -427,6 +430,20 @@ fn a_client_that_resumes_with_other_topics_loses_nothing_of_its_earlier_ones() {
 
     let mut resumed = host.resume(selectors(&["news"], &["room/"]), 0, id);
     assert_eq!((resumed.kept_from, read_all(&mut resumed.subscriber)), (0, Got::whole([0, 1, 3])));
+}
+
+#[test]
+fn a_wider_filter_may_have_lost_messages_and_a_narrower_one_has_not() {
+    let mut host = Host::new();
+    let id = host.resume(selectors(&["alerts"], &["room/"]), 0, 0).id;
+    host.deliver("room/1", 2, 10);
+    host.deliver("news", 1, 10);
+
+    assert_eq!(host.resume(selectors(&["alerts", "news"], &[]), 0, id).kept_from, 3);
+    assert_eq!(host.resume(vec![Selector::All], 0, id).kept_from, 3);
+
+    let mut narrower = host.resume(selectors(&["alerts", "room/1"], &["room/2"]), 0, id);
+    assert_eq!((narrower.kept_from, read_all(&mut narrower.subscriber)), (0, Got::whole(0..2)));
 }
 
 #[test]
