@@ -171,6 +171,12 @@ fn first_listed_since(machine: &PeerMachine, time: Time) -> u64 {
     deliveries.numbers().find(is_listed_since).unwrap_or(deliveries.numbers().end)
 }
 
+/// The payload at a position, if the message list still has it.
+fn listed_payload(machine: &PeerMachine, position: u64) -> Option<&[u8]> {
+    let (message, _) = machine.rumors().deliveries().get(machine.rumors().list(), position)?;
+    Some(message.borrowed_payload())
+}
+
 /// The delivery at a position, if the message list still has its message.
 fn listed_delivery(machine: &PeerMachine, position: u64) -> Option<Delivered> {
     let deliveries = machine.rumors().deliveries();
@@ -269,7 +275,11 @@ impl MessageFeed {
     ) -> Self {
         let positions = machine.rumors().deliveries().numbers();
         let opening = Some(Opening { time: now, end: positions.end });
-        let listed = Listed { positions, get: &|position| listed_delivery(machine, position) };
+        let listed = Listed {
+            positions,
+            payload: &|position| listed_payload(machine, position),
+            get: &|position| listed_delivery(machine, position),
+        };
         let clocks = Clocks { now, wall: machine.by_wall(now) };
         let Resumed { subscriber, id, kept_from } =
             waiting.mailbox.resume(clocks, resumption, &listed);

@@ -83,7 +83,7 @@ pub struct HeldMessage<'a> {
     arrival: LoggedMessage<'a>,
 }
 
-impl HeldMessage<'_> {
+impl<'a> HeldMessage<'a> {
     pub(super) fn is_signed(&self) -> bool {
         self.arrival.signature().is_some()
     }
@@ -94,6 +94,12 @@ impl HeldMessage<'_> {
 
     pub fn payload(&self) -> Bytes {
         self.arrival.payload()
+    }
+
+    /// The payload without a copy.
+    #[cfg(feature = "http")]
+    pub(crate) fn borrowed_payload(&self) -> &'a [u8] {
+        self.arrival.borrowed_payload()
     }
 
     /// Length of the payload in bytes.

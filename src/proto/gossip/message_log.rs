@@ -182,15 +182,15 @@ pub(super) struct LoggedMessage<'a> {
     at: usize,
 }
 
-impl LoggedMessage<'_> {
+impl<'a> LoggedMessage<'a> {
     /// The bytes of this message in the shared block: its payload unless that is long, and then its
     /// signature.
-    fn shared(&self) -> &[u8] {
+    fn shared(&self) -> &'a [u8] {
         let start = self.segment.payload_of(self.at).shared;
         self.segment.shared.get(start..start + self.header.packed_size()).unwrap_or_default()
     }
 
-    fn long(&self) -> Option<&Bytes> {
+    fn long(&self) -> Option<&'a Bytes> {
         if !self.header.is_long() {
             return None;
         }
@@ -198,21 +198,18 @@ impl LoggedMessage<'_> {
     }
 
     pub fn payload(&self) -> Bytes {
-        if let Some(long) = self.long() {
-            return long.clone();
+        self.long().cloned().unwrap_or_else(|| Bytes::copy_from_slice(self.borrowed_payload()))
+    }
+
+    pub fn borrowed_payload(&self) -> &'a [u8] {
+        match self.long() {
+            Some(long) => long,
+            None => self.shared().get(..self.header.length as usize).unwrap_or_default(),
         }
-        let payload = self.shared().get(..self.header.length as usize);
-        Bytes::copy_from_slice(payload.unwrap_or_default())
     }
 
     pub fn has_payload(&self, payload: &[u8]) -> bool {
-        if self.header.length as usize != payload.len() {
-            return false;
-        }
-        match self.long() {
-            Some(long) => long == payload,
-            None => self.shared().starts_with(payload),
-        }
+        self.borrowed_payload() == payload
     }
 
     pub fn signature(&self) -> Option<Box<Signature>> {

@@ -8,7 +8,6 @@ use super::selector::{QueueId, Selector, SelectorIndex};
 use super::{CUT_PART, SubscriberId};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::delivery::Delivered;
-use crate::proto::message::topic::split_topic;
 
 /// A queue for each selector that has a subscriber.
 #[derive(Default)]
@@ -84,7 +83,7 @@ impl Queues {
         mut now_behind: impl FnMut(SubscriberId, QueueId),
     ) {
         let mut packed = None;
-        for id in self.index.matching(topic_in(&delivered.message.gossip.payload)) {
+        for id in self.index.matching(&delivered.message.gossip.payload) {
             let Some(queue) = self.queues.get_mut(&id) else { continue };
             let message = Arc::clone(packed.get_or_insert_with(|| self.packer.pack(delivered)));
 
@@ -128,15 +127,21 @@ impl Queues {
         self.entries += queue.len();
     }
 
-    /// The one among `ids` that wants a message with this payload. `ids` is sorted.
-    pub fn wanting(&self, whole_payload: &[u8], ids: &[QueueId]) -> Option<QueueId> {
-        self.index.matching(topic_in(whole_payload)).find(|id| ids.binary_search(id).is_ok())
+    /// An index of only these queues.
+    pub fn index_of(&self, ids: &[QueueId]) -> SelectorIndex {
+        let mut index = SelectorIndex::default();
+        for id in ids {
+            if let Some(queue) = self.get(*id) {
+                index.get_or_insert(&queue.selector, *id);
+            }
+        }
+        index
     }
 
     /// The copy of an earlier delivery that some queue has, or else a new one.
     pub fn find_or_pack(&mut self, position: u64, delivered: &Delivered) -> Arc<KeptMessage> {
-        let topic = topic_in(&delivered.message.gossip.payload);
-        let queues = self.index.matching(topic).filter_map(|id| self.queues.get(&id));
+        let matching = self.index.matching(&delivered.message.gossip.payload);
+        let queues = matching.filter_map(|id| self.queues.get(&id));
         let mut candidates = queues.filter_map(|queue| queue.from(position).next());
 
         match candidates.find(|item| item.position == position) {
@@ -144,8 +149,4 @@ impl Queues {
             None => self.packer.pack(delivered),
         }
     }
-}
-
-fn topic_in(whole_payload: &[u8]) -> Option<&str> {
-    split_topic(whole_payload).map(|(topic, _)| topic)
 }

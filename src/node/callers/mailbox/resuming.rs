@@ -31,6 +31,9 @@ pub struct Resumption {
 /// The deliveries whose messages the message list may still have.
 pub struct Listed<'a> {
     pub positions: Range<u64>,
+    /// Returns the payload at a position with its topic, if the list has it. Unlike `get`, it copies
+    /// nothing.
+    pub payload: &'a dyn Fn(u64) -> Option<&'a [u8]>,
     /// Returns the delivery at a position, if the list has its message.
     pub get: &'a dyn Fn(u64) -> Option<Delivered>,
 }
@@ -118,9 +121,12 @@ impl State {
         let queues = ids.iter().filter_map(|id| self.queues.get(*id));
         let end = queues.map(|queue| queue.filled_from).max().unwrap_or(0);
 
+        let index = self.queues.index_of(ids);
         for position in from.max(listed.positions.start)..end.min(listed.positions.end) {
-            let Some(delivered) = (listed.get)(position) else { continue };
-            if let Some(id) = self.queues.wanting(&delivered.message.gossip.payload, ids) {
+            if let Some(payload) = (listed.payload)(position)
+                && let Some(id) = index.matching(payload).next()
+                && let Some(delivered) = (listed.get)(position)
+            {
                 let message = self.queues.find_or_pack(position, &delivered);
                 found.entry(id).or_default().push(Positioned { position, message });
             }
@@ -136,10 +142,11 @@ impl State {
         earlier: &[QueueId],
         found: &mut Found,
     ) {
+        let index = self.queues.index_of(ids);
         let replaced = earlier.iter().filter(|id| ids.binary_search(id).is_err());
         for queue in replaced.filter_map(|id| self.queues.get(*id)) {
             for item in queue.from(from) {
-                if let Some(id) = self.queues.wanting(item.message.whole_payload(), ids) {
+                if let Some(id) = index.matching(item.message.whole_payload()).next() {
                     found.entry(id).or_default().push(item.clone());
                 }
             }

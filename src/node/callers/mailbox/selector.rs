@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::message::topic::TopicFilter;
+use crate::proto::message::topic::{TopicFilter, split_topic};
 
 /// A set of messages, by their topics.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,8 +79,9 @@ impl SelectorIndex {
         }
     }
 
-    /// The queues that want a message with this topic, or without one.
-    pub fn matching<'a>(&'a self, topic: Option<&'a str>) -> impl Iterator<Item = QueueId> {
+    /// The queues that want a message. `whole_payload` has its topic in front, if it has one.
+    pub fn matching<'a>(&'a self, whole_payload: &'a [u8]) -> impl Iterator<Item = QueueId> {
+        let topic = split_topic(whole_payload).map(|(topic, _)| topic);
         let exact = match topic {
             Some(topic) => self.topics.get(topic).copied(),
             None => self.without_topic,

@@ -100,7 +100,9 @@ impl Host {
 
     fn resume(&mut self, selectors: Vec<Selector>, from: u64, earlier: SubscriberId) -> Resumed {
         let get = |position| Some(delivered(position, self.listed.get(&position)?.clone()));
-        let listed = Listed { positions: 0..self.mailbox.deliveries(), get: &get };
+        let payload = |position| self.listed.get(&position).map(|payload| &payload[..]);
+        let listed =
+            Listed { positions: 0..self.mailbox.deliveries(), payload: &payload, get: &get };
         let Self { wants_added_past, room, .. } = *self;
         let resumption = Resumption { selectors, from, earlier, wants_added_past, room };
         self.mailbox.resume(Clocks { now: self.now, wall: self.now }, resumption, &listed)
