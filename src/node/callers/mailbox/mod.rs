@@ -260,15 +260,14 @@ impl State {
             return false;
         }
 
-        let behind: Vec<u64> =
-            readers.iter().map(|(_, reader)| reader.bytes_behind(&self.queues)).collect();
-        let furthest = behind.iter().copied().max().unwrap_or(0);
+        let lags: Vec<u64> = readers.iter().map(|(_, reader)| reader.lag(&self.queues)).collect();
+        let furthest = lags.iter().copied().max().unwrap_or(0);
         let level = furthest - furthest.div_ceil(CUT_PART);
 
         // Most absent readers never return, so their gaps are no loss yet.
         let absent: SortedSet<SubscriberId> = self.absent.iter().map(|absent| absent.id).collect();
-        for ((id, reader), bytes) in readers.into_iter().zip(behind) {
-            if bytes > level {
+        for ((id, reader), lag) in readers.into_iter().zip(lags) {
+            if lag > level {
                 reader.skip_oldest(&mut self.queues);
                 self.has_caused_gap |= !absent.contains(id);
             }

@@ -12,6 +12,11 @@ use crate::proto::base::sorted::SortedMap;
 /// Bytes that each subscription of the library may be behind, whatever the others take. That is
 /// enough for 65,536 messages with 32 MiB of payload.
 const SUBSCRIPTION_BYTES: u64 = 48 << 20;
+/// Bytes that the contract lets a subscriber be behind.
+const PROMISED_BYTES: u64 = 64 << 20;
+/// Factor for the backlog of a reader that has exceeded those bytes, or has a gap already. Without
+/// it, a stalled reader would keep half of the mailbox, and cause gaps within the promise.
+const TOO_SLOW_WEIGHT: u64 = 4;
 
 /// The next thing that a subscriber gets.
 pub enum Mail {
@@ -191,9 +196,19 @@ impl Reader {
         if self.position().is_none_or(|position| position >= newest) {
             return true;
         }
+        !self.is_resumable && !self.has_gap() && self.bytes_behind(all) <= SUBSCRIPTION_BYTES
+    }
 
-        let has_gap = self.unread.values().any(|unread| unread.skipped > 0);
-        !self.is_resumable && !has_gap && self.bytes_behind(all) <= SUBSCRIPTION_BYTES
+    /// Whether it has skipped messages, and has not been notified of that yet.
+    fn has_gap(&self) -> bool {
+        self.unread.values().any(|unread| unread.skipped > 0)
+    }
+
+    /// The measure by which the reader that is furthest behind is chosen.
+    pub fn lag(&self, all: &Queues) -> u64 {
+        let bytes = self.bytes_behind(all);
+        let is_too_slow = bytes > PROMISED_BYTES || self.has_gap();
+        if is_too_slow { bytes * TOO_SLOW_WEIGHT } else { bytes }
     }
 
     /// Bytes of its unread messages in each queue in which it is behind.
@@ -202,7 +217,7 @@ impl Reader {
     }
 
     /// Bytes of its unread messages.
-    pub fn bytes_behind(&self, all: &Queues) -> u64 {
+    fn bytes_behind(&self, all: &Queues) -> u64 {
         self.backlogs(all).map(|(_, bytes)| bytes).sum()
     }
 

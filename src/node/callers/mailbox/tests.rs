@@ -224,6 +224,18 @@ fn the_subscriber_that_is_furthest_behind_gets_the_gap() {
 }
 
 #[test]
+fn a_stalled_stream_of_a_flood_leaves_another_subscriber_its_64_mib() {
+    let mut host = Host::new();
+    let mut slow = host.stream("slow");
+    let mut stalled = host.stream("flood");
+    host.deliver("slow", 63, MIB);
+    (0..300).for_each(|_| host.deliver("flood", 1, MIB));
+
+    assert_eq!(read_all(&mut slow.subscriber), Got::whole(0..63));
+    assert!(read_all(&mut stalled.subscriber).positions.len() >= 16);
+}
+
+#[test]
 fn ended_and_stalled_streams_cost_no_subscriber_the_newest_messages() {
     let mut host = Host::new();
     let topics: Vec<_> = (0..10).map(|number| number.to_string()).collect();
