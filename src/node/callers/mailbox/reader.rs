@@ -221,8 +221,8 @@ impl Reader {
         self.backlogs(all).map(|(_, bytes)| bytes).sum()
     }
 
-    /// Leaves out the oldest part of its unread messages, to make room. That spares the queues in
-    /// which it is less behind than on average, so a flood does not cost it a quiet topic.
+    /// Leaves out the oldest part of its unread messages, to make room. It keeps those of the
+    /// queues in which it is less behind than on average, so a flood does not cost it a quiet topic.
     pub fn skip_oldest(&mut self, all: &mut Queues) {
         let average = self.bytes_behind(all) / self.unread.len().max(1) as u64;
 
