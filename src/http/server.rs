@@ -20,6 +20,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
@@ -34,7 +35,8 @@ use self::sent_body::SentBody;
 use self::stages::CurrentRoutes;
 use super::answer::OverLimit;
 use super::guards::auth::Gate;
-use super::guards::connection_limits::{ConnectionLimits, ConnectionSlot};
+use super::guards::budget::{BUDGET, Overload};
+use super::guards::connection_limits::{ConnectionLimits, ConnectionSlot, too_many_requests};
 use super::route::{REQUEST_TIMES, Route};
 use crate::proto::base::limits::Limit;
 
@@ -233,9 +235,19 @@ async fn serve_one(
     tokio::pin!(connection);
     tokio::select! {
         biased;
+        // This comes first, so that no request begins on a connection that has lost its slot.
+        () = slot.evicted() => {
+            if slot.is_busy() {
+                // A request has begun just as the connection was chosen.
+                connection.as_mut().graceful_shutdown();
+                let _ = connection.await;
+            } else {
+                // Without an answer, the client could not know whether its request took effect.
+                socket.answer_unread_request(refusal_at_eviction);
+            }
+        }
         // The connection has ended. Errors matter only to its client.
         _ = connection.as_mut() => {}
-        () = slot.evicted() => {}
         () = stopping.cancelled() => {
             // A busy client's next request may be on its way, so it is still answered.
             if tokio::time::timeout(LAST_CALL, connection.as_mut()).await.is_err() {
@@ -245,6 +257,20 @@ async fn serve_one(
         }
     }
     socket.end_sending();
+}
+
+/// The whole answer to a request that has arrived on a connection which gives way to a new one.
+fn refusal_at_eviction() -> String {
+    BUDGET.count_refusal(Overload::Requests);
+    let body = json!({ "error": too_many_requests() }).to_string();
+    format!(
+        "HTTP/1.1 503 Service Unavailable\r\n\
+         content-type: application/json\r\n\
+         retry-after: 1\r\n\
+         connection: close\r\n\
+         content-length: {}\r\n\r\n{body}",
+        body.len()
+    )
 }
 
 /// hyper's server, with the limits on idle connections and on the heads of requests.
@@ -268,6 +294,39 @@ mod tests {
     use super::*;
     use crate::http::answer::health;
     use crate::http::routes::routing::get;
+
+    /// Sends these bytes on a connection that loses its slot before it is served. Returns all that
+    /// the client gets.
+    async fn answer_after_eviction(request: &[u8]) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (stream, from) = listener.accept().await.unwrap();
+        if !request.is_empty() {
+            client.write_all(request).await.unwrap();
+            stream.readable().await.unwrap();
+        }
+
+        let limits = ConnectionLimits::new();
+        let slot = limits.enter(from.ip()).unwrap();
+        limits.make_room();
+
+        let routes = Router::new().route("/health", get(health));
+        let api = CurrentRoutes::fixed(CheckedRoutes::new(routes, None, Arc::new(|_| {})));
+        let (socket, streams) = (ClientSocket::new(stream), Arc::new(Semaphore::new(1)));
+        serve_one(socket, slot, Arc::default(), api, streams, CancellationToken::new()).await;
+
+        let mut answer = String::new();
+        client.read_to_string(&mut answer).await.unwrap();
+        answer
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_gives_way_refuses_its_unread_request() {
+        let answer =
+            answer_after_eviction(b"PUT /health HTTP/1.1\r\nHost: localhost\r\n\r\n").await;
+        assert!(answer.starts_with("HTTP/1.1 503") && answer.contains("retry-after"), "{answer}");
+        assert_eq!(answer_after_eviction(b"").await, "");
+    }
 
     #[tokio::test]
     async fn a_request_that_crosses_the_stop_is_answered_and_ends_its_connection() {

@@ -214,6 +214,11 @@ impl ConnectionSlot {
         self.client.leave.cancelled().await;
     }
 
+    /// Whether a request is under way.
+    pub fn is_busy(&self) -> bool {
+        self.client.idle_since.load(Ordering::Relaxed) == BUSY
+    }
+
     /// Counts a request as under way until the result is dropped. None if there are too many.
     pub fn request(self: &Arc<Self>, lane: Lane) -> Option<ActiveRequest> {
         let Self { limits, client, .. } = &**self;

@@ -2,7 +2,7 @@
 //! has vanished.
 
 use std::future::poll_fn;
-use std::io::{self, ErrorKind, IoSlice};
+use std::io::{self, ErrorKind, IoSlice, Read};
 use std::net::Shutdown;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -30,6 +30,8 @@ const MAX_UNSENT: u32 = 32 << 10;
 /// system's own records. A large packet can add up to 64 KiB. To ask for the exact figure would
 /// slow each long answer down.
 const BLOCKED_BYTES: usize = 40 << 10;
+/// Bytes of an unread request that are discarded before its last answer. Most requests are shorter.
+const DISCARDED_BYTES: usize = 16 << 10;
 
 /// A client's connection. Handlers share it with hyper, which lets them run on after the client has
 /// closed its side.
@@ -158,6 +160,22 @@ impl ClientSocket {
         let mut socket = self.lock();
         socket.patience = time.max(socket.patience);
         socket.limited = None;
+    }
+
+    /// Sends a last answer without waiting, if a request has arrived that the server has not read.
+    pub fn answer_unread_request(&self, answer: impl FnOnce() -> String) {
+        let socket = self.lock();
+        // An earlier answer may still be unfinished.
+        let Some(stream) = socket.stream.as_ref().filter(|_| socket.blocked.is_none()) else {
+            return;
+        };
+
+        // This asks the system, because the runtime may not have noticed the request yet. A close
+        // with unread bytes is a reset, after which some systems drop the answer.
+        let stream = SockRef::from(stream);
+        if let Ok(1..) = (&*stream).read(&mut [0; DISCARDED_BYTES]) {
+            let _ = stream.send(answer().as_bytes());
+        }
     }
 
     /// Shows the client that nothing follows. A handler may keep the socket open for longer.
