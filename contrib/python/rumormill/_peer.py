@@ -173,12 +173,18 @@ class Peer:
                 return connection
             connection.close()
         try:
-            return (yield from Connection.open(self._host, self._port, limit))
+            connection = yield from Connection.open(self._host, self._port, limit)
         except Shortage as error:
             text = f"this process cannot open a connection to {self.address}: {error}"
             raise Unavailable(f"{text}; keep fewer open, or raise the limit, such as ulimit -n") from error
         except Broken as error:
             raise Unavailable(f"no peer at {self.address}: {error}; does one run there with --http?") from error
+
+        # In a burst a new connection may wait long for its request, and a full peer closes it meanwhile.
+        if not connection.is_reusable():
+            connection.close()
+            raise self._unanswered(Broken("the connection was closed"), Answer(), is_write=False)
+        return connection
 
     def _request(self, method: str, path: str, query: Query, body: Any, last_id: str | None = None) -> bytes:
         content = b"" if body is None else _to_json(body).encode()

@@ -8,7 +8,8 @@ import rumormill
 from network import TIMEOUT, PeerCase, in_thread, until
 from proxy import Proxy
 from rumormill._answer import Answer
-from rumormill._connection import Broken
+from rumormill._connection import Broken, Connection, Limit
+from rumormill._steps import Steps
 
 
 class ConnectionTest(PeerCase):
@@ -81,6 +82,19 @@ class AnswerTest(unittest.TestCase):
                     connection.recv(1 << 16)
                     connection.sendall(answer)
                 self.assertRaisesRegex(rumormill.Unavailable, "with this address as its --http", request.result)
+
+    def test_a_write_is_not_sent_over_a_new_connection_that_is_closed_already(self) -> None:
+        open_connection = Connection.open
+
+        def open_and_lose(host: str, port: int, limit: Limit) -> Steps[Connection]:
+            connection = yield from open_connection(host, port, limit)
+            server.accept()[0].close()
+            until("the close has arrived", lambda: not connection.is_reusable())
+            return connection
+
+        with socket.create_server(("127.0.0.1", 0)) as server, mock.patch.object(Connection, "open", open_and_lose):
+            client = rumormill.connect(f"127.0.0.1:{server.getsockname()[1]}", retry_for=0)
+            self.assertRaises(rumormill.Unavailable, client.put, "key", 1)
 
     def test_each_framing_is_read_in_pieces_of_any_size(self) -> None:
         answers = {
