@@ -6,6 +6,7 @@ import contextlib
 import errno
 import os
 import socket
+import struct
 from collections.abc import Callable
 from typing import Any
 
@@ -22,6 +23,8 @@ _IDLE = 30.0
 _KEEP_ALIVE = {"TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
 # Bytes that are received at a time. A task lets the others run after each piece.
 _PIECE = 1 << 16
+# The value of `SO_LINGER` with which a close resets the connection. Its two fields are shorter on Windows.
+_NO_LINGER = struct.pack("HH" if os.name == "nt" else "ii", 1, 0)
 # The errors of a process or machine that has run out of files, ports or memory.
 _SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.EADDRNOTAVAIL, errno.ENOBUFS, errno.ENOMEM)
 
@@ -170,6 +173,12 @@ class Connection:
 
     def close(self) -> None:
         self.hang_up()
+        self._socket.close()
+
+    def reset(self) -> None:
+        """Closes an idle connection, and frees its port at once. After `close`, that stays taken for a minute."""
+        with contextlib.suppress(Broken), _SystemCall():
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
         self._socket.close()
 
     def send(self, data: bytes) -> Steps[None]:

@@ -19,7 +19,7 @@ _LONGEST_WAIT = 2 / 3
 _SLICE = 0.05
 
 
-def _running_loop() -> Any:
+def running_loop() -> Any:
     # A program without asyncio need not import it.
     get_loop = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)
     return get_loop() if get_loop else None
@@ -33,7 +33,7 @@ class Place:
     """
 
     def __init__(self) -> None:
-        self.thread, self.loop, self.wakeup = thread_id(), _running_loop(), Wakeup(is_calm=True)
+        self.thread, self.loop, self.wakeup = thread_id(), running_loop(), Wakeup(is_calm=True)
         self.has_turn = self.has_left = False
 
     def is_gone(self) -> bool:
@@ -83,7 +83,7 @@ class Line:
         self._waiting.append(own)
         while (yield from until(own.wakeup, is_done, end)) and not own.has_turn:
             # The task has lost its place while its loop was stopped.
-            own.loop, own.has_left = _running_loop(), False
+            own.loop, own.has_left = running_loop(), False
             self._waiting.append(own)
         return own.has_turn
 
@@ -168,6 +168,9 @@ class Requests(Line):
         finally:
             own.has_left = True
             self.leave(own)
+
+    def under_way(self) -> int:
+        return len(self._turns.users)
 
     def _enter_at_once(self, own: Place) -> bool:
         """Gives the request its turn if nobody waits and there is room, which is the common case."""

@@ -264,6 +264,7 @@ class Peer:
                 self.pool.keep(connection)
             else:
                 connection.close()
+            self.pool.after_request()
 
     def is_alive(self, limit: Limit) -> Steps[bool]:
         """Whether the peer answers. No load of other clients delays this request."""

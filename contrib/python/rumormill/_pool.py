@@ -7,15 +7,21 @@ import weakref
 from collections import deque
 from collections.abc import Hashable
 
-from ._budget import Share, budget
+from ._budget import RESERVE, Share, budget
 from ._connection import Connection, Limit
 from ._errors import log
-from ._line import Requests, Waiters
+from ._line import Requests, Waiters, running_loop
+from ._process import file_limit
 from ._renewals import Renewals
-from ._waiting import now
+from ._waiting import FOR_EVER, now
 
-# Time in seconds after which the idle connections of a burst are closed.
+# Time in seconds after which an idle connection is closed, and within which a burst counts as repeated.
 _SPARE = 5.0
+# Idle connections that stay after a single burst.
+_KEPT = 16
+# Share of the process's files that may stay idle between repeated bursts. With new connections, each burst would take
+# half as long again.
+_KEPT_FOR_BURSTS = 1 / 4
 
 
 def _close_all(connections: deque[Connection]) -> None:
@@ -31,6 +37,7 @@ class Pool:
         # The idle connections that urgent requests have taken, until they are kept again or dropped.
         self._lent: weakref.WeakSet[Connection] = weakref.WeakSet()
         self._requests: dict[Hashable, Requests] = {}
+        self._burst_ended = -FOR_EVER
         # A registration waits for the peer's disk, which must not delay a lock.
         self.locks, self.registrations = Renewals(Share(self)), Renewals(Share(self))
         #: The line of each lock that has waiters.
@@ -71,6 +78,36 @@ class Pool:
         # A program that makes one request at a time gets no thread, so it can still fork safely.
         if self.spare() > 1:
             budget.get().add_idle(self)
+
+    def after_request(self) -> None:
+        """Gives the files of a burst back before its last call returns, because the program may need them next."""
+        if not self._is_burst_over():
+            return
+
+        if loop := running_loop():
+            # Tasks that got their answers together may all go on with a further call, and do that first. A task that
+            # awaits their end comes later.
+            loop.call_soon(self._end_burst)
+        else:
+            self._end_burst()
+
+    def _is_burst_over(self) -> bool:
+        if self.spare() <= _KEPT:
+            return False
+
+        # Some calls may never pause. Calls wait in line only while the reserve is in use.
+        return sum(requests.under_way() for requests in self._requests.copy().values()) < RESERVE
+
+    def _end_burst(self) -> None:
+        if not self._is_burst_over():
+            return
+
+        is_repeated = now() < self._burst_ended + _SPARE
+        self._burst_ended = now()
+        kept = _KEPT_FOR_BURSTS * file_limit() if is_repeated else _KEPT
+        with contextlib.suppress(IndexError):
+            while self.spare() > kept:
+                self._idle.popleft().reset()
 
     def close_unused(self) -> None:
         # Other threads may take any connection at any time.

@@ -9,11 +9,12 @@ from unittest import mock
 
 import httpx
 import rumormill
-from network import TIMEOUT, PeerCase, until
+from network import TIMEOUT, PeerCase, in_thread, until
 from proxy import Proxy
 from rumormill import aio
 from rumormill._budget import RESERVE
 from rumormill._peer import Peer
+from rumormill._pool import _KEPT
 from test_aio import in_loop
 
 
@@ -81,6 +82,58 @@ class RoomTest(PeerCase):
             print(threading.active_count() <= 10)
         """
         self.assertEqual(self.output_of(script, with_files(1024)), ["True"])
+
+
+class AfterBurstTest(PeerCase):
+    def test_the_program_has_its_files_as_soon_as_a_burst_is_over(self) -> None:
+        script = """
+            client = rumormill.aio.connect(address)
+            async def burst_then_open(files):
+                await asyncio.gather(*(client.put("key", 1) for _ in range(1000)))
+                with contextlib.ExitStack() as stack:
+                    print(len([stack.enter_context(open("/dev/null")) for _ in range(files)]))
+            async def main():
+                await burst_then_open(980)
+                await burst_then_open(740)
+            asyncio.run(main())
+        """
+        self.assertEqual(self.output_of(script, with_files(1024)), ["980", "740"])
+
+    def test_a_burst_of_threads_leaves_few_connections(self) -> None:
+        proxy = Proxy(self)
+        self.peer.freeze()
+        with rumormill.connect(proxy.address) as client:
+            requests = [in_thread(client.items) for _ in range(100)]
+            until("all are sent", lambda: len(proxy.requests) == 100)
+            self.peer.thaw()
+            self.assertEqual([request.result(TIMEOUT) for request in requests], [{}] * 100)
+            self.assertLessEqual(client._peer.pool.spare(), _KEPT + RESERVE)
+
+    def connections_of(self, calls: str) -> int:
+        """The number of connections that a process with 1,024 files opens for these calls."""
+        script = f"""
+            from unittest import mock
+            client, Connection = rumormill.aio.connect(address), rumormill._connection.Connection
+            rumormill._pool._SPARE, rumormill._line.Requests._slice_end = 600, float("inf")
+            async def read(times):
+                for _ in range(times): await client.get("key")
+            def pause_after_each_round():
+                time.sleep(0.05)
+                asyncio.get_running_loop().call_later(0, pause_after_each_round)
+            async def main():
+                {calls}
+            with mock.patch.object(Connection, "open", side_effect=Connection.open) as opened: asyncio.run(main())
+            print(opened.call_count)
+        """
+        return int(self.output_of(script, with_files(1024))[0])
+
+    def test_repeated_bursts_keep_their_connections(self) -> None:
+        bursts = "for _ in range(10): await asyncio.gather(*(read(1) for _ in range(200)))"
+        self.assertLessEqual(self.connections_of(bursts), 2 * 200)
+
+    def test_tasks_that_get_their_answers_together_and_go_on_keep_their_connections(self) -> None:
+        tasks = "pause_after_each_round(); await asyncio.gather(*(read(5) for _ in range(100)))"
+        self.assertLessEqual(self.connections_of(tasks), 100)
 
 
 class BeyondTest(PeerCase):
