@@ -78,8 +78,8 @@ impl From<PeerCommand> for ToPeerMachine {
 /// network, so its refusal is written as in protocol version 10.
 pub(super) fn released_error(failure: OpenFailure) -> OpenError {
     match failure {
-        OpenFailure::Base(error) => error,
         OpenFailure::Stranger(origin) => OpenError::Refused(version_10::write_origin(origin)),
+        failure => failure.into_error(),
     }
 }
 

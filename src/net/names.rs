@@ -5,6 +5,7 @@
 //! server that is down before it tries another one. If each dial ended its lookup, no lookup would
 //! ever finish.
 
+use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Mutex;
 use std::thread;
@@ -12,13 +13,15 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
+use crate::os;
 use crate::proto::base::address::Addr;
 use crate::proto::base::mutex::lock;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::OpenError;
+use crate::proto::machine::interface::OpenFailure;
 
 /// Maximum number of names that are looked up at the same time, each in a thread of its own. This
-/// exceeds any practical number of seeds. Any further name counts as not found, and is looked up
+/// exceeds any practical number of seeds. Any further name counts as unresolved, and is looked up
 /// when it is dialled again.
 const MAX_LOOKUPS: usize = 64;
 
@@ -30,8 +33,7 @@ const MAX_ANSWER_AGE: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 struct Answer {
     received: Instant,
-    /// Empty if the name was not found.
-    addresses: Vec<SocketAddr>,
+    addresses: Result<Vec<SocketAddr>, OpenFailure>,
 }
 
 /// One lookup. Its value is None until the answer arrives.
@@ -45,14 +47,22 @@ fn is_usable(lookup: &Lookup) -> bool {
 /// Lookups in progress, and those whose answers no dial has taken yet.
 struct Lookups {
     by_name: Mutex<SortedMap<Addr, Lookup>>,
-    resolve: fn(&str, u16) -> Vec<SocketAddr>,
+    resolve: fn(&str, u16) -> io::Result<Vec<SocketAddr>>,
 }
 
-static LOOKUPS: Lookups = Lookups::new(|name, port| {
-    // A name that does not exist and a name server that does not answer have the same effect: no
-    // process can be dialled now.
-    (name, port).to_socket_addrs().map(Iterator::collect).unwrap_or_default()
-});
+static LOOKUPS: Lookups =
+    Lookups::new(|name, port| (name, port).to_socket_addrs().map(Iterator::collect));
+
+/// Classifies the result of the system's resolver. Only an answer shows that a name has no address.
+/// After any other error, such as a name server that fails or is silent, it may still have one.
+fn classify(resolved: io::Result<Vec<SocketAddr>>) -> Result<Vec<SocketAddr>, OpenFailure> {
+    match resolved {
+        Ok(addresses) if addresses.is_empty() => Err(OpenFailure::NoSuchName),
+        Ok(addresses) => Ok(addresses),
+        Err(error) if os::is_name_unknown(&error) => Err(OpenFailure::NoSuchName),
+        Err(_) => Err(OpenError::Unresolved.into()),
+    }
+}
 
 /// The IP addresses of a process that is known by the name of its host, at least one.
 ///
@@ -61,15 +71,20 @@ static LOOKUPS: Lookups = Lookups::new(|name, port| {
 /// [`OpenError::Unresolved`] if the name has no address now, or was never given to this process.
 /// [`OpenError::Local`] if the lookup thread cannot be spawned.
 pub async fn look_up(to: Addr) -> Result<Vec<SocketAddr>, OpenError> {
+    addresses_of(to).await.map_err(OpenFailure::into_error)
+}
+
+/// As [`look_up`], but fails with [`OpenFailure::NoSuchName`] if DNS has answered.
+pub(crate) async fn addresses_of(to: Addr) -> Result<Vec<SocketAddr>, OpenFailure> {
     LOOKUPS.look_up(to).await
 }
 
 impl Lookups {
-    const fn new(resolve: fn(&str, u16) -> Vec<SocketAddr>) -> Self {
+    const fn new(resolve: fn(&str, u16) -> io::Result<Vec<SocketAddr>>) -> Self {
         Self { by_name: Mutex::new(SortedMap::new()), resolve }
     }
 
-    async fn look_up(&self, to: Addr) -> Result<Vec<SocketAddr>, OpenError> {
+    async fn look_up(&self, to: Addr) -> Result<Vec<SocketAddr>, OpenFailure> {
         // If this future is cancelled during the wait, the answer is kept for the next dial.
         let mut lookup = self.begin(to)?;
         let answer = lookup.wait_for(Option::is_some).await;
@@ -78,8 +93,7 @@ impl Lookups {
         // This dial has taken the answer, so the next one looks the name up again.
         lock(&self.by_name).remove(&to);
 
-        let Answer { addresses, .. } = answer.ok_or(OpenError::Local)?;
-        if addresses.is_empty() { Err(OpenError::Unresolved) } else { Ok(addresses) }
+        answer.ok_or(OpenError::Local)?.addresses
     }
 
     /// Begins to look up the host name `to`, unless an earlier lookup is still in progress or has a
@@ -93,7 +107,7 @@ impl Lookups {
             return Ok(lookup.clone());
         }
 
-        // Each lookup in progress takes a thread. Beyond the limit, a name counts as not found.
+        // Each lookup in progress takes a thread. Beyond the limit, a name counts as unresolved.
         let in_progress = lookups.values().filter(|lookup| lookup.borrow().is_none()).count();
         if in_progress >= MAX_LOOKUPS {
             return Err(OpenError::Unresolved);
@@ -104,7 +118,7 @@ impl Lookups {
         let resolve = self.resolve;
         let port = to.port();
         let spawned = thread::Builder::new().name("lookup".to_owned()).spawn(move || {
-            let addresses = resolve(&name, port);
+            let addresses = classify(resolve(&name, port));
             let _ = sender.send(Some(Answer { received: Instant::now(), addresses }));
         });
         spawned.map_err(|_| OpenError::Local)?;
@@ -150,16 +164,31 @@ mod tests {
         static NAMES: Lookups = Lookups::new(|name, port| {
             let last = ASKED.fetch_add(1, Ordering::Relaxed);
             let ip = [127, 0, 0, u8::try_from(last).unwrap()];
-            if name == "there.test" && last > 0 { vec![(ip, port).into()] } else { Vec::new() }
+            let is_known = name == "there.test" && last > 0;
+            Ok(if is_known { vec![(ip, port).into()] } else { Vec::new() })
         });
         let (there, absent) = (name("there.test"), name("absent.test"));
-        assert_eq!(NAMES.look_up(there).await, Err(OpenError::Unresolved), "not yet");
+        assert_eq!(NAMES.look_up(there).await, Err(OpenFailure::NoSuchName), "not yet");
         assert_eq!(NAMES.look_up(there).await, Ok(vec![([127, 0, 0, 1], 5000).into()]));
         assert_eq!(NAMES.look_up(there).await, Ok(vec![([127, 0, 0, 2], 5000).into()]));
-        assert_eq!(NAMES.look_up(absent).await, Err(OpenError::Unresolved));
+        assert_eq!(NAMES.look_up(absent).await, Err(OpenFailure::NoSuchName));
         let unheard = "[100::7]:5000".parse().unwrap();
-        assert_eq!(NAMES.look_up(unheard).await, Err(OpenError::Unresolved));
+        assert_eq!(NAMES.look_up(unheard).await, Err(OpenError::Unresolved.into()));
         assert_eq!(ASKED.load(Ordering::Relaxed), 4, "what was never given is not asked for");
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn only_an_answer_of_dns_shows_that_a_name_has_no_address() {
+        for (text, expected) in [
+            ("Name or service not known", OpenFailure::NoSuchName),
+            ("No address associated with hostname", OpenFailure::NoSuchName),
+            ("Temporary failure in name resolution", OpenError::Unresolved.into()),
+            ("Non-recoverable failure in name resolution", OpenError::Unresolved.into()),
+        ] {
+            let error = io::Error::other(format!("failed to lookup address information: {text}"));
+            assert_eq!(classify(Err(error)), Err(expected));
+        }
     }
 
     #[tokio::test]
@@ -169,7 +198,7 @@ mod tests {
         static SLOW: Lookups = Lookups::new(|_, port| {
             ASKED.fetch_add(1, Ordering::Relaxed);
             SERVERS.wait();
-            vec![([127, 0, 0, 1], port).into()]
+            Ok(vec![([127, 0, 0, 1], port).into()])
         });
         let slow = name("slow.test");
         for _ in 0..3 {
@@ -186,7 +215,7 @@ mod tests {
         static SERVERS: SlowServers = SlowServers::new();
         static SLOW: Lookups = Lookups::new(|_, _| {
             SERVERS.wait();
-            Vec::new()
+            Ok(Vec::new())
         });
         for number in 0..MAX_LOOKUPS {
             assert!(SLOW.begin(name(&format!("slow{number}.test"))).is_ok());

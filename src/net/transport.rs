@@ -15,7 +15,7 @@ use super::stream::{Stream, Traffic};
 use super::{interfaces, names};
 use crate::os;
 use crate::proto::base::address::Addr;
-use crate::proto::machine::OpenError;
+use crate::proto::machine::interface::OpenFailure;
 
 /// The default is TCP. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -81,12 +81,13 @@ impl Transport {
         }
     }
 
-    /// As [`names::look_up`].
-    pub async fn look_up(&self, to: Addr) -> Result<Vec<SocketAddr>, OpenError> {
+    /// As [`names::addresses_of`].
+    pub async fn look_up(&self, to: Addr) -> Result<Vec<SocketAddr>, OpenFailure> {
         let Some(InMemory { switch, .. }) = &self.in_memory else {
-            return names::look_up(to).await;
+            return names::addresses_of(to).await;
         };
-        let host = to.name().and_then(|name| switch.look_up(&name)).ok_or(OpenError::Unresolved)?;
+        let host =
+            to.name().and_then(|name| switch.look_up(&name)).ok_or(OpenFailure::NoSuchName)?;
         Ok(vec![SocketAddr::new(host, to.port())])
     }
 }

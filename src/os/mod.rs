@@ -31,7 +31,8 @@ pub use system::files::{
 };
 pub use system::net::{
     LOCAL_REFUSAL_TIME, allow_rebinding, delay_acks, interface_addresses, ipv6_addresses,
-    is_host_down, is_lookup_temporary, limit_retransmission, limit_unacknowledged, limit_unsent,
+    is_host_down, is_lookup_temporary, is_name_unknown, limit_retransmission, limit_unacknowledged,
+    limit_unsent,
 };
 pub use system::runtime::{
     allow_files, enable_colours, file_limit, file_of, resident_bytes, stopwatch,

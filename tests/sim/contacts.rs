@@ -52,6 +52,25 @@ fn the_wait_for_a_silent_name_ends_when_it_has_lost_its_addresses() {
 }
 
 #[test]
+fn an_outage_of_dns_does_not_end_the_wait_for_a_silent_name() {
+    for_all(numbers(2, 20), |number| {
+        let mut hosts = Hosts::new(number);
+        let first = hosts.network(&[0], &[0], &["a"])[0];
+        hosts.lead_to_vanished_machine();
+        let newcomer = hosts.start_naming(1, vec![service()]);
+        hosts.pass(5);
+
+        hosts.world.dns.is_down = true;
+        hosts.assert_never_ready_empty(newcomer, 60);
+
+        hosts.world.dns.is_down = false;
+        hosts.world.dns.of_peers.insert(service(), peer_addr(0));
+        hosts.pass(10);
+        hosts.assert_network(&[first, newcomer], &["a"]);
+    });
+}
+
+#[test]
 fn short_failures_of_dns_do_not_end_the_wait_for_a_silent_name() {
     for_all(numbers(4, 40), |number| {
         let mut hosts = Hosts::new(number);

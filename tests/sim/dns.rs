@@ -19,6 +19,8 @@ pub struct Dns {
     pub of_peers: SortedMap<Addr, Addr>,
     /// Addresses whose machines are gone, as those of deleted pods. A dial there gets no answer.
     pub silent: SortedSet<Addr>,
+    /// Whether the name servers fail, so that no lookup gets an answer.
+    pub is_down: bool,
 }
 
 /// The end of the search for an address.
@@ -41,7 +43,7 @@ impl World {
     pub(super) fn look_up(&self, caller: NodeId, name: Addr) -> Option<Addr> {
         let answers =
             if self.nodes[caller].is_seed() { &self.dns.of_seeds } else { &self.dns.of_peers };
-        answers.get(&name).copied()
+        answers.get(&name).copied().filter(|_| !self.dns.is_down)
     }
 
     /// Finds the address at which a dial of `to` ends. Returns `None` if there is no address to

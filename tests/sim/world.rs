@@ -292,7 +292,7 @@ impl World {
             Action::Answered { link, answer } => self.answered(link, answer),
             Action::Unreachable { link } => self.fail_if_calling(link, OpenError::Unreachable),
             Action::Rebuffed { link, error } => self.fail_if_calling(link, error),
-            Action::Unresolved { link } => self.fail_if_calling(link, OpenError::Unresolved),
+            Action::Unresolved { link } => self.fail_lookup(link),
             Action::GiveUp { link, is_for_near } => self.give_up(link, is_for_near),
             Action::CheckDial { link } => self.check_dial(link),
             Action::Frame { to, message } => self.arrive(to, message),

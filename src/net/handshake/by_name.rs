@@ -58,7 +58,7 @@ pub(super) async fn open_by_name(
         Some(opened) = without_dns => return Ok(opened),
     };
 
-    match looked_up.unwrap_or(Err(OpenError::Unresolved)) {
+    match looked_up.unwrap_or(Err(OpenError::Unresolved.into())) {
         // The addresses from DNS come first, and leave room for the hints.
         Ok(mut addresses) => {
             addresses.truncate(MAX_ADDRESSES - hints.len());
@@ -69,7 +69,7 @@ pub(super) async fn open_by_name(
         // Only the hints are left. If they fail too, the result is the error of the lookup.
         Err(lookup_error) => open_in_time(transport, to, hints, hello, connect_by, patience, terms)
             .await
-            .map_err(|_| lookup_error.into()),
+            .map_err(|_| lookup_error),
     }
 }
 
@@ -184,7 +184,7 @@ pub(super) async fn open_first(
 /// listener.
 const fn evidence_rank(failure: &OpenFailure) -> u8 {
     match failure {
-        OpenFailure::Base(OpenError::Local | OpenError::Unresolved) => 0,
+        OpenFailure::Base(OpenError::Local | OpenError::Unresolved) | OpenFailure::NoSuchName => 0,
         OpenFailure::Base(OpenError::Unreachable) => 1,
         OpenFailure::Base(OpenError::Garbage) => 2,
         OpenFailure::Base(OpenError::TimedOut) => 3,

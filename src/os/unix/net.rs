@@ -74,6 +74,23 @@ pub fn is_lookup_temporary(error: &io::Error) -> bool {
     text.ends_with("Temporary failure in name resolution") || text.ends_with("Try again")
 }
 
+/// Whether a lookup has shown that a name does not exist or has no address (EAI_NONAME,
+/// EAI_NODATA).
+pub fn is_name_unknown(error: &io::Error) -> bool {
+    /// The texts of these codes in glibc, musl and macOS.
+    const TEXTS: [&str; 6] = [
+        "Name or service not known",
+        "No address associated with hostname",
+        "Name does not resolve",
+        "Name has no usable address",
+        "nodename nor servname provided, or not known",
+        "No address associated with nodename",
+    ];
+
+    let text = error.to_string();
+    TEXTS.iter().any(|known| text.ends_with(known))
+}
+
 /// The addresses of the interfaces that are up.
 ///
 /// # Errors

@@ -9,7 +9,9 @@ use crate::os::{InterfaceAddress, OwnIpv6};
 
 /// Error codes of Winsock.
 const WSAEHOSTDOWN: i32 = 10_064;
+const WSAHOST_NOT_FOUND: i32 = 11_001;
 const WSATRY_AGAIN: i32 = 11_002;
+const WSANO_DATA: i32 = 11_004;
 
 /// Windows repeats a refused connect for 2 s, which is longer than a probe lasts. The option
 /// against that needs unsafe code. Within one machine the system accepts at once and loses no
@@ -29,6 +31,10 @@ pub fn is_host_down(error: &io::Error) -> bool {
 
 pub fn is_lookup_temporary(error: &io::Error) -> bool {
     error.raw_os_error() == Some(WSATRY_AGAIN)
+}
+
+pub fn is_name_unknown(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(WSAHOST_NOT_FOUND | WSANO_DATA))
 }
 
 pub fn ipv6_addresses() -> Vec<OwnIpv6> {

@@ -63,6 +63,9 @@ pub enum OpenFailure {
     Base(OpenError),
     /// A peer of another network without seeds has refused it.
     Stranger(Origin),
+    /// DNS has answered that the host name does not exist, or has no address. A lookup without such
+    /// an answer is only [`OpenError::Unresolved`].
+    NoSuchName,
 }
 
 impl OpenFailure {
@@ -79,10 +82,11 @@ impl OpenFailure {
         }
     }
 
-    /// The failure for a process that has no use for the origin of a stranger.
+    /// The failure without the details for which [`OpenError`] has no variant.
     pub fn into_error(self) -> OpenError {
         match self {
             Self::Base(error) => error,
+            Self::NoSuchName => OpenError::Unresolved,
             Self::Stranger(_) => {
                 OpenError::Refused(Refusal { reason: Refused::Network, others: Vec::new() })
             }

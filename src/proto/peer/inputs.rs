@@ -305,6 +305,10 @@ impl PeerMachine {
             return;
         };
 
+        if result == Err(OpenFailure::NoSuchName) {
+            self.data.name_has_no_address(&self.cx, dial.address());
+        }
+
         let of_other_process = match &result {
             Ok((welcome, _)) if !dial.is_answered_by(welcome) => Some(welcome.clone()),
             _ => None,

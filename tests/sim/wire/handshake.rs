@@ -305,6 +305,15 @@ impl World {
         }
     }
 
+    /// Fails the dial of a host name that has led to no address, unless it has ended.
+    pub fn fail_lookup(&mut self, link: usize) {
+        if self.dns.is_down {
+            self.fail_if_calling(link, OpenError::Unresolved);
+        } else if self.links[link].ends[CALLER].phase == Phase::Calling {
+            self.dial_failed(link, OpenFailure::NoSuchName);
+        }
+    }
+
     /// Handles the timeout of a dial that has no answer yet. A dial with patience gets that further
     /// time once. Any other one fails.
     pub fn give_up(&mut self, link: usize, is_for_near: bool) {

@@ -39,7 +39,8 @@ pub(super) struct Contacts {
     lost: SortedSet<Addr>,
     /// The addresses and host names for which an operator has ended the wait.
     given_up: SortedSet<Addr>,
-    /// The host names without an address, and since when each has had none.
+    /// The awaited host names for which DNS has no address, each with the time of the first such
+    /// answer.
     unresolved: SortedMap<Addr, Time>,
     /// Whether this peer is one of its own contacts. Then it may be the first of a network whose
     /// others never start.
@@ -82,11 +83,11 @@ impl Contacts {
         if self.given_up.contains(&to) || (!is_awaited_or_name && !named(cx).contains(&to)) {
             return;
         }
-        let has_vanished = self.note_lookup(cx, to, result);
 
-        // A process that has refused this peer and is unreachable now may only be restarting, and
-        // still have the data. So a replica that has never had data keeps waiting for it.
-        let keeps_refusal = self.is_new && matches!(before, Some(Doubt::Refuses(_)));
+        // Any other result shows that a host name has an address.
+        if !matches!(result, Err(OpenError::Local | OpenError::Unresolved)) {
+            self.unresolved.remove(&to);
+        }
 
         match result {
             // A peer runs there, and its report is still needed. For a host name or an alias, the
@@ -112,7 +113,7 @@ impl Contacts {
                     self.doubts.remove(&to);
                 }
             },
-            Err(_) if keeps_refusal => {}
+            Err(_) if self.keeps_refusal(&to) => {}
             Err(OpenError::TimedOut) => {
                 self.doubts.insert(to, Doubt::Silent);
             }
@@ -120,24 +121,29 @@ impl Contacts {
             Err(OpenError::Unreachable | OpenError::Garbage) => {
                 self.doubts.remove(&to);
             }
-            Err(OpenError::Unresolved) if has_vanished => {
-                self.doubts.remove(&to);
-            }
             Ok(_) | Err(OpenError::Local | OpenError::Unresolved) => {}
         }
     }
 
-    /// Notes whether a dial has found an address for `name`. Returns whether the name has had none
-    /// for a suspect timeout, which is also the wait for a name that never had one. A shorter gap
-    /// may be a failure of DNS, and proves nothing about the members behind the name.
-    fn note_lookup(&mut self, cx: &Context, name: Addr, result: &OpenResult) -> bool {
-        if *result != Err(OpenError::Unresolved) {
-            self.unresolved.remove(&name);
-            return false;
+    /// Whether the wait for a contact outlasts a failed dial. A process that has refused this peer
+    /// and is unreachable now may only be restarting, and still have the data. So a replica that
+    /// has never had data keeps waiting for it.
+    fn keeps_refusal(&self, contact: &Addr) -> bool {
+        self.is_new && matches!(self.doubts.get(contact), Some(Doubt::Refuses(_)))
+    }
+
+    /// Handles an answer of DNS that `name` has no address. The wait for the name ends once such
+    /// answers span a suspect timeout, which is also the wait for a name that never had an address.
+    /// In a shorter gap the members behind the name may only be restarting.
+    pub fn name_has_no_address(&mut self, cx: &Context, name: Addr) {
+        if !self.doubts.contains_key(&name) || self.keeps_refusal(&name) {
+            return;
         }
 
         let since = *self.unresolved.entry(name).or_insert(cx.now());
-        cx.now().since(since) >= cx.config.detection.suspect_timeout
+        if cx.now().since(since) >= cx.config.detection.suspect_timeout {
+            self.doubts.remove(&name);
+        }
     }
 
     /// Lets a new replica wait for an answer from a member that had writes, and has fallen silent.

@@ -357,6 +357,13 @@ impl DataState {
         self.starting.as_mut().is_some_and(|starting| starting.contacts.give_up(address))
     }
 
+    /// Handles an answer of DNS that a host name has no address.
+    pub fn name_has_no_address(&mut self, cx: &Context, name: Addr) {
+        if let Some(starting) = &mut self.starting {
+            starting.contacts.name_has_no_address(cx, name);
+        }
+    }
+
     /// Handles the result of any dial.
     pub fn dial_ended(&mut self, cx: &Context, dial: Dial, result: &OpenResult) {
         let Some(starting) = &mut self.starting else { return };
