@@ -212,21 +212,22 @@ fn a_peer_that_stops_suspects_no_member() {
 }
 
 #[test]
-fn only_a_group_stop_delays_the_removal_of_a_killed_member() {
-    for (leaves, is_delayed) in [(1, false), (2, true)] {
-        let (mut world, ids) = calm_network(1, 6);
+fn a_group_stop_does_not_delay_the_removal_of_a_killed_member() {
+    for_all(numbers(6, 60), |number| {
+        // In the larger network most survivors have no link with the killed member.
+        let (mut world, ids) = calm_network(number, if number % 2 == 0 { 6 } else { 20 });
         world.checks = None;
-        ids[..leaves].iter().for_each(|id| world.command(*id, PeerCommand::Leave));
+        let (group, killed) = (&ids[..2], ids[2 + number as usize % 4]);
+        group.iter().for_each(|id| world.command(*id, PeerCommand::Leave));
         world.run_for(ms(300));
-        world.crash(ids[2]);
+        world.crash(killed);
+        world.run_for(ms(100));
 
-        let mut is_listed_after = |time| {
-            world.run_for(time);
-            world.nodes[ids[5]].peer().unwrap().members().alive(&peer_addr(2)).is_some()
-        };
-        assert_eq!(is_listed_after(ms(100)), is_delayed);
-        assert!(!is_listed_after(ms(2_100)));
-    }
+        for survivor in world.peers_up() {
+            let members = world.nodes[survivor].peer().unwrap().members();
+            assert!(members.alive(&world.nodes[killed].addr).is_none(), "number {number}");
+        }
+    });
 }
 
 #[test]

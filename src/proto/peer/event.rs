@@ -26,8 +26,15 @@ pub(super) enum PeerEvent {
     /// A new link to the same peer has replaced this one.
     LinkReplaced(Remote),
     /// A link has closed. `unexpected` is set if it broke without a `Parting` message. `since` is
-    /// when the link came up, or when the neighbour ceased to be a member.
-    LinkDown { link: Remote, incarnation: Incarnation, since: Time, unexpected: bool },
+    /// when the link came up, or when the neighbour ceased to be a member. `was_used` is set if the
+    /// neighbour has sent a message over it.
+    LinkDown {
+        link: Remote,
+        incarnation: Incarnation,
+        since: Time,
+        unexpected: bool,
+        was_used: bool,
+    },
     /// A link could not be opened.
     LinkFailed { peer: Addr, error: OpenError },
     /// An attempt to link has ended, with or without a link.

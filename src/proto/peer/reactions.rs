@@ -50,8 +50,8 @@ impl PeerMachine {
             // Links.
             PeerEvent::LinkUp { link, opened_here } => self.link_up(link, opened_here),
             PeerEvent::LinkReplaced(link) => self.forget_link(link),
-            PeerEvent::LinkDown { link, incarnation, since, unexpected } => {
-                self.link_down(link, incarnation, since, unexpected);
+            PeerEvent::LinkDown { link, incarnation, since, unexpected, was_used } => {
+                self.link_down(link, incarnation, since, unexpected, was_used);
             }
             PeerEvent::LinkFailed { peer, error } => {
                 let is_absent = error.shows_absence();
@@ -101,7 +101,11 @@ impl PeerMachine {
                     seedless.death_agreed(cx, member, witnesses);
                 }
             }
-            PeerEvent::DeathReported { by, member } => self.detector.check_report(cx, by, member),
+            PeerEvent::DeathReported { by, member } => {
+                // That record would override a leave.
+                self.detector.expect_no_leave(cx, member.peer);
+                self.detector.check_report(cx, by, member);
+            }
             PeerEvent::Departing(peer) => self.detector.departs(cx, peer, None),
             PeerEvent::Expected(peer) => self.detector.expect_start(cx.now(), peer),
             PeerEvent::PastMemberDrawn(member) => self.detector.probe_past_member(cx, member),
@@ -300,7 +304,14 @@ impl PeerMachine {
 
     /// Handles the end of a link, and replaces it. The arguments are those of
     /// `PeerEvent::LinkDown`.
-    fn link_down(&mut self, link: Remote, incarnation: Incarnation, since: Time, unexpected: bool) {
+    fn link_down(
+        &mut self,
+        link: Remote,
+        incarnation: Incarnation,
+        since: Time,
+        unexpected: bool,
+        was_used: bool,
+    ) {
         self.forget_link(link);
         self.choose_parent();
 
@@ -311,6 +322,12 @@ impl PeerMachine {
         if unexpected && !cx.own.is_leaving() && !self.detector.is_departing(cx, &member.peer) {
             self.overlay.link_lost(cx, member, since);
             self.detector.link_lost(cx, member);
+
+            // A peer that stops sends its leave over each of its links. But it may end before the
+            // answer to its last dial has arrived, and then has never used that link.
+            if was_used {
+                self.detector.expect_no_leave(cx, member.peer);
+            }
         }
 
         self.fill_links();

@@ -77,14 +77,23 @@ impl FailureDetector {
 
     /// Whether a member that does not answer may have left, with its record still on the way. In a
     /// group stop the survivors dial many members just as those end, and no seed checks a death.
-    pub(super) fn may_leave_be_under_way(&self, cx: &Context) -> bool {
+    pub(super) fn may_leave_be_under_way(&self, cx: &Context, peer: &Addr) -> bool {
         let [second_to_last, _] = self.last_leaves;
-        cx.peers_decide() && second_to_last.is_some_and(|at| cx.now().since(at) < GROUP_STOP)
+        let is_group_stop = second_to_last.is_some_and(|at| cx.now().since(at) < GROUP_STOP);
+        cx.peers_decide() && is_group_stop && !self.without_leave.contains(peer)
     }
 
-    /// Forgets that a peer announced its leave, because it is gone or back.
+    /// Notes that it is useless to wait for a member's leave, should its probe fail.
+    pub fn expect_no_leave(&mut self, cx: &Context, peer: Addr) {
+        if cx.peers_decide() && cx.members.alive(&peer).is_some() {
+            self.without_leave.insert(peer);
+        }
+    }
+
+    /// Forgets whether a peer announced its leave, because it is gone or back.
     pub fn forget_departure(&mut self, peer: &Addr) {
         self.departing.remove(peer);
+        self.without_leave.remove(peer);
     }
 
     /// Whether a member has announced its leave in its present incarnation, and the seeds may still

@@ -142,6 +142,8 @@ pub(super) struct FailureDetector {
     departing: SortedMap<Addr, Departure>,
     /// When the last two records of leaves have arrived, the earlier one first.
     last_leaves: [Option<Time>; 2],
+    /// Members for whose leave no verdict waits, until they answer again.
+    without_leave: SortedSet<Addr>,
     /// Peers that were found dead before a record of their registration arrived.
     unregistered_dead: SortedSet<Addr>,
     /// Configured peers that have never been seen, and when the wait for each began. They get one
@@ -191,7 +193,10 @@ impl FailureDetector {
     /// All peers about which the failure detector keeps data.
     pub fn known_peers(&self) -> impl Iterator<Item = &Addr> {
         let named = self.suspicions.keys().chain(self.departing.keys()).chain(self.rests.keys());
-        named.chain(&self.unregistered_dead).chain(self.probes.unanswered())
+        named
+            .chain(&self.unregistered_dead)
+            .chain(&self.without_leave)
+            .chain(self.probes.unanswered())
     }
 
     // Suspicions.
@@ -386,7 +391,8 @@ impl FailureDetector {
         // If this peer was only asked to be a witness, it may leave the report to the peer that has
         // asked. It reports as well if the seeds have not decided by the first follow-up. The
         // record of a leave gets the same time to arrive.
-        let may_wait = is_followed_by_others(cx, suspicion) || self.may_leave_be_under_way(cx);
+        let may_wait =
+            is_followed_by_others(cx, suspicion) || self.may_leave_be_under_way(cx, &peer);
         if suspicion.reported.is_some() || (may_wait && suspicion.follow_ups == 0) {
             return;
         }

@@ -178,6 +178,7 @@ impl FailureDetector {
         let member = MemberId { peer, incarnation: welcome.incarnation };
 
         self.end_rest(&peer);
+        self.without_leave.remove(&peer);
         if welcome.leaving {
             self.departs(cx, peer, None);
         }

@@ -200,6 +200,7 @@ impl Overlay {
             conn,
             incarnation,
             last_received: cx.now(),
+            was_used: false,
             unregistered_since: cx.now(),
             opened_here,
             is_hanging: false,
@@ -242,8 +243,8 @@ impl Overlay {
         }
 
         let Some(old) = self.remove(cx, link.addr) else { return };
-        let since = old.unregistered_since;
-        cx.report(PeerEvent::LinkDown { link, incarnation: old.incarnation, since, unexpected });
+        let Neighbour { incarnation, unregistered_since: since, was_used, .. } = old;
+        cx.report(PeerEvent::LinkDown { link, incarnation, since, unexpected, was_used });
     }
 
     /// Keeps a member from being dialled after its link broke, until the failure detector has
@@ -367,6 +368,7 @@ impl Overlay {
         let now = cx.now();
         let Some(neighbour) = cx.neighbours.edit().get_mut(peer) else { return };
         neighbour.last_received = now;
+        neighbour.was_used = true;
 
         // The neighbour can be the gossip parent again.
         if neighbour.is_hanging {
@@ -789,6 +791,7 @@ mod tests {
                 conn: u64::from(*number),
                 incarnation: 1,
                 last_received: time,
+                was_used: false,
                 unregistered_since: time,
                 opened_here: *opened_here,
                 is_hanging: false,

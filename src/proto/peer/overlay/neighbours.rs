@@ -21,6 +21,8 @@ pub struct Neighbour {
     pub incarnation: Incarnation,
     /// When the neighbour's last message arrived.
     pub last_received: Time,
+    /// Whether the neighbour has sent a message over this link.
+    pub(crate) was_used: bool,
     /// When the link came up, or when the neighbour ceased to be a member.
     pub unregistered_since: Time,
     /// Whether this peer opened the link.

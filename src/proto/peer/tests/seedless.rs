@@ -108,6 +108,30 @@ fn the_age_of_a_departure_is_measured_by_the_local_clock() {
 }
 
 #[test]
+fn in_a_group_stop_a_lost_link_shows_a_kill_only_if_the_member_has_used_it() {
+    for was_used in [true, false] {
+        let mut stage = stage(&[]);
+        let witness = stage.shake_hands(1, &[2, 3, 4].map(|number| told(number, 7, Status::Alive)));
+        let leaves = vec![told(3, 7, Status::Left), told(4, 7, Status::Left)];
+        stage.hear(witness, Message::Members(Members::Changed(leaves)));
+
+        let conn = if was_used { stage.shake_hands(2, &[]) } else { stage.link(2) };
+        stage.give(Input::Closed { conn });
+        while !stage.peer.detector.is_suspected(&addr(2)) {
+            let probe = stage.probing(2).expect("its link is lost");
+            stage.effects.clear();
+            stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable.into() });
+        }
+        stage.hear(
+            witness,
+            Message::Detection(Detection::Witness { peer: addr(2), incarnation: 7 }),
+        );
+
+        assert_eq!(stage.knows(2), !was_used);
+    }
+}
+
+#[test]
 fn a_peer_probes_before_it_accepts_a_reported_death() {
     let dead = told(2, 7, Status::Dead);
     for answers in [true, false] {
