@@ -413,7 +413,7 @@ async fn dial_until_answered(
     while Instant::now() < connect_by {
         match dial(transport, to, at, hello, connect_by, terms, key_index).await {
             Ok(opened) => return Ok(opened),
-            Err(DialError::NoAnswer) if !terms.redials => break,
+            Err(DialError::NoAnswer) if !terms.redials => return Err(OpenFailure::Closed),
             // Nothing signals when the other side is ready again.
             Err(DialError::NoAnswer) => {
                 sleep_until(connect_by.min(Instant::now() + pause)).await;

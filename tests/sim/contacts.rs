@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use rumormill::proto::base::address::Addr;
+use rumormill::proto::machine::OpenError;
 use rumormill::proto::machine::commands::{PeerCommand, ToPeerMachine};
 use rumormill::proto::machine::operator::OperatorCommand;
 
 use super::addresses::Hosts;
 use super::chaos::{for_all, numbers, peer_addr};
+use super::conditions::Vacancy;
 use super::heal::bits;
 use super::node::NodeId;
 
@@ -348,6 +350,55 @@ fn an_empty_peer_waits_beside_a_contact_that_advertises_the_same_address() {
         let twin = hosts.start(0, &[second(0)]);
         hosts.assert_never_ready_empty(twin, 30);
         hosts.assert_waits(twin, "advertises the same address");
+    });
+}
+
+impl Hosts {
+    /// Starts an empty peer whose contact is a port forwarder without a process behind it. The
+    /// peer may name the forwarder by a host name, and may name itself too. Returns the stopped
+    /// peer behind the forwarder, which has the key `a` on its disk, and the new one.
+    fn start_beside_forwarder(&mut self, is_by_name: bool, names_itself: bool) -> (NodeId, NodeId) {
+        let first = self.network(&[0], &[0], &["a"])[0];
+        self.world.crash(first);
+        self.world.conditions.vacancies.insert(first, Vacancy::Foreign(OpenError::TimedOut));
+        self.world.dns.of_peers.insert(service(), peer_addr(0));
+
+        let mut contacts = vec![if is_by_name { service() } else { peer_addr(0) }];
+        if names_itself {
+            contacts.push(peer_addr(1));
+        }
+        (first, self.start_naming(1, contacts))
+    }
+}
+
+#[test]
+fn an_empty_peer_finds_a_contact_that_closes_its_connections_for_most_of_a_second() {
+    for_all(numbers(16, 160), |number| {
+        let mut hosts = Hosts::new(number);
+        let (first, newcomer) = hosts.start_beside_forwarder(number & 2 > 0, number & 4 > 0);
+        hosts.world.run_for(Duration::from_millis(if number & 8 > 0 { 900 } else { 990 }));
+        hosts.world.start(first);
+
+        // A write is served only after the data has arrived.
+        hosts.put(newcomer, "b");
+        for _ in 0..2_000 {
+            hosts.world.run_for(Duration::from_millis(1));
+            let peer = hosts.peer(newcomer);
+            let keys: Vec<&str> = peer.replica().store().keys().map(|key| &**key).collect();
+            assert!(keys.contains(&"a") || (keys.is_empty() && !peer.is_ready()), "{number}");
+        }
+        assert!(hosts.peer(newcomer).is_ready(), "number {number}");
+    });
+}
+
+#[test]
+fn a_contact_that_keeps_closing_its_connections_hardly_delays_a_first_peer() {
+    for_all(numbers(4, 40), |number| {
+        let mut hosts = Hosts::new(number);
+        let is_by_name = number & 2 > 0;
+        let (_, newcomer) = hosts.start_beside_forwarder(is_by_name, true);
+        hosts.world.run_for(Duration::from_millis(if is_by_name { 2_050 } else { 1_100 }));
+        assert!(hosts.peer(newcomer).is_ready(), "number {number}");
     });
 }
 

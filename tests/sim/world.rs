@@ -23,7 +23,7 @@ use rumormill::proto::base::version_vector::Seen;
 use rumormill::proto::kv::request::seen_of;
 use rumormill::proto::machine::commands::{ToHost, ToPeerMachine};
 use rumormill::proto::machine::config::{PeerConfig, SeedConfig};
-use rumormill::proto::machine::interface::StateMachine;
+use rumormill::proto::machine::interface::{OpenFailure, StateMachine};
 use rumormill::proto::machine::{Conn, OpenError};
 use rumormill::proto::membership::seed_list::SeedList;
 use rumormill::proto::message::{Envelope, Greeting, Response};
@@ -291,6 +291,10 @@ impl World {
             Action::Knock { link, hello } => self.knock(link, hello),
             Action::Answered { link, answer } => self.answered(link, answer),
             Action::Unreachable { link } => self.fail_if_calling(link, OpenError::Unreachable),
+            // A foreign program that gives no answer closes the connection.
+            Action::Rebuffed { link, error: OpenError::TimedOut } => {
+                self.fail_if_calling(link, OpenFailure::Closed)
+            }
             Action::Rebuffed { link, error } => self.fail_if_calling(link, error),
             Action::Unresolved { link } => self.fail_lookup(link),
             Action::GiveUp { link, is_for_near } => self.give_up(link, is_for_near),

@@ -187,7 +187,8 @@ const fn evidence_rank(failure: &OpenFailure) -> u8 {
         OpenFailure::Base(OpenError::Local | OpenError::Unresolved) | OpenFailure::NoSuchName => 0,
         OpenFailure::Base(OpenError::Unreachable) => 1,
         OpenFailure::Base(OpenError::Garbage) => 2,
-        OpenFailure::Base(OpenError::TimedOut) => 3,
-        OpenFailure::Base(OpenError::Refused(_)) | OpenFailure::Stranger(_) => 4,
+        OpenFailure::Closed => 3,
+        OpenFailure::Base(OpenError::TimedOut) => 4,
+        OpenFailure::Base(OpenError::Refused(_)) | OpenFailure::Stranger(_) => 5,
     }
 }

@@ -447,7 +447,8 @@ async fn connections_of_a_dial(redials: bool) -> usize {
     };
     tokio::select! {
         result = greet(&TCP, at.into(), Vec::new(), &greeting, limits, None) => {
-            assert_eq!(result.map(drop), Err(OpenError::TimedOut.into()));
+            let expected = if redials { OpenError::TimedOut.into() } else { OpenFailure::Closed };
+            assert_eq!(result.map(drop), Err(expected));
         }
         () = close_each => panic!("the listener has failed"),
     }

@@ -66,6 +66,9 @@ pub enum OpenFailure {
     /// DNS has answered that the host name does not exist, or has no address. A lookup without such
     /// an answer is only [`OpenError::Unresolved`].
     NoSuchName,
+    /// The connection was closed without an answer, and [`DialLimits::redials`] forbids another.
+    /// This proves no more than [`OpenError::TimedOut`].
+    Closed,
 }
 
 impl OpenFailure {
@@ -87,6 +90,7 @@ impl OpenFailure {
         match self {
             Self::Base(error) => error,
             Self::NoSuchName => OpenError::Unresolved,
+            Self::Closed => OpenError::TimedOut,
             Self::Stranger(_) => {
                 OpenError::Refused(Refusal { reason: Refused::Network, others: Vec::new() })
             }

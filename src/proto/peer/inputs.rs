@@ -294,7 +294,8 @@ impl PeerMachine {
     /// the part that has dialled.
     fn dial_ended(&mut self, conn: Conn, result: Result<(Welcome, ProtocolVersion), OpenFailure>) {
         // The time limits of later dials learn from this one.
-        let error = result.clone().err().map(OpenFailure::into_error);
+        let failure = result.as_ref().err().cloned();
+        let error = failure.clone().map(OpenFailure::into_error);
         self.cx.limits.end_dial(self.cx.now(), conn, error.as_ref());
 
         // The part may have given the dial up meanwhile.
@@ -304,10 +305,6 @@ impl PeerMachine {
             }
             return;
         };
-
-        if result == Err(OpenFailure::NoSuchName) {
-            self.data.name_has_no_address(&self.cx, dial.address());
-        }
 
         let of_other_process = match &result {
             Ok((welcome, _)) if !dial.is_answered_by(welcome) => Some(welcome.clone()),
@@ -325,6 +322,13 @@ impl PeerMachine {
         // A starting replica, and a new holder of a lock, both wait for peers that may have writes.
         // A failed dial may show that no such peer runs at this address.
         self.data.dial_ended(&self.cx, dial, &result);
+        match failure {
+            Some(OpenFailure::NoSuchName) => {
+                self.data.name_has_no_address(&self.cx, dial.address())
+            }
+            Some(OpenFailure::Closed) => self.data.dial_closed(self.cx.now(), dial.address()),
+            _ => {}
+        }
         if let Dial::Question { to, .. } = dial
             && let Err(error) = &result
         {

@@ -299,7 +299,7 @@ impl World {
     }
 
     /// Fails a dial with this error, unless it has ended.
-    pub fn fail_if_calling(&mut self, link: usize, error: OpenError) {
+    pub fn fail_if_calling(&mut self, link: usize, error: impl Into<OpenFailure>) {
         if self.links[link].ends[CALLER].phase == Phase::Calling {
             self.dial_failed(link, error.into());
         }
@@ -309,8 +309,8 @@ impl World {
     pub fn fail_lookup(&mut self, link: usize) {
         if self.dns.is_down {
             self.fail_if_calling(link, OpenError::Unresolved);
-        } else if self.links[link].ends[CALLER].phase == Phase::Calling {
-            self.dial_failed(link, OpenFailure::NoSuchName);
+        } else {
+            self.fail_if_calling(link, OpenFailure::NoSuchName);
         }
     }
 

@@ -45,6 +45,8 @@ pub(super) struct Contacts {
     /// Whether this peer is one of its own contacts. Then it may be the first of a network whose
     /// others never start.
     names_itself: bool,
+    /// Whether a contact has closed a connection without an answer, just after this peer's start.
+    has_one_closed: bool,
     /// Whether the replica is new. No time limit then ends its wait for a silent address.
     is_new: bool,
     /// The end of the wait for addresses that are not reached.
@@ -67,6 +69,7 @@ impl Contacts {
             given_up: SortedSet::new(),
             unresolved: SortedMap::new(),
             names_itself: named(cx).contains(&cx.me()),
+            has_one_closed: false,
             is_new,
             patience: cx.now() + cx.config.detection.suspect_timeout,
             next_call: cx.now(),
@@ -144,6 +147,19 @@ impl Contacts {
         if cx.now().since(since) >= cx.config.detection.suspect_timeout {
             self.doubts.remove(&name);
         }
+    }
+
+    /// Takes back the silence of a contact whose peer may be about to listen.
+    pub fn mark_opening(&mut self, contact: Addr) {
+        if self.doubts.get(&contact) == Some(&Doubt::Silent) {
+            self.doubts.insert(contact, Doubt::Untried);
+            self.has_one_closed = true;
+        }
+    }
+
+    /// Whether a contact has closed connections at first, and may still bring its report.
+    pub fn may_be_opening(&self) -> bool {
+        self.has_one_closed && self.has_untried()
     }
 
     /// Lets a new replica wait for an answer from a member that had writes, and has fallen silent.

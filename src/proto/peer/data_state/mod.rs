@@ -364,6 +364,17 @@ impl DataState {
         }
     }
 
+    /// Handles a dial that has ended as timed out, because `to` has closed the connection without an
+    /// answer. A port forwarder does that until the peer behind it listens. So a contact gets
+    /// [`LOOK_TIME`] to begin answering, and only a later failure makes it silent.
+    pub fn dial_closed(&mut self, now: Time, to: Addr) {
+        if let Some(starting) = &mut self.starting
+            && now < starting.started + LOOK_TIME
+        {
+            starting.contacts.mark_opening(to);
+        }
+    }
+
     /// Handles the result of any dial.
     pub fn dial_ended(&mut self, cx: &Context, dial: Dial, result: &OpenResult) {
         let Some(starting) = &mut self.starting else { return };
@@ -1031,7 +1042,10 @@ impl DataState {
 
         // A link does not end the wait, because the neighbour may be just as empty.
         let is_linked = !cx.neighbours.is_empty();
-        let time = if is_linked && around.has_contacts {
+        let time = if starting.contacts.may_be_opening() {
+            // The wait usually ends sooner, with the first dial of that contact after `LOOK_TIME`.
+            LOOK_TIME * 2
+        } else if is_linked && around.has_contacts {
             // This peer names other peers (its *contacts*) and has a link, as when a program
             // starts several new peers together. Such a program writes to them within a second.
             LOOK_TIME / 2
