@@ -194,6 +194,31 @@ fn a_contact_is_followed_from_its_second_address() {
 }
 
 #[test]
+fn a_peer_that_names_itself_by_its_second_address_waits_for_no_silent_contact() {
+    for_all(numbers(12, 60), |number| {
+        let mut hosts = Hosts::new(number);
+        hosts.world.dns.silent.insert(peer_addr(50));
+        let named: &[u8] = match number / 2 % 3 {
+            0 => &[second(0)],
+            1 => &[second(0), 50],
+            _ => &[second(0), 0, 50],
+        };
+        let first = hosts.start_with_two_addresses(0, named);
+        hosts.pass(2);
+        assert!(hosts.peer(first).is_ready(), "number {number}");
+        hosts.put(first, "a");
+        hosts.pass(1);
+
+        hosts.world.crash(first);
+        hosts.world.start(first);
+        hosts.pass(2);
+        assert!(hosts.peer(first).is_ready(), "number {number}");
+        hosts.pass(20);
+        hosts.assert_network(&[first], &["a"]);
+    });
+}
+
+#[test]
 fn a_second_address_is_not_searched_for_like_a_lost_member() {
     for_all(numbers(4, 40), |number| {
         let mut hosts = Hosts::new(number);
