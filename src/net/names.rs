@@ -5,18 +5,18 @@
 //! server that is down before it tries another one. If each dial ended its lookup, no lookup would
 //! ever finish.
 
-use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use tokio::sync::watch;
 
 use crate::os;
 use crate::proto::base::address::Addr;
 use crate::proto::base::mutex::lock;
-use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::machine::OpenError;
 use crate::proto::machine::interface::OpenFailure;
 
@@ -50,8 +50,35 @@ struct Lookups {
     resolve: fn(&str, u16) -> io::Result<Vec<SocketAddr>>,
 }
 
-static LOOKUPS: Lookups =
-    Lookups::new(|name, port| (name, port).to_socket_addrs().map(Iterator::collect));
+static LOOKUPS: Lookups = Lookups::new(resolve);
+
+/// The names whose last addresses came from the hosts file.
+static FROM_HOSTS_FILE: Mutex<SortedSet<String>> = Mutex::new(SortedSet::new());
+
+/// Asks the system's resolver.
+///
+/// A name that was removed from the hosts file has no address, even if the resolver then fails. A
+/// machine that takes its names from that file often has no name server.
+fn resolve(name: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    let is_in_file = is_in_hosts_file(name);
+    let resolved = (name, port).to_socket_addrs().map(Iterator::collect);
+
+    let mut from_file = lock(&FROM_HOSTS_FILE);
+    match (&resolved, is_in_file) {
+        (Ok(_), true) => _ = from_file.insert(name.to_owned()),
+        (Ok(_), false) => _ = from_file.remove(name),
+        (Err(_), false) if from_file.contains(name) => return Ok(Vec::new()),
+        (Err(_), _) => {}
+    }
+    resolved
+}
+
+fn is_in_hosts_file(name: &str) -> bool {
+    let bytes = fs::read("/etc/hosts").unwrap_or_default();
+    let text = String::from_utf8_lossy(&bytes);
+    let entries = text.lines().filter_map(|line| line.split('#').next());
+    entries.flat_map(str::split_whitespace).any(|word| word.eq_ignore_ascii_case(name))
+}
 
 /// Classifies the result of the system's resolver. Only an answer shows that a name has no address.
 /// After any other error, such as a name server that fails or is silent, it may still have one.

@@ -30,8 +30,8 @@ struct Machines(Sandbox);
 impl Machines {
     fn new(count: u8) -> Self {
         let sandbox = Sandbox::on(Namespaces::make(count).unwrap(), &[]);
-        // A name that the file lacks does not exist. No name server is asked.
-        sandbox.write("nsswitch", "hosts: files\n");
+        // Names that the file lacks are not looked up anywhere else.
+        sandbox.write("resolv", "nameserver 127.0.0.1\noptions attempts:1\n");
         sandbox.write("hosts", "");
         Self(sandbox)
     }
@@ -44,7 +44,7 @@ impl Machines {
 
     /// Runs a line of the shell on a machine.
     fn run(&self, place: usize, line: &str) -> Running {
-        let mount = "mount --bind hosts /etc/hosts && mount --bind nsswitch /etc/nsswitch.conf";
+        let mount = "mount --bind hosts /etc/hosts && mount --bind resolv /etc/resolv.conf";
         let line = format!("{mount} && {line}");
         Running::start(&mut self.0.command_on(Some(place), "unshare", &["-m", "sh", "-c", &line]))
     }
