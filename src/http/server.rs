@@ -10,6 +10,7 @@ pub(super) mod stages;
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use axum::Router;
@@ -184,10 +185,13 @@ async fn serve_one(
     stream_slots: Arc<Semaphore>,
     stopping: CancellationToken,
 ) {
+    // A request that is refused leaves its slot idle, so only this shows that it awaits its answer.
+    let is_answer_due = &AtomicBool::new(false);
     let service = service_fn(|mut request: Request<Incoming>| {
         let LaneChoice { lane, lookup_permit } = Lane::of(&request);
         let began = Route::of(request.method(), request.uri()).is_timed.then(Instant::now);
         let active = slot.request(lane);
+        is_answer_due.store(true, Ordering::Relaxed);
 
         // With the socket, a handler notices that its client has gone.
         request.extensions_mut().insert(socket.clone());
@@ -219,6 +223,7 @@ async fn serve_one(
             )
             .await;
             drop(lookup_permit);
+            is_answer_due.store(false, Ordering::Relaxed);
 
             if let Some(began) = began {
                 REQUEST_TIMES.add(began.elapsed());
@@ -241,9 +246,9 @@ async fn serve_one(
                 // A request has begun just as the connection was chosen.
                 connection.as_mut().graceful_shutdown();
                 let _ = connection.await;
-            } else {
+            } else if socket.discard_unread() || is_answer_due.load(Ordering::Relaxed) {
                 // Without an answer, the client could not know whether its request took effect.
-                socket.answer_unread_request(refusal_at_eviction);
+                socket.send_last(&refusal_at_eviction());
             }
         }
         // The connection has ended. Errors matter only to its client.
@@ -295,29 +300,40 @@ mod tests {
     use crate::http::answer::health;
     use crate::http::routes::routing::get;
 
+    /// The client's side of a connection, and the server's.
+    async fn connected_pair() -> (TcpStream, TcpStream) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        (client, listener.accept().await.unwrap().0)
+    }
+
+    async fn serve_health(stream: TcpStream, slot: Arc<ConnectionSlot>) {
+        let routes = Router::new().route("/health", get(health));
+        let api = CurrentRoutes::fixed(CheckedRoutes::new(routes, None, Arc::new(|_| {})));
+        let (socket, streams) = (ClientSocket::new(stream), Arc::new(Semaphore::new(1)));
+        serve_one(socket, slot, Arc::default(), api, streams, CancellationToken::new()).await;
+    }
+
+    async fn rest_of(mut client: TcpStream) -> String {
+        let mut answer = String::new();
+        client.read_to_string(&mut answer).await.unwrap();
+        answer
+    }
+
     /// Sends these bytes on a connection that loses its slot before it is served. Returns all that
     /// the client gets.
     async fn answer_after_eviction(request: &[u8]) -> String {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let (stream, from) = listener.accept().await.unwrap();
+        let (mut client, stream) = connected_pair().await;
         if !request.is_empty() {
             client.write_all(request).await.unwrap();
             stream.readable().await.unwrap();
         }
 
         let limits = ConnectionLimits::new();
-        let slot = limits.enter(from.ip()).unwrap();
+        let slot = limits.enter(stream.peer_addr().unwrap().ip()).unwrap();
         limits.make_room();
-
-        let routes = Router::new().route("/health", get(health));
-        let api = CurrentRoutes::fixed(CheckedRoutes::new(routes, None, Arc::new(|_| {})));
-        let (socket, streams) = (ClientSocket::new(stream), Arc::new(Semaphore::new(1)));
-        serve_one(socket, slot, Arc::default(), api, streams, CancellationToken::new()).await;
-
-        let mut answer = String::new();
-        client.read_to_string(&mut answer).await.unwrap();
-        answer
+        serve_health(stream, slot).await;
+        rest_of(client).await
     }
 
     #[tokio::test]
@@ -326,6 +342,27 @@ mod tests {
             answer_after_eviction(b"PUT /health HTTP/1.1\r\nHost: localhost\r\n\r\n").await;
         assert!(answer.starts_with("HTTP/1.1 503") && answer.contains("retry-after"), "{answer}");
         assert_eq!(answer_after_eviction(b"").await, "");
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_gives_way_during_a_refusal_still_gets_it() {
+        let (mut client, stream) = connected_pair().await;
+        let limits = ConnectionLimits::new();
+        let ip = stream.peer_addr().unwrap().ip();
+        let other = limits.enter(ip).unwrap();
+        let _all_requests: Vec<_> = std::iter::from_fn(|| other.request(Lane::Bulk)).collect();
+
+        // The refusal waits for the body, which the server has requested.
+        let head = "PUT /key HTTP/1.1\r\nExpect: 100-continue\r\nContent-Length: 9\r\n\r\n";
+        let asking = async {
+            client.write_all(head.as_bytes()).await.unwrap();
+            assert!(client.read(&mut [0; 100]).await.unwrap() > 0);
+            // Both connections count as idle.
+            limits.make_room();
+            limits.make_room();
+        };
+        tokio::join!(serve_health(stream, limits.enter(ip).unwrap()), asking);
+        assert!(rest_of(client).await.starts_with("HTTP/1.1 503"));
     }
 
     #[tokio::test]

@@ -30,7 +30,8 @@ const MAX_UNSENT: u32 = 32 << 10;
 /// system's own records. A large packet can add up to 64 KiB. To ask for the exact figure would
 /// slow each long answer down.
 const BLOCKED_BYTES: usize = 40 << 10;
-/// Bytes of an unread request that are discarded before its last answer. Most requests are shorter.
+/// Bytes of an unread request that are discarded at once. Most requests are shorter. A close with
+/// unread bytes is a reset, after which some systems drop the last answer.
 const DISCARDED_BYTES: usize = 16 << 10;
 
 /// A client's connection. Handlers share it with hyper, which lets them run on after the client has
@@ -162,19 +163,17 @@ impl ClientSocket {
         socket.limited = None;
     }
 
-    /// Sends a last answer without waiting, if a request has arrived that the server has not read.
-    pub fn answer_unread_request(&self, answer: impl FnOnce() -> String) {
-        let socket = self.lock();
-        // An earlier answer may still be unfinished.
-        let Some(stream) = socket.stream.as_ref().filter(|_| socket.blocked.is_none()) else {
-            return;
-        };
+    /// Discards the start of a request that has arrived unread. Returns whether there was one.
+    pub fn discard_unread(&self) -> bool {
+        // This asks the system, because the runtime may not have noticed the request yet.
+        let read = |stream: &TcpStream| (&*SockRef::from(stream)).read(&mut [0; DISCARDED_BYTES]);
+        matches!(self.lock().stream.as_ref().map(read), Some(Ok(1..)))
+    }
 
-        // This asks the system, because the runtime may not have noticed the request yet. A close
-        // with unread bytes is a reset, after which some systems drop the answer.
-        let stream = SockRef::from(stream);
-        if let Ok(1..) = (&*stream).read(&mut [0; DISCARDED_BYTES]) {
-            let _ = stream.send(answer().as_bytes());
+    /// Sends a short last answer without waiting, unless an earlier answer is still unfinished.
+    pub fn send_last(&self, answer: &str) {
+        if let Socket { stream: Some(stream), blocked: None, .. } = &*self.lock() {
+            let _ = SockRef::from(stream).send(answer.as_bytes());
         }
     }
 
