@@ -325,11 +325,12 @@ impl Mailbox {
     pub fn add(&mut self, delivered: &Delivered) {
         let position = self.deliveries;
         self.deliveries += 1;
-        self.newest.add(position, delivered.message.gossip.payload.len());
-        if !self.is_used() {
-            return;
-        }
+        let queues = if self.is_used() { self.keep(position, delivered) } else { 0 };
+        self.newest.add(position, delivered.message.gossip.payload.len(), queues);
+    }
 
+    /// Appends a delivery to the queues that want it, and returns their number.
+    fn keep(&mut self, position: u64, delivered: &Delivered) -> usize {
         let State { queues, readers, end, .. } = &mut *lock(&self.state);
         *end = self.deliveries;
         queues.push(position, delivered, |subscriber, queue| {
@@ -337,7 +338,7 @@ impl Mailbox {
                 reader.note_unread(queue, position);
                 self.to_wake.extend(reader.waker.take());
             }
-        });
+        })
     }
 
     /// Notifies each subscriber that this many messages have not reached the peer. Their topics are

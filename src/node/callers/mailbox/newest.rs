@@ -2,12 +2,14 @@
 
 use std::collections::VecDeque;
 
+use super::queue::ENTRY_BYTES;
+
 /// Bytes of the deliveries that count as the newest. The message list keeps no more, so a stream
-/// never gets a gap for a message that `old=true` would give to a new one.
+/// that begins with `old=true` is spared.
 const NEWEST_BYTES: usize = 64 << 20;
 /// Bytes of the deliveries that are counted together.
 const BLOCK_BYTES: usize = 1 << 20;
-/// Approximate bytes that a kept message takes beside its payload.
+/// Approximate bytes that a kept message takes beside its payload, with one entry in a queue.
 const OVERHEAD_BYTES: usize = 200;
 
 /// Consecutive deliveries.
@@ -25,9 +27,9 @@ pub(super) struct Newest {
 }
 
 impl Newest {
-    /// Counts the delivery at a position.
-    pub fn add(&mut self, position: u64, payload_bytes: usize) {
-        let bytes = OVERHEAD_BYTES + payload_bytes;
+    /// Counts the delivery at a position, which this many `queues` keep.
+    pub fn add(&mut self, position: u64, payload_bytes: usize, queues: usize) {
+        let bytes = OVERHEAD_BYTES + payload_bytes + queues.saturating_sub(1) * ENTRY_BYTES;
         self.bytes += bytes;
         match self.blocks.back_mut() {
             Some(last) if last.bytes < BLOCK_BYTES => last.bytes += bytes,

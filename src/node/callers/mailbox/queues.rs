@@ -75,13 +75,14 @@ impl Queues {
     }
 
     /// Appends a delivery to each queue that wants it. `now_behind` is called for each subscriber
-    /// that had read all messages of such a queue.
+    /// that had read all messages of such a queue. Returns the number of those queues.
     pub fn push(
         &mut self,
         position: u64,
         delivered: &Delivered,
         mut now_behind: impl FnMut(SubscriberId, QueueId),
-    ) {
+    ) -> usize {
+        let entries_before = self.entries;
         let mut packed = None;
         for id in self.index.matching(&delivered.message.gossip.payload) {
             let Some(queue) = self.queues.get_mut(&id) else { continue };
@@ -92,6 +93,7 @@ impl Queues {
                 now_behind(subscriber, id);
             }
         }
+        self.entries - entries_before
     }
 
     /// Drops read messages if they take more than `most_bytes`. The queues with the most give way,

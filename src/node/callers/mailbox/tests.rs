@@ -252,6 +252,19 @@ fn ended_and_stalled_streams_cost_no_subscriber_the_newest_messages() {
 }
 
 #[test]
+fn streams_of_nested_prefixes_take_no_more_memory_than_others() {
+    let mut host = Host { room: || 0, ..Host::new() };
+    let topic = "a".repeat(255);
+    let _stalled: Vec<_> =
+        (1..=255).map(|end| host.resume(selectors(&[], &[&topic[..end]]), 0, 0)).collect();
+
+    for _ in 0..15 {
+        host.deliver(&topic, 1_000, 1);
+        assert!(host.mailbox.bytes() <= MIN_MAILBOX_BYTES + 64 * MIB);
+    }
+}
+
+#[test]
 fn each_subscription_of_the_library_keeps_32_mib_until_it_has_a_gap() {
     let mut host = Host::new();
     let topics: Vec<_> = (0..10).map(|number| number.to_string()).collect();
