@@ -102,7 +102,16 @@ pub(super) async fn of_routes(
     port: u16,
     contacts: &[Addr],
 ) -> Option<IpAddr> {
-    let chosen = Routes::to(contacts, port).await.choose(given, listen)?;
+    let routes = Routes::to(contacts, port).await;
+
+    // The others may reach a machine with both families only over IPv4, even if their own names
+    // have only IPv6 addresses. So IPv4 comes first there. If it fails, a peer moves.
+    let are_all_names = contacts.iter().all(Addr::is_of_name);
+    let prefers_ipv4 =
+        given.is_ipv4() && are_all_names && !routes.lists_itself && !is_ipv6_machine();
+    let preferred = if prefers_ipv4 { routes.clone().choose(given, given) } else { None };
+
+    let chosen = preferred.or_else(|| routes.choose(given, listen))?;
     Some(lasting(chosen, &ipv6_in_use()))
 }
 
@@ -149,6 +158,7 @@ fn lasting(ip: IpAddr, all: &[OwnIpv6]) -> IpAddr {
 }
 
 /// The addresses from which this machine connects.
+#[derive(Clone)]
 struct Routes {
     /// The source addresses of the routes to the listed nodes.
     sources: Vec<IpAddr>,
@@ -156,6 +166,8 @@ struct Routes {
     reaches_all: bool,
     /// Whether a listed node is known to have an IPv6 address.
     lists_ipv6: bool,
+    /// Whether this node is one of the listed ones.
+    lists_itself: bool,
     /// The addresses of the interfaces.
     of_interfaces: Vec<IpAddr>,
     /// The source address of the default route.
@@ -189,6 +201,7 @@ impl Routes {
             reaches_all: unresolved == 0 && routed.len() == others.len(),
             sources: itself.iter().map(SocketAddr::ip).chain(routed).collect(),
             lists_ipv6,
+            lists_itself: !itself.is_empty(),
             of_interfaces: interfaces::addresses(),
             of_default_route: source_for(ANYWHERE),
         }
@@ -264,6 +277,7 @@ mod tests {
                 sources: ips(sources),
                 reaches_all,
                 lists_ipv6: false,
+                lists_itself: false,
                 of_interfaces: ips(own),
                 of_default_route: default.parse().ok(),
             };

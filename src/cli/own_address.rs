@@ -252,12 +252,9 @@ impl OwnAddress<'_> {
         match &self.advertise.host {
             Host::Ip(ip) => Ok(*ip),
             Host::Auto if !listen.is_unspecified() => Ok(listen),
-            Host::Auto => {
-                let family = if self.begins_with_ipv4() { self.given } else { listen };
-                address_choice::of_routes(self.given, family, self.port(), self.contacts)
-                    .await
-                    .ok_or_else(|| not_yet(self.no_route_reason()))
-            }
+            Host::Auto => address_choice::of_routes(self.given, listen, self.port(), self.contacts)
+                .await
+                .ok_or_else(|| not_yet(self.no_route_reason())),
             Host::Within(range) => {
                 address_choice::of_range(range, listen, self.port(), self.contacts)
                     .await
@@ -270,13 +267,6 @@ impl OwnAddress<'_> {
                 ),
             }),
         }
-    }
-
-    /// Whether `auto` takes an IPv4 address first, even if the listed names have none. The others
-    /// may reach a machine with both families only over IPv4. If they do not, a peer moves.
-    fn begins_with_ipv4(&self) -> bool {
-        let are_all_names = self.contacts.iter().all(Addr::is_of_name);
-        self.given.is_ipv4() && are_all_names && !address_choice::is_ipv6_machine()
     }
 
     /// The advertised port.

@@ -187,8 +187,10 @@ fn a_peer_with_a_default_route_over_ipv4_moves_to_ipv6_only_once_it_is_refused()
     let machines = Machines::new(2, "seed.test:5000\n");
     machines.0.write("hosts", "fd00::1 seed.test\n");
     (0..2).for_each(|place| machines.connect_ipv6(place));
+    machines.connect_lan(0, "192.168.0.1/24");
     machines.connect_lan(1, "192.168.1.2/24");
 
+    // The seed has such a route too, but its name decides.
     let _peer = machines.start_auto(1, "c", "192.168.1.2");
     let _seed = machines.start(0, &format!("{SEED} 0.0.0.0 5000 c --advertise auto"));
     machines.wait_for("registration committed peer=[fd00::2]:6000");
