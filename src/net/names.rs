@@ -65,19 +65,19 @@ fn resolve(name: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
 
     let mut from_file = lock(&FROM_HOSTS_FILE);
     match (&resolved, is_in_file) {
-        (Ok(_), true) => _ = from_file.insert(name.to_owned()),
-        (Ok(_), false) => _ = from_file.remove(name),
-        (Err(_), false) if from_file.contains(name) => return Ok(Vec::new()),
-        (Err(_), _) => {}
+        (Ok(_), Ok(true)) => _ = from_file.insert(name.to_owned()),
+        (Ok(_), Ok(false)) => _ = from_file.remove(name),
+        (Err(_), Ok(false)) if from_file.contains(name) => return Ok(Vec::new()),
+        _ => {}
     }
     resolved
 }
 
-fn is_in_hosts_file(name: &str) -> bool {
-    let bytes = fs::read("/etc/hosts").unwrap_or_default();
+fn is_in_hosts_file(name: &str) -> io::Result<bool> {
+    let bytes = fs::read("/etc/hosts")?;
     let text = String::from_utf8_lossy(&bytes);
     let entries = text.lines().filter_map(|line| line.split('#').next());
-    entries.flat_map(str::split_whitespace).any(|word| word.eq_ignore_ascii_case(name))
+    Ok(entries.flat_map(str::split_whitespace).any(|word| word.eq_ignore_ascii_case(name)))
 }
 
 /// Classifies the result of the system's resolver. Only an answer shows that a name has no address.
