@@ -181,6 +181,7 @@ class Peer:
             raise Unavailable(f"no peer at {self.address}: {error}; does one run there with --http?") from error
 
         # In a burst a new connection may wait long for its request, and a full peer closes it meanwhile.
+        connection.last_used = now()
         if not connection.is_reusable():
             connection.close()
             raise self._unanswered(Broken("the connection was closed"), Answer(), is_write=False)

@@ -86,7 +86,7 @@ class AnswerTest(unittest.TestCase):
     def test_a_write_is_not_sent_over_a_new_connection_that_is_closed_already(self) -> None:
         open_connection = Connection.open
 
-        def open_and_lose(host: str, port: int, limit: Limit) -> Steps[Connection]:
+        def open_and_lose(host: bytes, port: int, limit: Limit) -> Steps[Connection]:
             connection = yield from open_connection(host, port, limit)
             server.accept()[0].close()
             until("the close has arrived", lambda: not connection.is_reusable())
