@@ -91,7 +91,13 @@ fn a_client_that_returns_loses_nothing_to_another_topic() {
     expect(&mut peer.follow(ALERTS, Some(&last_id)), 0..4);
 
     // The client for Python resumes with a further topic for each new subscription.
-    expect(&mut peer.follow(&format!("{ALERTS}&topic=news"), Some(&last_id)), 0..4);
+    let wider = format!("{ALERTS}&topic=news");
+    expect(&mut peer.follow(&format!("{wider}&clock=true"), Some(&last_id)), 0..4);
+
+    // Any other client wants the past of that topic too, which may be among the dropped messages.
+    let mut resumed = peer.follow(&wider, Some(&last_id));
+    assert_eq!(resumed.event().0, "missed");
+    expect(&mut resumed, 0..4);
 
     // The ids of earlier releases lack the last parts.
     let parts: Vec<&str> = last_id.split('-').collect();
