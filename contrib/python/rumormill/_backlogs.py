@@ -1,10 +1,10 @@
 """The limits on the unread messages of a client.
 
-The backlog of a subscription is its unread items, except the first few. The stream of one of the first subscriptions
-pauses while that backlog is large, so further messages wait at the peer. The shared stream cannot, and drops messages.
-So do the streams of subscriptions that have left it. A reader takes an item in one step, and keeps no account. So the
-threads of the streams count the bytes that arrive, and measure the backlogs once those bytes could have filled the room
-that was left. Above the limit, the largest backlog loses its older half, until the rest fits.
+The backlog of a subscription is its unread items, except the first few. A stream with one subscription pauses while
+that backlog is large, so further messages wait at the peer. A shared stream cannot, and drops messages. So does the
+stream of a subscription that has left it, if the peer would keep too few. A reader takes an item in one step, and keeps
+no account. So the threads of the streams count the bytes that arrive, and measure the backlogs once those bytes could
+have filled the room that was left. Above the limit, the largest backlog loses its older half, until the rest fits.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from collections import Counter, deque
 from ._data import Gap, Message
 from ._subscription import ALWAYS_KEPT, MessageFeed
 
-# Bytes of unread messages at which the stream of one of the first subscriptions pauses.
+# Bytes of unread messages at which a stream with one subscription pauses.
 _READ_AHEAD_BYTES = 16 << 20
 # Bytes of all other backlogs above which messages are dropped. Half of it is what a peer keeps.
 _MOST_BYTES = 128 << 20

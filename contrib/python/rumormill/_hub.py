@@ -41,6 +41,14 @@ _OWN_STREAMS = RESERVE
 _LOOK_AGAIN = 0.1
 
 
+def _keeps_unread(event_id: str | None) -> bool:
+    """Whether the peer that has sent this id keeps messages for a stream that pauses. Peers up to 0.1.7 keep few.
+
+    Their ids lack the eighth part, which names the subscriber that the messages are kept for.
+    """
+    return event_id is not None and len(event_id.split("-")) >= 8
+
+
 class Hubs:
     """The hubs of one client."""
 
@@ -84,6 +92,8 @@ class Hub:
         self.share.add(self)
         if self.unread is self.backlogs:
             self.backlogs.feeds.update(feeds)
+        else:
+            self.backlogs.feeds.difference_update(feeds)
 
         self.joined.extend(feeds)
         self._interrupt(self.synced)
@@ -195,8 +205,8 @@ class _Reader:
     def _move_busy(self) -> None:
         """Lets a new hub go on from here for the busy subscriptions, so they lose and repeat no message."""
         feeds = self._fanout.take_busy()
-        # A paused stream would leave the backlog to the peer, which may keep less than this client does.
-        hub = self._hub.sibling(may_pause=False)
+        # A paused stream spends no time on messages that nobody reads, but leaves them to the peer.
+        hub = self._hub.sibling(may_pause=len(feeds) == 1 and _keeps_unread(self._last_id))
         try:
             hub.join(feeds, _Reader(hub, self._fanout.successor(feeds, hub.unread), self._last_id))
         except RuntimeError:

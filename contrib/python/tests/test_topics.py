@@ -220,7 +220,21 @@ class BusyTest(PeerCase):
 
     @mock.patch("rumormill._hub._OWN_STREAMS", 0)
     @mock.patch("rumormill._backlogs._READ_AHEAD_BYTES", 0)
-    def test_a_subscription_that_has_moved_leaves_no_unread_messages_to_the_peer(self) -> None:
+    def test_a_subscription_that_has_moved_leaves_its_unread_messages_to_the_peer(self) -> None:
+        client = self.peer.connect()
+        kept_by_client = client._hubs.get()._shared.backlogs.feeds
+        with client.subscribe("quiet"), client.subscribe("busy") as busy:
+            payloads = self.flood("busy")
+            until("its stream may pause", lambda: busy._feed not in kept_by_client)
+            self.assertEqual([getattr(busy.next(TIMEOUT), "payload", "gap") for _ in payloads], payloads)
+
+    def test_the_ids_of_earlier_peers_promise_no_unread_messages(self) -> None:
+        self.assertFalse(rumormill._hub._keeps_unread("1-2-3-4-5-0-0"))
+
+    @mock.patch("rumormill._hub._OWN_STREAMS", 0)
+    @mock.patch("rumormill._backlogs._READ_AHEAD_BYTES", 0)
+    @mock.patch("rumormill._hub._keeps_unread", lambda _: False)
+    def test_a_subscription_that_has_moved_leaves_none_to_an_earlier_peer(self) -> None:
         client = self.peer.connect()
         with client.subscribe("quiet"), client.subscribe("busy") as busy:
             payloads = self.flood("busy")
