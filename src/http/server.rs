@@ -310,7 +310,8 @@ mod tests {
     async fn serve_health(stream: TcpStream, slot: Arc<ConnectionSlot>) {
         let routes = Router::new().route("/health", get(health));
         let api = CurrentRoutes::fixed(CheckedRoutes::new(routes, None, Arc::new(|_| {})));
-        let (socket, streams) = (ClientSocket::new(stream), Arc::new(Semaphore::new(1)));
+        let socket = ClientSocket::new(stream);
+        let streams = Arc::new(Semaphore::new(1));
         serve_one(socket, slot, Arc::default(), api, streams, CancellationToken::new()).await;
     }
 

@@ -241,7 +241,9 @@ fn ended_and_stalled_streams_cost_no_subscriber_the_newest_messages() {
     let topics: Vec<_> = (0..10).map(|number| number.to_string()).collect();
     let mut stalled: Vec<_> = topics.iter().map(|topic| host.stream(topic)).collect();
     stalled.truncate(5);
-    topics.iter().for_each(|topic| host.deliver(topic, 20, MIB));
+    for topic in &topics {
+        host.deliver(topic, 20, MIB);
+    }
 
     let mut pausing = host.stream("t");
     (0..63).for_each(|_| host.deliver("t", 1, MIB));
@@ -269,13 +271,17 @@ fn each_subscription_of_the_library_keeps_32_mib_until_it_has_a_gap() {
     let mut host = Host::new();
     let topics: Vec<_> = (0..10).map(|number| number.to_string()).collect();
     let mut all: Vec<_> = topics.iter().map(|topic| host.subscribe(&[topic])).collect();
-    topics.iter().for_each(|topic| host.deliver(topic, 32, MIB));
+    for topic in &topics {
+        host.deliver(topic, 32, MIB);
+    }
     for subscriber in &mut all {
         assert_eq!(read_all(subscriber).positions.len(), 32);
     }
 
     for _ in 0..200 {
-        topics.iter().for_each(|topic| host.deliver(topic, 1, MIB));
+        for topic in &topics {
+            host.deliver(topic, 1, MIB);
+        }
     }
     assert!(host.mailbox.bytes() <= MAX_MAILBOX_BYTES, "{}", host.mailbox.bytes());
 }
