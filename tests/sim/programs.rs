@@ -26,6 +26,9 @@ const HEAD_START: Duration = Duration::from_millis(150);
 const RECONNECTED: Duration = Duration::from_secs(6);
 /// Time beyond a lease within which a waiter has to get a name.
 const GRACE: Duration = Duration::from_secs(1);
+/// Further time while a cut between peers has only one direction. The poll for a lost holder's
+/// writes waits that long for a neighbour that keeps sending, but has not got the question.
+const LONG_POLL: Duration = Duration::from_secs(2);
 
 /// A program's index, which is also the number of its command.
 pub type ProgramId = usize;
@@ -86,6 +89,8 @@ pub struct Programs {
     reaches: SortedMap<(NodeId, NodeId), Reach>,
     /// The number of seeds at the last [`World::check_waits`].
     seeds: usize,
+    /// The last [`World::check_waits`] at which a cut between two peers had only one direction.
+    last_one_way_cut: Option<Time>,
     pub grants: u64,
     pub violations: Vec<String>,
 }
@@ -318,9 +323,16 @@ impl Programs {
         }
         let Some(reaching) = self.reaching_since(program.node, self.seeds / 2 + 1) else { return };
 
+        let last_one_way_cut = self.last_one_way_cut;
         let name = self.record_of(&program.name);
-        let waited = now.since(reaching.max(program.began).max(name.taken_until));
-        if waited > name.lease + GRACE {
+        let waits_since = reaching.max(program.began).max(name.taken_until);
+        let mut allowed = name.lease + GRACE;
+        if last_one_way_cut.is_some_and(|at| waits_since <= at) {
+            allowed += LONG_POLL;
+        }
+
+        let waited = now.since(waits_since);
+        if waited > allowed {
             // The wait counts anew from here, so that each call does not report it again.
             name.taken_until = now;
             self.violations.push(format!("{now}: no grant after {waited:?} for {program:?}"));
@@ -426,12 +438,24 @@ impl World {
         is_member && is_connected && !self.has_lost_bytes(node, seed)
     }
 
+    /// Whether a running peer gets the packets of another one, which does not get its own.
+    fn has_one_way_cut_between_peers(&self) -> bool {
+        let peers = self.peers_up();
+        let is_one_way = |from, to| {
+            self.conditions.is_blocked(from, to) && !self.conditions.is_blocked(to, from)
+        };
+        peers.iter().any(|&from| peers.iter().any(|&to| is_one_way(from, to)))
+    }
+
     /// Checks that no waiter that reaches a quorum of these seeds has waited too long for a name
     /// without a holder. It has to be called after each fault, and often in between.
     pub fn check_waits(&mut self, seeds: &[NodeId]) {
         let now = self.now;
         let mut programs = self.programs.take().unwrap_or_default();
         programs.seeds = seeds.len();
+        if self.has_one_way_cut_between_peers() {
+            programs.last_one_way_cut = Some(now);
+        }
 
         for node in (0..self.nodes.len()).filter(|node| self.nodes[*node].is_peer()) {
             for &seed in seeds {
