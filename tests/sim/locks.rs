@@ -211,7 +211,7 @@ fn waiters_get_a_name_exclusively_in_order_and_in_time_during_faults() {
 fn the_checker_finds_each_planted_defect_of_locks() {
     // Each search begins at a number that has found its defect, which only saves time.
     for (flaw, words, known) in [
-        (ClaimFlaw::TrustsAddress, "two holders", 173),
+        (ClaimFlaw::TrustsAddress, "two holders", 971),
         (ClaimFlaw::ReleasesAtLeave, "two holders", 1),
         (ClaimFlaw::SpreadsVotes, "no grant", 11),
         (ClaimFlaw::StandsWithoutQuorum, "no grant", 72),
