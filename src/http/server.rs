@@ -369,31 +369,37 @@ mod tests {
     #[tokio::test]
     async fn a_request_that_crosses_the_stop_is_answered_and_ends_its_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (at, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
-        let (routes, gate) =
-            (Router::new().route("/health", get(health)), Gate::new(None, at.ip()));
+        let at = listener.local_addr().unwrap();
+        let stop = CancellationToken::new();
+        let routes = Router::new().route("/health", get(health));
+        let gate = Gate::new(None, at.ip());
         let server = serve(Source::Own(listener), routes, gate, Arc::new(|_| {}), stop.cancelled());
+
         let client = async {
+            // A first answer shows that the server has accepted the connection.
             let request = b"GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n";
             let mut stream = TcpStream::connect(at).await.unwrap();
             stream.write_all(request).await.unwrap();
             assert!(stream.read(&mut [0; 1]).await.unwrap() > 0);
+
             // The clock stands still while a blocking task runs, so no delay of this thread ends
             // the last call.
             tokio::time::pause();
             let (_running, ended) = std::sync::mpsc::channel::<()>();
             crate::task::spawn_blocking(move || ended.recv());
+
+            // The second request is sent once the listener has closed.
             stop.cancel();
             while TcpStream::connect(at).await.is_ok() {}
             stream.write_all(request).await.unwrap();
+
             let mut answers = String::new();
             stream.read_to_string(&mut answers).await.unwrap();
             answers
         };
         let ((), answers) = tokio::join!(server, client);
-        assert!(
-            answers.matches(" 200 OK").count() == 2 && answers.contains("connection: close"),
-            "{answers}"
-        );
+
+        assert_eq!(answers.matches(" 200 OK").count(), 2, "{answers}");
+        assert!(answers.contains("connection: close"), "{answers}");
     }
 }
