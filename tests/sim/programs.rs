@@ -26,8 +26,8 @@ const HEAD_START: Duration = Duration::from_millis(150);
 const RECONNECTED: Duration = Duration::from_secs(6);
 /// Time beyond a lease within which a waiter has to get a name.
 const GRACE: Duration = Duration::from_secs(1);
-/// Further time while a cut between peers has only one direction. The poll for a lost holder's
-/// writes waits that long for a neighbour that keeps sending, but has not got the question.
+/// Further time for a waiter whose peer hears another peer, but cannot send to it. The poll for a
+/// lost holder's writes waits that long for a neighbour that keeps sending.
 const LONG_POLL: Duration = Duration::from_secs(2);
 
 /// A program's index, which is also the number of its command.
@@ -89,8 +89,8 @@ pub struct Programs {
     reaches: SortedMap<(NodeId, NodeId), Reach>,
     /// The number of seeds at the last [`World::check_waits`].
     seeds: usize,
-    /// The last [`World::check_waits`] at which a cut between two peers had only one direction.
-    last_one_way_cut: Option<Time>,
+    /// By peer: the last [`World::check_waits`] at which it heard a peer that did not hear it.
+    last_unheard: SortedMap<NodeId, Time>,
     pub grants: u64,
     pub violations: Vec<String>,
 }
@@ -323,11 +323,11 @@ impl Programs {
         }
         let Some(reaching) = self.reaching_since(program.node, self.seeds / 2 + 1) else { return };
 
-        let last_one_way_cut = self.last_one_way_cut;
+        let last_unheard = self.last_unheard.get(&program.node).copied();
         let name = self.record_of(&program.name);
         let waits_since = reaching.max(program.began).max(name.taken_until);
         let mut allowed = name.lease + GRACE;
-        if last_one_way_cut.is_some_and(|at| waits_since <= at) {
+        if last_unheard.is_some_and(|at| waits_since <= at) {
             allowed += LONG_POLL;
         }
 
@@ -438,13 +438,11 @@ impl World {
         is_member && is_connected && !self.has_lost_bytes(node, seed)
     }
 
-    /// Whether a running peer gets the packets of another one, which does not get its own.
-    fn has_one_way_cut_between_peers(&self) -> bool {
-        let peers = self.peers_up();
-        let is_one_way = |from, to| {
-            self.conditions.is_blocked(from, to) && !self.conditions.is_blocked(to, from)
-        };
-        peers.iter().any(|&from| peers.iter().any(|&to| is_one_way(from, to)))
+    /// Whether a node gets the packets of a running peer that does not get its own.
+    fn is_unheard(&self, node: NodeId) -> bool {
+        self.peers_up().into_iter().any(|peer| {
+            self.conditions.is_blocked(node, peer) && !self.conditions.is_blocked(peer, node)
+        })
     }
 
     /// Checks that no waiter that reaches a quorum of these seeds has waited too long for a name
@@ -453,11 +451,11 @@ impl World {
         let now = self.now;
         let mut programs = self.programs.take().unwrap_or_default();
         programs.seeds = seeds.len();
-        if self.has_one_way_cut_between_peers() {
-            programs.last_one_way_cut = Some(now);
-        }
 
         for node in (0..self.nodes.len()).filter(|node| self.nodes[*node].is_peer()) {
+            if self.is_unheard(node) {
+                programs.last_unheard.insert(node, now);
+            }
             for &seed in seeds {
                 programs.update_reach(
                     now,
