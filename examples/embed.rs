@@ -5,32 +5,24 @@
 //! peer itself, and counts its own runs in `data/embed`.
 
 use std::error::Error;
-use std::path::Path;
 
-use rumormill::{
-    Addr, Network, OpenReplica, Peer, PeerConfig, Received, Seed, SeedConfig, Value, bind,
-};
+use rumormill::{Received, Setup, Value};
 
 /// Starts a seed and a peer, writes a key, and watches a second peer join, publish and leave.
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     // In production the seeds are other processes, and their addresses are in the configuration.
-    let listener = bind("127.0.0.1:0".parse()?).await?;
-    let address = Addr::from(listener.local_addr()?);
-    let network = Network::new("example", [address]);
-    let seed = Seed::start(listener, SeedConfig::new(address, network.clone()))?;
+    // A data directory belongs to the network of its seeds, so the address is the same in each run.
+    let seeds = ["127.0.0.1:5090"];
+    let seed = Setup::at(seeds[0]).seeds(seeds).ephemeral().seed().await?;
 
-    // This peer keeps its store on disk. `gossip_count(0)` turns off the ten messages that a peer
-    // publishes by default.
-    let listener = bind("127.0.0.1:0".parse()?).await?;
-    let config = PeerConfig::new(listener.local_addr()?.into(), network.clone()).gossip_count(0);
-    let replica = OpenReplica::open(Path::new("data/embed"))?;
-    let peer = Peer::start_durable(listener, config, replica)?;
+    // This peer keeps its store on disk.
+    let peer = Setup::at("127.0.0.1:0").seeds(seeds).data_dir("data/embed").peer().await?;
     peer.ready().await?;
 
     // Count the runs of this program in the store. Reading and then writing is safe only with one
-    // writer, since several would overwrite each other's increments. The count is also lost with
-    // this disk. `job.rs` avoids both with a lock and two copies.
+    // writer, since several would overwrite each other's increments. `job.rs` avoids that with a
+    // lock.
     let store = peer.store();
     let runs = match store.find("runs", None).await? {
         Some(found) => found.versions[0].value.json().as_u64().unwrap_or_default(),
@@ -49,9 +41,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // The first peer subscribes before the second one starts, so it misses nothing of that peer.
     let mut events = peer.member_events().await?;
     let mut messages = peer.messages().await?;
-    let listener = bind("127.0.0.1:0".parse()?).await?;
-    let config = PeerConfig::new(listener.local_addr()?.into(), network).gossip_count(0);
-    let other = Peer::start(listener, config)?;
+    let other = Setup::at("127.0.0.1:0").seeds(seeds).peer().await?;
     other.ready().await?;
 
     other.publish("hello from another peer").await?;

@@ -2,7 +2,7 @@
 //!
 //! Start the seeds of README first, and this program in three terminals. When the program that
 //! counts is stopped, another one goes on with the next number. No number comes twice, because a
-//! round begins only once two members have its number.
+//! round begins only once a second member has its number, if there is one.
 //!
 //! The tests at the end run with `cargo test -p demo --example job`.
 
@@ -18,8 +18,6 @@ type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 const LOCK: &str = "job";
 /// The key with the number of the last round that has begun.
 const ROUNDS: &str = "rounds";
-/// Time for which a round waits until a second member has its number.
-const COPY_TIME: Duration = Duration::from_secs(5);
 /// Pause between two rounds.
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -45,14 +43,14 @@ async fn run(peer: PeerHandle, report: impl Fn(u64)) -> Result<()> {
 }
 
 /// Runs the job under the lock `claim`, until the caller drops this future. Each round stores the
-/// next number at two members, and passes it to `report`, which stands for the real work. A round
-/// whose number cannot be stored is skipped.
+/// next number, and passes it to `report`, which stands for the real work. A round whose number
+/// cannot be stored is skipped.
 async fn work(claim: &Claim, report: impl Fn(u64)) {
     loop {
         match count_round(claim).await {
             Ok(round) => report(round),
             // For example, the writes of the last holder have not arrived yet, or no other member
-            // runs.
+            // takes the second copy.
             Err(error) => eprintln!("this round is left out: {error}"),
         }
 
@@ -71,12 +69,12 @@ async fn work(claim: &Claim, report: impl Fn(u64)) {
     }
 }
 
-/// Raises the stored number of the last round, and returns the new number once two members have it.
+/// Raises the stored number of the last round, and returns the new number once it is confirmed.
 async fn count_round(claim: &Claim) -> std::result::Result<u64, StoreError> {
     // The store of the claim has what the last holder wrote, and refuses writes once the lock is
-    // lost. Without the second copy, a holder that is cut off would run rounds that the next one
-    // never learns of.
-    let store = claim.store().copies(2, COPY_TIME);
+    // lost. Its writes wait for a second copy, so a holder that is cut off runs no round that the
+    // next one never learns of.
+    let store = claim.store();
 
     let round = store.get_as::<u64>(ROUNDS).await?.unwrap_or(0) + 1;
     store.put_as(ROUNDS, &round).await?;

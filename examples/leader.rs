@@ -4,7 +4,7 @@
 use std::error::Error;
 use std::time::Duration;
 
-use rumormill::{Addr, Network, Peer, PeerConfig, Seed, SeedConfig, bind};
+use rumormill::{Peer, Setup, bind};
 use tokio::sync::mpsc;
 
 /// Starts a seed and three peers that compete for one lock. Its holder is the leader, until it
@@ -12,17 +12,13 @@ use tokio::sync::mpsc;
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     // The seeds decide who holds a lock. This network has only one seed.
-    let any_port = "127.0.0.1:0".parse()?;
-    let listener = bind(any_port).await?;
-    let seed_address = Addr::from(listener.local_addr()?);
-    let network = Network::new("example", [seed_address]);
-    let _seed = Seed::start(listener, SeedConfig::new(seed_address, network.clone()))?;
+    let listener = bind("127.0.0.1:0".parse()?).await?;
+    let seeds = [listener.local_addr()?];
+    let _seed = Setup::on(listener)?.seeds(seeds).ephemeral().seed().await?;
 
     let (elected, mut elections) = mpsc::channel(1);
     for _ in 0..3 {
-        let listener = bind(any_port).await?;
-        let config = PeerConfig::new(listener.local_addr()?.into(), network.clone());
-        let peer = Peer::start(listener, config)?;
+        let peer = Setup::at("127.0.0.1:0").seeds(seeds).peer().await?;
         tokio::spawn(lead_and_crash(peer, elected.clone()));
     }
 

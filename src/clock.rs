@@ -32,11 +32,11 @@ impl Clock {
     }
 
     /// A clock that shows `wall` now, and then follows tokio's time alone.
-    pub fn start_virtual(wall: Time) -> Self {
+    pub(crate) fn start_virtual(wall: Time) -> Self {
         Self { wall, start: Start::Virtual(Instant::now()) }
     }
 
-    pub fn is_virtual(&self) -> bool {
+    pub(crate) fn is_virtual(&self) -> bool {
         matches!(self.start, Start::Virtual(_))
     }
 
@@ -48,12 +48,12 @@ impl Clock {
     }
 
     /// The wall clock. Unlike [`Clock::now`] it may jump.
-    pub fn wall(&self) -> Time {
+    pub(crate) fn wall(&self) -> Time {
         if self.is_virtual() { self.now() } else { wall_clock() }
     }
 
     /// Microseconds by which the wall clock was set forward since the start.
-    pub fn ahead(&self) -> i64 {
+    pub(crate) fn ahead(&self) -> i64 {
         let wall = self.wall().micros();
         let now = self.now().micros();
         wall.cast_signed().saturating_sub(now.cast_signed())
@@ -61,7 +61,7 @@ impl Clock {
 
     /// Converts a `Time` to an `Instant` for a timer. `Instant` does not advance during system
     /// suspend, so the timer then fires late. The state machine detects the delay.
-    pub fn instant(&self, time: Time) -> Instant {
+    pub(crate) fn instant(&self, time: Time) -> Instant {
         Instant::now() + time.since(self.now())
     }
 }

@@ -4,10 +4,11 @@
 // Only the modules that the documentation shows describe every item. The others omit comments that
 // would only repeat a name.
 #![allow(missing_docs)]
+// An item is `pub` only for an application, or for a test that reaches it through `internals`.
+#![cfg_attr(all(feature = "planted", feature = "programs"), warn(unreachable_pub))]
+// The programs use all features. With fewer, some helpers have no caller.
+#![cfg_attr(not(feature = "programs"), allow(dead_code, unused_imports))]
 
-#[cfg(feature = "programs")]
-#[warn(missing_docs)]
-pub mod cli;
 #[cfg(feature = "client")]
 #[warn(missing_docs)]
 pub mod client;
@@ -22,42 +23,24 @@ pub mod types;
 #[doc = include_str!("../docs/classic.md")]
 pub mod classic {}
 
-// The internal modules (docs/architecture.md). They are public for the simulator, the model checker
-// and the benchmarks, and their released paths keep compiling.
+#[cfg(feature = "planted")]
+#[doc(hidden)]
+pub mod internals;
+
+// The private modules (docs/architecture.md).
 mod clock;
-mod compat;
-#[cfg(feature = "programs")]
-#[doc(hidden)]
-pub mod config;
-#[cfg(feature = "programs")]
-#[doc(hidden)]
-pub mod console;
-#[cfg(feature = "http")]
-#[doc(hidden)]
-pub mod json;
-#[doc(hidden)]
-pub mod logging;
-#[cfg(feature = "programs")]
-#[doc(hidden)]
-pub mod maelstrom;
-#[doc(hidden)]
-pub mod net;
-#[doc(hidden)]
-pub mod node;
+mod logging;
+mod net;
+mod node;
 mod os;
-#[cfg(feature = "http")]
-mod outer_lock;
-#[doc(hidden)]
-pub mod proto;
+#[cfg(feature = "programs")]
+mod programs;
+mod proto;
 #[warn(missing_docs)]
 mod setup;
 #[cfg(feature = "durable")]
-#[doc(hidden)]
-pub mod storage;
+mod storage;
 mod task;
-#[cfg(feature = "http")]
-#[doc(hidden)]
-pub mod views;
 
 #[doc(no_inline)]
 pub use bytes::Bytes;
@@ -71,6 +54,9 @@ pub use self::client::{Client, ClientError};
 #[cfg(feature = "encryption")]
 #[doc(inline)]
 pub use self::net::secure::{NetworkKey, NetworkKeys};
+#[cfg(feature = "programs")]
+#[doc(inline)]
+pub use self::programs::cli;
 pub use self::setup::Setup;
 #[doc(inline)]
 pub use self::{
@@ -90,16 +76,6 @@ pub use self::{
     proto::membership::tags::TagMap,
 };
 
-// These types can be named at the root too, but its page does not list them. Some are renamed,
-// because the root has a `Found`, a `Written`, a `Change` and an `Event` of its own.
-#[cfg(feature = "client")]
-#[doc(hidden)]
-pub use self::client::{
-    Attempt, Change as ClientChange, Event as ClientEvent, Events as ClientEvents,
-    Found as ClientFound, Watch, Written as ClientWritten,
-};
+// These types can be named at the root too, but its page does not list them.
 #[doc(hidden)]
 pub use self::types::*;
-// The parameters of `Node` and `Handle`.
-#[doc(hidden)]
-pub use self::proto::{peer::PeerMachine, seed::SeedMachine};

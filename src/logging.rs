@@ -1,8 +1,4 @@
-//! The shared log (docs/reference/log.md): the same lines in a file, to which any number of
-//! processes append, and on the console.
-//!
-//! Each record is one line, written in one `write`, however many processes write. Neither a full
-//! or frozen disk nor a stuck reader of the console stops the node.
+//! Where the log lines of a node go (docs/reference/log.md).
 //!
 //! A node passes its lines to a [`Sink`]. `seed` and `peer` install their own. By default, lines go
 //! to the logger that the embedding program has installed for the `log` crate, under [`TARGET`].
@@ -15,29 +11,11 @@ use crate::proto::base::time::Time;
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::message::Role;
 
-#[cfg(feature = "programs")]
-mod console;
-#[cfg(feature = "programs")]
-mod file;
-#[cfg(feature = "programs")]
-mod file_queue;
-mod library_terms;
-#[cfg(feature = "programs")]
-mod line_format;
-#[cfg(feature = "programs")]
-mod shared;
-
-use library_terms::InLibraryTerms;
-#[cfg(feature = "programs")]
-pub use shared::{
-    CONSOLE_LINE_LIMIT, FILE_LINE_LIMIT, LogError, LogHandle, LogOptions, Screen, init,
-};
-
 /// The `log` target of all records of this crate.
-pub const TARGET: &str = "rumormill::event";
+pub(crate) const TARGET: &str = "rumormill::event";
 
 /// The key of a record's time, in microseconds since the Unix epoch.
-pub const AT: &str = "at";
+pub(crate) const AT: &str = "at";
 
 /// Receives the log lines of nodes.
 pub trait Sink: fmt::Debug + Send + Sync {
@@ -60,16 +38,19 @@ pub trait Sink: fmt::Debug + Send + Sync {
     }
 }
 
-/// Passes lines to the logger that the process has installed, if there is one. Their advice names
-/// the methods of the library.
+/// Passes lines to the logger that the process has installed, if there is one. It leaves out those
+/// that show a payload.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct LogCrate;
+pub(crate) struct LogCrate;
 
 impl Sink for LogCrate {
     fn write(&self, role: Role, me: Addr, at: Time, events: &[Event]) {
         let node = Node { role, address: me };
         for event in events {
-            record(log::logger(), node, at, event.severity(), &InLibraryTerms(event));
+            if matches!(event, Event::GossipSent { .. } | Event::GossipReceived { .. }) {
+                continue;
+            }
+            record(log::logger(), node, at, event.severity(), event);
         }
     }
 }
@@ -86,14 +67,14 @@ pub(crate) fn level_of(severity: Severity) -> log::Level {
 
 /// The node that writes a line. A process may run several.
 #[derive(Clone, Copy, Debug)]
-struct Node {
-    role: Role,
-    address: Addr,
+pub(crate) struct Node {
+    pub role: Role,
+    pub address: Addr,
 }
 
 /// Passes a line to a logger of the `log` crate, prefixed with the role and the address of its
 /// node. Formats nothing if the logger ignores such records.
-fn record(
+pub(crate) fn record(
     logger: &dyn log::Log,
     node: Node,
     at: Time,

@@ -5,7 +5,7 @@ mod port;
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 pub(crate) use self::launch::Launch;
@@ -16,6 +16,7 @@ use crate::node::{
     CarriedState, EventLog, NodeLog, Peer, Place, PlaceGuard, Platform, Port, Seed, StartError,
 };
 use crate::proto::base::address::Addr;
+use crate::proto::base::advice::Reader;
 use crate::proto::gossip::MAX_AGE;
 use crate::proto::kv::store::MAX_KEY;
 use crate::proto::machine::config::{InvalidConfig, Membership, PeerConfig, SeedConfig};
@@ -27,7 +28,8 @@ use crate::storage::{Directory, GivenSeedsFile, MemoryDisk};
 
 /// Starts a peer or a seed as the programs do.
 ///
-/// The node keeps its identity in its data directory. It generates no gossip, and logs no payloads.
+/// The node keeps its identity in its data directory. It generates no gossip, and passes no payload
+/// to the logger of the process.
 /// A key of its store may have 1,024 characters.
 ///
 /// ```
@@ -44,6 +46,8 @@ use crate::storage::{Directory, GivenSeedsFile, MemoryDisk};
 #[must_use]
 pub struct Setup {
     listen: String,
+    /// The port of [`Setup::on`], until a node takes it.
+    given_port: Option<Arc<Mutex<Option<Port>>>>,
     advertise: Option<String>,
     network: String,
     seeds: Option<Vec<String>>,
@@ -60,12 +64,12 @@ pub struct Setup {
     tags: Vec<(Arc<str>, Arc<str>)>,
     history: Duration,
     is_insecure: bool,
+    is_ephemeral: bool,
     log: Option<EventLog>,
     pub(crate) platform: Platform,
 }
 
-// `Setup` has these traits in release 0.1.2, so it keeps them. Only the machine of a test shares
-// state, and that is behind locks.
+// The state that clones of a `Setup` share is behind locks.
 impl UnwindSafe for Setup {}
 impl RefUnwindSafe for Setup {}
 
@@ -82,6 +86,7 @@ impl Setup {
     pub fn at(address: impl ToString) -> Self {
         Self {
             listen: address.to_string(),
+            given_port: None,
             advertise: None,
             network: DEFAULT_NETWORK.to_owned(),
             seeds: None,
@@ -96,9 +101,35 @@ impl Setup {
             tags: Vec::new(),
             history: MAX_AGE,
             is_insecure: false,
+            is_ephemeral: false,
             log: None,
             platform: Platform::default(),
         }
+    }
+
+    /// A node on a port that is bound already: a listener, or a [`Port`] with a sink of its own or
+    /// shared with HTTP. So a seed can take any free port.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// use rumormill::{Setup, bind};
+    ///
+    /// let listener = bind("127.0.0.1:0".parse()?).await?;
+    /// let seeds = [listener.local_addr()?];
+    /// let seed = Setup::on(listener)?.seeds(seeds).ephemeral().seed().await?;
+    /// let peer = Setup::at("127.0.0.1:0").seeds(seeds).peer().await?;
+    /// peer.ready().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// If the system does not report the address of the port.
+    pub fn on(port: impl Into<Port>) -> std::io::Result<Self> {
+        let port = port.into();
+        let setup = Self::at(port.local_addr()?);
+        Ok(Self { given_port: Some(Arc::new(Mutex::new(Some(port)))), ..setup })
     }
 
     /// The `HOST:PORT` to which others connect, if the node listens on `0.0.0.0` or its port is
@@ -137,7 +168,10 @@ impl Setup {
     #[cfg(feature = "programs")]
     pub fn key_file(self, path: impl AsRef<Path>) -> Self {
         Self {
-            keys: Some(crate::config::read_keys(path.as_ref()).map_err(|error| error.to_string())),
+            keys: Some(
+                crate::programs::config::read_keys(path.as_ref())
+                    .map_err(|error| error.to_string()),
+            ),
             ..self
         }
     }
@@ -153,8 +187,9 @@ impl Setup {
         Self { log: Some(log), ..self }
     }
 
-    /// The directory for this node's identity and data. Each node needs its own. Without one,
-    /// nothing is kept. Needs the feature `durable`.
+    /// The directory for this node's identity and data. Each node needs its own. Without one, a
+    /// peer keeps nothing, and a seed has to be [ephemeral](Setup::ephemeral). Needs the feature
+    /// `durable`.
     ///
     /// A node of a [`TestNetwork`](crate::testing::TestNetwork) keeps its disk in memory, whatever
     /// the path is.
@@ -162,6 +197,13 @@ impl Setup {
     pub fn data_dir(self, path: impl AsRef<Path>) -> Self {
         let dir = self.test_disk.clone().map_or_else(|| path.as_ref().into(), Directory::Memory);
         Self { data_dir: Some(dir), ..self }
+    }
+
+    /// Lets a seed run without a data directory, as `--ephemeral` does. It then forgets its votes
+    /// when it stops. If most seeds do that at once, a lock that is still held can be granted
+    /// again.
+    pub fn ephemeral(self) -> Self {
+        Self { is_ephemeral: true, ..self }
     }
 
     /// Adds a tag of the peer.
@@ -221,6 +263,7 @@ impl Setup {
         let mut config =
             PeerConfig::new(me, network).membership(membership).gossip_count(0).max_key(MAX_KEY);
         config.history = self.history;
+        config.reader = Reader::Programmer;
         config.tags.extend(self.tags.iter().cloned());
 
         self.launch(guard)?.peer(port, change(config), CarriedState::default()).await?.run()
@@ -231,9 +274,23 @@ impl Setup {
     ///
     /// # Errors
     ///
-    /// As [`Setup::peer`]. With keys a seed needs a data directory, because the others refuse a new
-    /// identity.
-    pub async fn seed(mut self) -> Result<Seed, StartError> {
+    /// As [`Setup::peer`]. A seed needs a data directory, unless it is
+    /// [ephemeral](Setup::ephemeral). With keys it always needs one, because the others refuse a
+    /// new identity.
+    pub async fn seed(self) -> Result<Seed, StartError> {
+        self.seed_with(|config| config).await
+    }
+
+    /// As [`Setup::seed`], with further settings. The address and the seeds are those of this
+    /// `Setup`, so leave `me` and `network` as they are.
+    ///
+    /// # Errors
+    ///
+    /// As [`Setup::seed`].
+    pub async fn seed_with(
+        mut self,
+        change: impl FnOnce(SeedConfig) -> SeedConfig,
+    ) -> Result<Seed, StartError> {
         #[cfg(feature = "durable")]
         let has_disk = self.data_dir.is_some();
         // Without that feature, only the simulated machine of a test counts as having a disk.
@@ -243,6 +300,9 @@ impl Setup {
             return refused(
                 "a seed with keys needs a data_dir, because the others would refuse it after a restart",
             );
+        }
+        if !has_disk && !self.is_ephemeral {
+            return Err(InvalidConfig::SeedWithoutDisk.into());
         }
 
         // An earlier node with the same data directory or address may still be starting or
@@ -257,7 +317,9 @@ impl Setup {
         let entry = own_entry(&port, me, &network, &stored_entry).await?;
         let is_new_name = entry != me && stored_entry.former_entry(me) != Some(entry);
 
-        launch.seed(port, SeedConfig::new(entry, network), is_new_name).await?.run()
+        let mut config = SeedConfig::new(entry, network);
+        config.reader = Reader::Programmer;
+        launch.seed(port, change(config), is_new_name).await?.run()
     }
 
     /// Collects the keys and the data directory for the start. Fails if the key file was faulty.
@@ -304,8 +366,8 @@ impl Setup {
         None
     }
 
-    /// Waits until no earlier start or stop is under way in this node's *place*: its machine in a
-    /// test, its data directory, or else its address. The guard keeps later starts there waiting.
+    /// Waits until no earlier start or stop is under way in this node's [place](Place). The guard
+    /// keeps later starts there waiting.
     async fn wait_for_place(&self) -> (Place, PlaceGuard) {
         let place = self.platform.place().unwrap_or_else(|| match self.data_path() {
             Some(path) => Place::named(path.display().to_string()),
@@ -375,8 +437,9 @@ impl Setup {
     }
 }
 
-/// Finds the *entry* under which the seed list has the seed at `me`: that address, the host name on
-/// its disk, or a listed name that resolves to that address. Waits until DNS has such a name.
+/// Finds the [entry](crate::proto::machine::network::listed::SeedEntry) under which the seed list
+/// has the seed at `me`: that address, the host name on its disk, or a listed name that resolves to
+/// that address. Waits until DNS has such a name.
 async fn own_entry(
     port: &Port,
     me: Addr,

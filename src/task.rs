@@ -20,7 +20,7 @@ type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 type AnyResult = Box<dyn Any + Send>;
 
 /// A task that is aborted when this is dropped.
-pub type AbortOnDrop = AbortOnDropHandle<AnyResult>;
+pub(crate) type AbortOnDrop = AbortOnDropHandle<AnyResult>;
 
 /// Hides the type of a future's result. [`restored`] gives the result its type back.
 fn erased<T: Send + 'static>(mut future: Boxed<T>) -> Boxed<AnyResult> {
@@ -33,7 +33,7 @@ fn erased<T: Send + 'static>(mut future: Boxed<T>) -> Boxed<AnyResult> {
 /// A task has panicked or was aborted.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("its task has ended early")]
-pub struct Aborted;
+pub(crate) struct Aborted;
 
 /// Converts the boxed result of a task back to its type.
 fn restored<T: 'static>(result: Result<AnyResult, tokio::task::JoinError>) -> Result<T, Aborted> {
@@ -45,18 +45,20 @@ fn restored<T: 'static>(result: Result<AnyResult, tokio::task::JoinError>) -> Re
 }
 
 /// A running task, and the future of its result. The task goes on if this is dropped.
-pub struct Task<T> {
+pub(crate) struct Task<T> {
     handle: JoinHandle<AnyResult>,
     result_type: PhantomData<fn() -> T>,
 }
 
 /// Runs a future on the current runtime.
-pub fn spawn<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> Task<T> {
+pub(crate) fn spawn<T: Send + 'static>(
+    future: impl Future<Output = T> + Send + 'static,
+) -> Task<T> {
     Task { handle: tokio::spawn(erased(Box::pin(future))), result_type: PhantomData }
 }
 
 /// Like [`spawn`], for callers that may be outside the runtime.
-pub fn spawn_on<T: Send + 'static>(
+pub(crate) fn spawn_on<T: Send + 'static>(
     runtime: &Handle,
     future: impl Future<Output = T> + Send + 'static,
 ) -> Task<T> {
@@ -65,14 +67,16 @@ pub fn spawn_on<T: Send + 'static>(
 }
 
 /// Runs work that blocks on a thread of the current runtime that runs no task.
-pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Task<T> {
+pub(crate) fn spawn_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Task<T> {
     let work: Box<dyn FnOnce() -> AnyResult + Send> = Box::new(|| Box::new(work()));
     Task { handle: tokio::task::spawn_blocking(work), result_type: PhantomData }
 }
 
 /// Sleeps on a timer with a thread of its own, which no blocked runtime holds up. The thread starts
 /// with the first call. If the system refuses it, the current runtime's timer is used.
-pub fn sleep_apart(duration: Duration) -> Sleep {
+pub(crate) fn sleep_apart(duration: Duration) -> Sleep {
     static TIMER: LazyLock<Option<Handle>> = LazyLock::new(|| {
         let runtime = Builder::new_current_thread().enable_time().build().ok()?;
         let handle = runtime.handle().clone();
@@ -89,15 +93,15 @@ pub fn sleep_apart(duration: Duration) -> Sleep {
 }
 
 impl<T> Task<T> {
-    pub fn abort(&self) {
+    pub(crate) fn abort(&self) {
         self.handle.abort();
     }
 
-    pub fn abort_handle(&self) -> AbortHandle {
+    pub(crate) fn abort_handle(&self) -> AbortHandle {
         self.handle.abort_handle()
     }
 
-    pub fn abort_on_drop(self) -> AbortOnDrop {
+    pub(crate) fn abort_on_drop(self) -> AbortOnDrop {
         AbortOnDrop::new(self.handle)
     }
 }
@@ -111,38 +115,41 @@ impl<T: 'static> Future for Task<T> {
 }
 
 /// Tasks that are aborted when this is dropped. Their results are taken in the order of their ends.
-pub struct Tasks<T> {
+pub(crate) struct Tasks<T> {
     set: JoinSet<AnyResult>,
     result_type: PhantomData<fn() -> T>,
 }
 
 impl<T: Send + 'static> Tasks<T> {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { set: JoinSet::new(), result_type: PhantomData }
     }
 
     /// Number of tasks whose result has not been taken.
     #[cfg(any(feature = "http", feature = "client"))]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.set.len()
     }
 
-    pub fn spawn(&mut self, future: impl Future<Output = T> + Send + 'static) {
+    pub(crate) fn spawn(&mut self, future: impl Future<Output = T> + Send + 'static) {
         self.set.spawn(erased(Box::pin(future)));
     }
 
     /// Polls for the result of the next task that ends. `None` if no task is left.
-    pub fn poll_join_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<T, Aborted>>> {
+    pub(crate) fn poll_join_next(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<T, Aborted>>> {
         Poll::Ready(ready!(self.set.poll_join_next(cx)).map(restored))
     }
 
     /// Waits for the result of the next task that ends. `None` if no task is left. Cancel safe.
-    pub async fn join_next(&mut self) -> Option<Result<T, Aborted>> {
+    pub(crate) async fn join_next(&mut self) -> Option<Result<T, Aborted>> {
         poll_fn(|cx| self.poll_join_next(cx)).await
     }
 
     /// Drops the results of the tasks that have ended.
-    pub fn forget_ended(&mut self) {
+    pub(crate) fn forget_ended(&mut self) {
         while self.set.try_join_next().is_some() {}
     }
 }

@@ -138,7 +138,7 @@ impl TestNetwork {
 
     /// As [`peer`](Self::peer), for the machine with this address.
     pub fn setup_of(&self, node: Addr) -> Setup {
-        let mut setup = Setup::at(node).insecure();
+        let mut setup = Setup::at(node).insecure().ephemeral();
 
         // The machine is created at its first use. A restart finds the same machine and disk.
         let mut machines = self.machines();
@@ -154,7 +154,7 @@ impl TestNetwork {
             }
         }
 
-        // *Plain* seeds have no keys, so a peer with keys could never join them. With this flag it
+        // Plain seeds have no keys, so a peer with keys could never join them. With this flag it
         // fails to start instead.
         setup.has_plain_seeds = self.is_strict && self.has_plain_seeds.load(Ordering::Relaxed);
 

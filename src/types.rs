@@ -5,10 +5,10 @@
 
 #[cfg(feature = "encryption")]
 #[doc(inline)]
-pub use crate::net::secure::{BadKeys, KnownSeeds, NotKept, Secret, SecretError, Security};
+pub use crate::net::secure::BadKeys;
 #[cfg(feature = "durable")]
 #[doc(inline)]
-pub use crate::storage::{OpenReplica, OpenStore, StorageError};
+pub use crate::storage::StorageError;
 #[doc(inline)]
 pub use crate::{
     logging::Sink,

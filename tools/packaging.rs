@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 use clap::{Command, CommandFactory};
 use clap_complete::{Shell, generate_to};
-use rumormill::config::{AttachArgs, PeerOptions, SeedOptions};
+use rumormill::internals::config::{AttachArgs, PeerArgs, SeedArgs};
 
 fn man_page(command: Command, name: &'static str, dir: &Path) -> io::Result<()> {
     let page = clap_mangen::Man::new(command.name(name));
@@ -18,8 +18,7 @@ fn man_page(command: Command, name: &'static str, dir: &Path) -> io::Result<()> 
 
 fn write(dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
-    for (name, mut command) in [("seed", SeedOptions::command()), ("peer", PeerOptions::command())]
-    {
+    for (name, mut command) in [("seed", SeedArgs::command()), ("peer", PeerArgs::command())] {
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
             generate_to(shell, &mut command, name, dir)?;
         }

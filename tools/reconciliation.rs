@@ -10,11 +10,11 @@
 use std::time::{Duration, Instant};
 
 use negentropy::{Id, Negentropy, NegentropyStorageVector};
-use rumormill::net::codec;
-use rumormill::proto::gossip::index::IdIndex;
-use rumormill::proto::gossip::reconcile::{answer, open};
-use rumormill::proto::message::id::MessageId;
-use rumormill::proto::message::{AntiEntropy, Broadcast, Message, Parts, Ranges, Runs};
+use rumormill::internals::net::codec;
+use rumormill::internals::proto::gossip::index::IdIndex;
+use rumormill::internals::proto::gossip::reconcile::{answer, open};
+use rumormill::internals::proto::message::id::MessageId;
+use rumormill::internals::proto::message::{AntiEntropy, Broadcast, Message, Parts, Ranges, Runs};
 use sha2::{Digest, Sha256};
 
 /// The number of peers that publish the messages, in turn.
@@ -45,7 +45,7 @@ struct Cost {
 impl Cost {
     fn say(&mut self, message: &Message) {
         let mut bytes = Vec::new();
-        codec::encode(message, codec::HIGHEST, &mut bytes).unwrap();
+        codec::encode_envelope(&message.clone().into(), codec::HIGHEST, &mut bytes).unwrap();
         self.bytes += bytes.len() - 4;
         self.frames += 1;
     }
@@ -129,8 +129,8 @@ fn runs(many: u64, differ: u64) -> usize {
             (tag, runs)
         };
         let mut bytes = Vec::new();
-        codec::encode(
-            &Message::Broadcast(Broadcast::Want((0..ORIGINS).map(of).collect())),
+        codec::encode_envelope(
+            &Broadcast::Want((0..ORIGINS).map(of).collect()).into(),
             codec::HIGHEST,
             &mut bytes,
         )

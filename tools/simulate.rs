@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use rand::seq::SliceRandom;
-use rumormill::proto::machine::commands::PeerCommand;
-use rumormill::proto::peer::SharedMembers;
+use rumormill::internals::proto::machine::commands::PeerCommand;
+use rumormill::internals::proto::peer::SharedMembers;
 
 use sim::conditions::{Conditions, Delay};
 use sim::distance;

@@ -22,7 +22,7 @@ use std::process::Command;
 
 use load::Figures;
 use ours::Fault;
-use rumormill::net::secure::NetworkKey;
+use rumormill::internals::net::secure::NetworkKey;
 
 const NODES: usize = 30;
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use harness::host::Host;
-use rumormill::net::secure::{KnownSeeds, NetworkKey, NetworkKeys, Secret, Security};
-use rumormill::node::{Peer, Port, Received, Seed, bind};
-use rumormill::proto::machine::config::{PeerConfig, SeedConfig};
-use rumormill::proto::machine::network::Network;
+use rumormill::internals::net::secure::{KnownSeeds, NetworkKey, NetworkKeys, Secret, Security};
+use rumormill::internals::proto::machine::config::{PeerConfig, SeedConfig};
+use rumormill::internals::proto::machine::network::Network;
+use rumormill::{Peer, Port, Received, Seed, bind};
 use tokio::net::TcpListener;
 use tokio::sync::RwLock;
 
@@ -161,7 +161,7 @@ pub async fn run(
     .await;
     if std::env::var_os("RUMORMILL_BENCH_DEBUG").is_some() {
         eprintln!("degrees {degree:?}");
-        let mut total = rumormill::proto::gossip::Counters::default();
+        let mut total = rumormill::internals::proto::gossip::Counters::default();
         for peer in peers.read().await.iter().flatten() {
             let c = peer.status().await.unwrap().counters;
             total.prunes += c.prunes;

@@ -6,14 +6,17 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use harness::spaces::Space;
-use rumormill::logging::Sink;
-use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::claims::{ClaimRequest, DEFAULT_LEASE};
-use rumormill::proto::message::Role;
-use rumormill::proto::peer::PeerMachine;
+use rumormill::internals::logging::Sink;
+use rumormill::internals::net::secure::KnownSeeds;
+use rumormill::internals::net::secure::Secret;
+use rumormill::internals::net::secure::Security;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::machine::claims::{ClaimRequest, DEFAULT_LEASE};
+use rumormill::internals::proto::message::Role;
+use rumormill::internals::proto::peer::PeerMachine;
 use rumormill::{
-    Addr, Event, KnownSeeds, Network, NetworkKey, NetworkKeys, Peer, PeerConfig, PeerHandle, Port,
-    PublishError, Received, Secret, Security, Seed, SeedConfig, Severity, Value, bind,
+    Addr, Event, Network, NetworkKey, NetworkKeys, Peer, PeerConfig, PeerHandle, Port,
+    PublishError, Received, Seed, SeedConfig, Severity, Value, bind,
 };
 
 use super::ledger::{DIGITS, Inbox};
@@ -129,7 +132,7 @@ impl Rumormill {
         let peers = self.peers.lock().unwrap().clone();
         let mut sum = (0, 0);
         for peer in peers {
-            let (received, duplicates) = peer.look(count).await.unwrap();
+            let (received, duplicates) = peer.look_inside(count).await.unwrap();
             sum = (sum.0 + received, sum.1 + duplicates);
         }
         sum
@@ -185,7 +188,7 @@ impl Library for Rumormill {
 /// Records each new key of a replica as a delivery. It polls, because following the changes would
 /// give the peer more work.
 async fn count_keys(peer: PeerHandle, inbox: Inbox) {
-    while let Ok(keys) = peer.look(|peer| peer.replica().store().keys().len()).await {
+    while let Ok(keys) = peer.look_inside(|peer| peer.replica().store().keys().len()).await {
         (inbox.count()..keys).for_each(|number| inbox.record(number));
         tokio::time::sleep(POLL).await;
     }
@@ -193,7 +196,7 @@ async fn count_keys(peer: PeerHandle, inbox: Inbox) {
 
 impl Node for Peer {
     async fn has_joined(&self) -> bool {
-        self.handle().look(PeerMachine::is_ready).await.unwrap()
+        self.handle().look_inside(PeerMachine::is_ready).await.unwrap()
     }
 
     async fn is_linked(&self) -> bool {
@@ -202,7 +205,7 @@ impl Node for Peer {
     }
 
     async fn publish(&self, payload: Vec<u8>) -> bool {
-        match self.publisher().publish(payload).await {
+        match self.publish(payload).await {
             Ok(_) => true,
             Err(PublishError::Busy) => false,
             Err(error) => panic!("{error}"),

@@ -158,8 +158,9 @@ async fn run(load: Load, programs: Vec<Program>) -> Value {
     let (cluster, spaces) = start(&load).await;
     let pids: Vec<u32> = cluster.peers.iter().map(|peer| peer.process.pid()).collect();
     let used = || pids.iter().copied().map(processor_time).sum::<f64>();
-    let claim =
-        async { Client::connect(HTTP).await.ask("PUT", "/claims/lock?wait=10s", "").await.0 };
+    let claim = async {
+        Client::connect(HTTP).await.ask("PUT", "/claims/lock?wait=10s&ttl=10m", "").await.0
+    };
     assert_eq!(spaces[0].host.run(claim).await, 200);
     hold_back(&load, &pids);
     let (before, all) = (used(), load.messages());

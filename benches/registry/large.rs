@@ -7,14 +7,14 @@ use harness::client::wait_for_body;
 use harness::figures::{millis, show};
 use harness::usage::resident;
 use harness::{Cluster, SEEDS, free_addresses, this_build};
-use rumormill::net::handshake;
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::machine::commands::SeedChange;
-use rumormill::proto::machine::network::Network;
-use rumormill::proto::membership::change::BootstrapStage;
-use rumormill::proto::membership::registry::{Record, Status};
-use rumormill::proto::message::{Answer, Role, Welcome};
-use rumormill::storage::OpenStore;
+use rumormill::internals::net::handshake::{self, over_tcp};
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::machine::commands::SeedChange;
+use rumormill::internals::proto::machine::network::Network;
+use rumormill::internals::proto::membership::change::BootstrapStage;
+use rumormill::internals::proto::membership::registry::{Record, Status};
+use rumormill::internals::proto::message::{Answer, Role, Welcome};
+use rumormill::internals::storage::OpenStore;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
@@ -34,7 +34,7 @@ async fn everybody(listener: TcpListener, network: Network) {
         let Ok(from) = stream.local_addr() else { continue };
         let network = network.clone();
         tokio::spawn(async move {
-            let Ok((mut opened, _)) = handshake::accept(stream, &network, None).await else {
+            let Ok((mut opened, _)) = over_tcp::accept(stream, &network, None).await else {
                 return;
             };
             let welcome = Welcome {
@@ -46,7 +46,8 @@ async fn everybody(listener: TcpListener, network: Network) {
                 identity: None,
             };
             let bytes =
-                handshake::answer_bytes(None, &Answer::Welcome(welcome), opened.version).unwrap();
+                handshake::response_bytes(None, &Answer::Welcome(welcome).into(), opened.version)
+                    .unwrap();
             let _ = opened.stream.write_all(&bytes).await;
             let _ = opened.stream.read(&mut [0; 1]).await;
         });

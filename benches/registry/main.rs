@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 use harness::figures::{millis, show, show_head};
 use harness::usage::processor_time;
 use harness::{Cluster, Launch, this_build};
-use rumormill::net::secure::{KnownSeeds, NetworkKey, NetworkKeys, Secret, Security};
+use rumormill::internals::net::secure::{KnownSeeds, NetworkKey, NetworkKeys, Secret, Security};
 use tokio::runtime::Runtime;
 
 use self::network::network_of;

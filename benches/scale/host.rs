@@ -6,15 +6,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use rumormill::logging::Sink;
-use rumormill::node::{Peer, Port, Received, bind};
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::commands::MemberEvent;
-use rumormill::proto::machine::config::PeerConfig;
-use rumormill::proto::machine::event::{Event, Severity};
-use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network};
-use rumormill::proto::message::Role;
+use rumormill::internals::logging::Sink;
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::machine::commands::MemberEvent;
+use rumormill::internals::proto::machine::config::PeerConfig;
+use rumormill::internals::proto::machine::event::{Event, Severity};
+use rumormill::internals::proto::machine::network::{DEFAULT_NETWORK, Network};
+use rumormill::internals::proto::message::Role;
+use rumormill::{Peer, Port, Received, bind};
 use tokio::sync::mpsc;
 
 /// Microseconds since the Unix epoch. All processes on one machine share this clock.
@@ -74,7 +74,7 @@ async fn serve(seeds: &str, count: usize, mut asked: mpsc::UnboundedReceiver<Str
         peers.push(peer);
     }
     for peer in &peers {
-        let mut events = peer.events().await.unwrap();
+        let mut events = peer.member_events().await.unwrap();
         loop {
             let status = peer.status().await.unwrap();
             if status.registered && status.neighbours.len() >= 3 {
@@ -115,7 +115,7 @@ async fn serve(seeds: &str, count: usize, mut asked: mpsc::UnboundedReceiver<Str
 /// Records each message that reaches a peer, and each death that is reported to it.
 async fn follow(peer: &Peer, notes: &Notes) {
     let mut messages = peer.messages().await.unwrap();
-    let mut events = peer.events().await.unwrap();
+    let mut events = peer.member_events().await.unwrap();
     let (arrivals, deaths) = (notes.clone(), notes.clone());
     tokio::spawn(async move {
         while let Some(Received::Message(delivery)) = messages.next().await {

@@ -12,6 +12,5 @@ WORKDIR /data
 VOLUME /data
 # The log also goes to the terminal, so a container needs no log file.
 ENV RUMORMILL_DATA_DIR=/data RUMORMILL_LOG_FILE=/dev/null
-# Without arguments the peer joins a network without seeds. Set SOCKET_ADDRESS and VIEW. It keeps its data in
-# /data only with RUMORMILL_EPHEMERAL=false.
+# Without arguments the peer joins a network without seeds. Set SOCKET_ADDRESS and VIEW.
 CMD ["peer"]

@@ -38,12 +38,19 @@ services:
   seed3:
     <<: *seed
     volumes: ["seed3:/data"]
-  # Each peer has an unnamed volume. It outlasts a restart and a new image, but not `docker compose down`.
   peer:
     # A peer that stops hands its data over for up to --drain-timeout, and then leaves.
     stop_grace_period: 40s
     <<: *node
-    command: [peer, 0.0.0.0, "6000", /config.txt, --gossip-count, "0"]
+    # Compose cannot give each of these containers a named volume of its own. So they share one, and each takes the
+    # first folder that no other has locked. The data then outlasts `docker compose down`.
+    volumes: ["peers:/data"]
+    command:
+      - sh
+      - -c
+      - >-
+        n=1; until exec 9> /data/$$n.lock && flock --nonblock 9; do n=$$((n + 1)); done;
+        exec peer 0.0.0.0 6000 /config.txt --gossip-count 0 --data-dir /data/$$n
     scale: 3
 
 configs:
@@ -51,6 +58,7 @@ configs:
     file: config.txt
 
 volumes:
+  peers:
   seed1:
   seed2:
   seed3:

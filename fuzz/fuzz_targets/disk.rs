@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use std::{fs, panic};
 
 use libfuzzer_sys::fuzz_target;
-use rumormill::storage::{OpenReplica, OpenStore};
+use rumormill::internals::storage::{OpenReplica, OpenStore};
 
 /// A valid file of each kind, which the fuzzer damages.
 static SOUND: LazyLock<[Vec<u8>; 2]> = LazyLock::new(|| {

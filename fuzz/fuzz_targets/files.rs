@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use libfuzzer_sys::fuzz_target;
-use rumormill::config::parse_seeds;
-use rumormill::net::secure::{NetworkKeys, Secret};
+use rumormill::internals::config::parse_seeds;
+use rumormill::internals::net::secure::{NetworkKeys, Secret};
 
 fuzz_target!(|data: &[u8]| {
     let text = String::from_utf8_lossy(data);

@@ -7,8 +7,8 @@ use std::sync::LazyLock;
 use bytes::BytesMut;
 use libfuzzer_sys::fuzz_target;
 use rumormill::Network;
-use rumormill::net::codec::{self, Versions};
-use rumormill::net::secure::{
+use rumormill::internals::net::codec::{self, VersionRange};
+use rumormill::internals::net::secure::{
     Accepting, Dialling, Heard, KnownSeeds, NetworkKey, NetworkKeys, Secret, Security,
 };
 
@@ -24,7 +24,7 @@ static PROCESSES: LazyLock<[Security; 2]> = LazyLock::new(|| {
 /// Replaces one part of the handshake by the bytes of a stranger.
 fn stranger(part: u8, data: &[u8]) {
     let [one, other] = &*PROCESSES;
-    let prologue = codec::prologue(Versions::ours());
+    let prologue = codec::prologue(VersionRange::ours());
     if part == 0 {
         assert!(Accepting::begin(one, &prologue, data).is_err(), "nobody guesses the key");
         return;
@@ -52,13 +52,13 @@ fn stranger(part: u8, data: &[u8]) {
 /// The request in a member's first message, and its answer.
 fn question(says: &[u8]) {
     let [one, other] = &*PROCESSES;
-    let prologue = codec::prologue(Versions::ours());
+    let prologue = codec::prologue(VersionRange::ours());
     let (asking, first) = Dialling::begin(one, &prologue, Some(says)).expect("a key");
     let Ok(Heard::Question(hello, mut session)) = Accepting::begin(other, &prologue, &first) else {
         return; // It was too long for a question.
     };
     assert_eq!(hello, says);
-    let _ = codec::decode_inner_hello(&hello);
+    let _ = codec::decode_inner_greeting(&hello, VersionRange::ours());
     let (answer, mut sealed) = ([&other.identity().0[..], says].concat(), Vec::new());
     session.sealer.seal(&answer, &mut sealed).expect("one answer");
     let answered = asking.answered(&mut BytesMut::from(&sealed[..])).expect("its answer");
@@ -68,7 +68,7 @@ fn question(says: &[u8]) {
 /// The data in a member's handshake and in a record after it.
 fn member(says: &[u8], pieces: usize) {
     let [one, other] = &*PROCESSES;
-    let prologue = codec::prologue(Versions::ours());
+    let prologue = codec::prologue(VersionRange::ours());
     question(says);
     let (dialling, first) = Dialling::begin(one, &prologue, None).expect("a key");
     let Ok(Heard::Reply(accepting, second)) = Accepting::begin(other, &prologue, &first) else {
@@ -77,7 +77,7 @@ fn member(says: &[u8], pieces: usize) {
     let Ok((third, mut ours)) = dialling.finish(&second, says) else { return };
     let (heard, mut theirs) = accepting.finish(&third).expect("it was not changed");
     assert_eq!(heard, says);
-    if let Ok((identity, hello)) = codec::decode_inner_hello(&heard) {
+    if let Ok((identity, hello)) = codec::decode_inner_greeting(&heard, VersionRange::ours()) {
         assert_eq!(theirs.is_with(&identity), identity == one.identity());
         let _ = other.objection_to(&hello, &identity);
     }
@@ -94,7 +94,7 @@ fn member(says: &[u8], pieces: usize) {
     assert_eq!(plain, says);
     let mut frames = codec::opening_frames();
     while let Ok(Some(frame)) = codec::next_frame(&mut frames, &mut plain) {
-        let _ = codec::decode_answer(&frame, Versions::ours());
+        let _ = codec::decode_response(&frame, VersionRange::ours());
     }
 }
 

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use libfuzzer_sys::fuzz_target;
-use rumormill::maelstrom::{DEFAULT_BATCH, Node, Options};
-use rumormill::proto::base::time::Time;
+use rumormill::internals::maelstrom::{DEFAULT_BATCH, Node, Options};
+use rumormill::internals::proto::base::time::Time;
 
 const INIT: &str = r#"{"src":"c1","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1","n2","n3"]}}"#;
 

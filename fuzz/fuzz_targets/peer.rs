@@ -5,10 +5,10 @@
 mod stage;
 
 use libfuzzer_sys::fuzz_target;
-use rumormill::proto::machine::interface::Input;
-use rumormill::proto::membership::registry::{Record, Status};
-use rumormill::proto::message::{Message, Purpose, Role, ToPeer};
-use rumormill::proto::peer::PeerMachine;
+use rumormill::internals::proto::machine::interface::Input;
+use rumormill::internals::proto::membership::registry::{Record, Status};
+use rumormill::internals::proto::message::{Message, Purpose, Role, ToPeer};
+use rumormill::internals::proto::peer::PeerMachine;
 use rumormill::{Network, PeerConfig};
 
 use stage::{Stage, addr};

@@ -5,8 +5,8 @@
 mod stage;
 
 use libfuzzer_sys::fuzz_target;
-use rumormill::proto::message::{Purpose, Role};
-use rumormill::proto::seed::SeedMachine;
+use rumormill::internals::proto::message::{Purpose, Role};
+use rumormill::internals::proto::seed::SeedMachine;
 use rumormill::{Network, SeedConfig};
 
 use stage::{Stage, addr};

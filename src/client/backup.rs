@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use super::connection::{ANSWER_TIMEOUT, ExchangeError, Server, connect_to_last, poll_bytes};
 use super::error::ClientError;
 use super::servers::{ApiRequest, error_of};
-use super::store::Client;
+use super::store::{Client, with_query};
 use crate::task;
 
 /// Bytes of an import that are read at a time.
@@ -76,12 +76,8 @@ impl Client {
     /// Streams an export of the store to `output`. The export is framed: its last line marks the
     /// end. After an error that line is missing, so an import reports the export as cut.
     pub(crate) async fn export(&mut self, output: &mut impl Write) -> Result<(), ClientError> {
-        let request = ApiRequest {
-            method: &Method::GET,
-            path: "/kvs/export?framed=true",
-            body: "",
-            header: None,
-        };
+        let path = self.with_fence("/kvs/export?framed=true");
+        let request = ApiRequest { method: &Method::GET, path: &path, body: "", header: None };
         let answer = self.servers.ask(request).await?;
         if answer.status() != StatusCode::OK {
             return Err(self.read(answer).await?.refused());
@@ -116,18 +112,15 @@ impl Client {
         &mut self,
         input: impl Read + Send + 'static,
     ) -> Result<Value, ClientError> {
-        // A fenced client may write only while it holds its lock. The server cannot check that for
-        // an import.
-        if self.fence.is_some() {
-            let reason =
-                "an import cannot depend on a claim; run it under lock without --fenced".to_owned();
-            return Err(ClientError::Refused { status: 400, reason });
+        let mut path = self.with_fence("/kvs/import").into_owned();
+        if let Some(copies) = self.copies {
+            path = with_query(&path, &copies.query());
         }
 
         let address = self.servers.address();
         let server = Server::Tcp(address.clone());
         let method = &Method::POST;
-        let head = ApiRequest { method, path: "/kvs/import", body: "", header: None };
+        let head = ApiRequest { method, path: &path, body: "", header: None };
         let mut head = self.servers.http_request(&server, head)?;
         head.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson"));
 
@@ -136,8 +129,10 @@ impl Client {
 
         // An import with skipped lines has an error status, but has written the others. So
         // `written`, and not the status, shows whether it has run.
+        // The refusal of a lock's holder has the way out in its own fields.
         let answer = self.read(answer).await?;
-        if answer.body.get("written").is_none() {
+        let is_refused_whole = answer.body["written"] == 0 && answer.body.get("reason").is_some();
+        if answer.body.get("written").is_none() || is_refused_whole {
             return Err(answer.refused());
         }
         Ok(answer.body)

@@ -128,7 +128,7 @@ pub(super) struct HttpConnection {
 
 impl HttpConnection {
     /// Connects to a server within `CONNECT_TIMEOUT`.
-    pub async fn open(server: &Server) -> Result<Self, ExchangeError> {
+    pub(crate) async fn open(server: &Server) -> Result<Self, ExchangeError> {
         let open = async {
             match server {
                 Server::Tcp(address) => {
@@ -149,7 +149,7 @@ impl HttpConnection {
     }
 
     /// Starts HTTP on an open stream.
-    pub async fn over(stream: Box<dyn ByteStream>) -> Result<Self, ExchangeError> {
+    pub(crate) async fn over(stream: Box<dyn ByteStream>) -> Result<Self, ExchangeError> {
         let written = Arc::new(Notify::new());
         let stream = ReportingStream { stream, written: Arc::clone(&written) };
         let (sender, connection) =
@@ -161,13 +161,13 @@ impl HttpConnection {
     }
 
     /// Whether this connection can be used for another request.
-    pub fn is_fresh(&self) -> bool {
+    pub(crate) fn is_fresh(&self) -> bool {
         !self.sender.is_closed() && self.used.elapsed() < IDLE
     }
 
     /// Sends a request, and waits for the response headers. `limit` begins anew whenever a piece of
     /// the request is sent.
-    pub async fn send(
+    pub(crate) async fn send(
         &mut self,
         request: Request<String>,
         limit: Duration,
@@ -186,7 +186,7 @@ impl HttpConnection {
     }
 
     /// As `send`, without a time limit.
-    pub async fn send_without_timeout(
+    pub(crate) async fn send_without_timeout(
         &mut self,
         request: Request<String>,
     ) -> Result<Response<Incoming>, ExchangeError> {

@@ -15,8 +15,7 @@ use super::connection::poll_bytes;
 /// Maximum size of an event in bytes: a key with several of the largest values.
 const MAX_EVENT: usize = 64 << 20;
 
-/// Read timeout of an event stream. Servers send a keep-alive comment every 3 s. Older versions
-/// pause for up to 15 s.
+/// Read timeout of an event stream. Servers send a keep-alive comment every 3 s.
 const SILENCE: Duration = Duration::from_secs(45);
 
 /// A server-sent event.
@@ -47,25 +46,16 @@ pub struct Events {
     has_failed: bool,
     /// The id after which a new stream continues this one.
     last_id: Option<String>,
-    /// Whether the stream is resumed, and has had no event yet.
-    is_resuming: bool,
 }
 
 impl Events {
     pub(super) fn new(body: Incoming) -> Self {
-        Self {
-            body,
-            reader: Reader::default(),
-            silence: None,
-            has_failed: false,
-            last_id: None,
-            is_resuming: false,
-        }
+        Self { body, reader: Reader::default(), silence: None, has_failed: false, last_id: None }
     }
 
     /// Marks the stream as resumed after this id.
     pub(super) fn after(self, last: Option<&str>) -> Self {
-        Self { last_id: last.map(str::to_owned), is_resuming: last.is_some(), ..self }
+        Self { last_id: last.map(str::to_owned), ..self }
     }
 
     /// The id with which to resume after the events that were taken. Before the first id it is one
@@ -91,7 +81,9 @@ impl Events {
     ) -> Poll<Result<Option<Event>, String>> {
         loop {
             if let Some(event) = self.reader.events.pop_front() {
-                self.remember_resume_id(&event);
+                if !event.id.is_empty() {
+                    self.last_id = Some(event.id.clone());
+                }
                 return Poll::Ready(Ok(Some(event)));
             }
 
@@ -108,19 +100,6 @@ impl Events {
                 Some(bytes) => self.reader.take(&bytes)?,
                 None => return Poll::Ready(Ok(None)),
             }
-        }
-    }
-
-    /// Remembers the id of an event that the caller takes, so that a new stream can resume after
-    /// it.
-    fn remember_resume_id(&mut self, event: &Event) {
-        // Release 0.1.1 begins a resumed stream with a new id, and reports a gap only after it. If
-        // the connection broke between the two, resuming from that id would hide the gap.
-        let is_early_id = self.is_resuming && event.data.is_empty();
-        self.is_resuming = false;
-
-        if !event.id.is_empty() && !is_early_id {
-            self.last_id = Some(event.id.clone());
         }
     }
 }

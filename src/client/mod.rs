@@ -26,5 +26,5 @@ pub use self::events::{Event, Events};
 pub(crate) use self::publish::Unpublished;
 pub use self::store::{Attempt, Client, Found, Written};
 #[cfg(feature = "programs")]
-pub(crate) use self::store::{encoded, path_of};
+pub(crate) use self::store::{encoded, path_of, with_query};
 pub use self::watch::{Change, Watch};

@@ -76,7 +76,7 @@ impl fmt::Debug for Servers {
 }
 
 impl Servers {
-    pub fn new(all: Vec<Server>) -> Self {
+    pub(crate) fn new(all: Vec<Server>) -> Self {
         Self {
             all,
             current: 0,
@@ -90,7 +90,7 @@ impl Servers {
 
     /// Sets the HTTP token of all requests. A byte order mark and white space around it are left
     /// out.
-    pub fn set_token(&mut self, token: &str) -> Result<(), ClientError> {
+    pub(crate) fn set_token(&mut self, token: &str) -> Result<(), ClientError> {
         let token = token.trim_start_matches('\u{feff}').trim();
         let mut header = HeaderValue::try_from(format!("Bearer {token}"))
             .map_err(|_| ClientError::Nonsense("a token is visible ASCII characters".to_owned()))?;
@@ -100,13 +100,13 @@ impl Servers {
     }
 
     /// Returns the address of the current replica.
-    pub fn address(&self) -> String {
+    pub(crate) fn address(&self) -> String {
         self.all.get(self.current).map(ToString::to_string).unwrap_or_default()
     }
 
     /// Stops reusing the connection, because its response is being streamed or was only partly
     /// read.
-    pub fn drop_connection(&mut self) {
+    pub(crate) fn drop_connection(&mut self) {
         self.connection = None;
     }
 
@@ -123,7 +123,7 @@ impl Servers {
     /// the result of the last attempt.
     ///
     /// A request is repeated only if that is safe: it is a GET, or it cannot have taken effect.
-    pub async fn ask(
+    pub(crate) async fn ask(
         &mut self,
         request: ApiRequest<'_>,
     ) -> Result<Response<Incoming>, ClientError> {
@@ -196,7 +196,7 @@ impl Servers {
     }
 
     /// Builds the HTTP request for one server, with all its headers.
-    pub fn http_request(
+    pub(crate) fn http_request(
         &self,
         server: &Server,
         request: ApiRequest<'_>,

@@ -48,6 +48,7 @@ pub struct Found {
 ///
 /// Needs the feature `client`.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Written {
     /// Whether the key is new.
     pub created: bool,
@@ -56,6 +57,8 @@ pub struct Written {
     pub siblings: bool,
     /// The ETag of this version, for [`Client::put_if`].
     pub tag: String,
+    /// Whether no second replica is known to have the write, as when the peer is cut off.
+    pub has_one_copy: bool,
 }
 
 /// The result of a conditional write.
@@ -97,6 +100,7 @@ impl HttpAnswer {
             created: self.status == StatusCode::CREATED,
             siblings: self.body.get("siblings").is_some(),
             tag: self.tag(),
+            has_one_copy: self.body["copies"] == 1,
         }
     }
 
@@ -126,11 +130,17 @@ impl HttpAnswer {
 
 /// The copies that a write or delete waits for.
 #[derive(Clone, Copy, Debug)]
-struct Copies {
+pub(super) struct Copies {
     /// The number of replicas that must have it on disk.
     count: usize,
     /// The longest time that the server waits for them.
     within: Duration,
+}
+
+impl Copies {
+    pub(super) fn query(self) -> String {
+        format!("copies={}&timeout={}ms", self.count, self.within.as_millis())
+    }
 }
 
 /// A client of the store. A clone is a separate session that starts with what this one has seen.
@@ -160,12 +170,12 @@ pub struct Client {
     /// oldest first.
     added_single_writes: VecDeque<String>,
     /// Set by [`Client::copies`].
-    copies: Option<Copies>,
+    pub(super) copies: Option<Copies>,
     /// Whether errors include the server's advice. Off by default, because programs match on the
     /// exact error text.
     explains: bool,
     /// The query parameters that name the claim on which each request to the store depends.
-    pub(super) fence: Option<String>,
+    fence: Option<String>,
 }
 
 impl Client {
@@ -241,8 +251,9 @@ impl Client {
         self.seen = Value::Null;
     }
 
-    /// Lets each write and delete end only once `copies` replicas have it on disk: 2 or 3. After
-    /// `within` it fails with the status 504, and is not taken back.
+    /// Lets each write and delete end only once `copies` replicas have it on disk: 1, 2 or 3. After
+    /// `within` it fails with the status 504, and is not taken back. By default a write waits for a
+    /// second copy, and does with one while no other peer takes it.
     #[must_use]
     pub fn copies(mut self, copies: usize, within: Duration) -> Self {
         self.copies = Some(Copies { count: copies, within });
@@ -338,12 +349,22 @@ impl Client {
     ///
     /// As [`Client::put`]; also if the key has only values that this client has not seen.
     pub async fn delete(&mut self, key: &str) -> Result<bool, ClientError> {
+        Ok(self.remove(key).await?.is_some())
+    }
+
+    /// As [`Client::delete`], with the whole result. None if there is no such key.
+    pub(crate) async fn remove(&mut self, key: &str) -> Result<Option<Written>, ClientError> {
         let answer = self.store(Method::DELETE, &path_of(key), Map::new(), None).await?;
         if answer.status == StatusCode::NOT_FOUND {
-            return Ok(false);
+            return Ok(None);
         }
-        answer.done()?;
-        Ok(true)
+        Ok(Some(answer.done()?.written()))
+    }
+
+    /// Whether [`Client::copies`] has replaced the default rule.
+    #[cfg(feature = "programs")]
+    pub(crate) fn has_chosen_copies(&self) -> bool {
+        self.copies.is_some()
     }
 
     /// Writes and deletes several keys, all or none. `None` stands for a delete. Returns the result
@@ -472,12 +493,6 @@ impl Client {
         Ok(answer.done()?.body.get_mut("versions").map(Value::take))
     }
 
-    /// The metadata of the last answer.
-    #[cfg(feature = "programs")]
-    pub(crate) fn metadata(&self) -> &Value {
-        &self.seen
-    }
-
     /// Merges the causal metadata of a change from a watch stream into this client's own. Later
     /// reads then return that change or a newer one, and later writes replace it.
     ///
@@ -486,8 +501,7 @@ impl Client {
     ///
     /// - `REPLICA` covers all writes of that replica up to the number (the version vector).
     /// - A field with `#` in its name is a single write beyond those (`Seen::extra`).
-    /// - `REPLICA^` is a *floor* (`Seen::floor`): a server needs the writes up to the number before
-    ///   it may serve this client, but the client's writes do not replace them.
+    /// - `REPLICA^` is that replica's entry in the [floor](crate::types::Seen::floor).
     /// - A field with a text is a list of writes that the server has packed.
     pub(crate) fn learn(&mut self, change: &Value) {
         let mut seen = match std::mem::take(&mut self.seen) {
@@ -539,11 +553,11 @@ impl Client {
         // more time.
         let mut path = path.to_owned();
         let mut answer_time = ANSWER_TIMEOUT;
-        if let Some(Copies { count, within }) = self.copies
+        if let Some(copies) = self.copies
             && method != Method::GET
         {
-            path += &format!("?copies={count}&timeout={}ms", within.as_millis());
-            answer_time += within;
+            path = with_query(&path, &copies.query());
+            answer_time += copies.within;
         }
 
         let request = ApiRequest { method: &method, path: &path, body: &body, header };
@@ -584,16 +598,7 @@ impl Client {
 
     /// Sends a request with failover, and reads its answer. The caller checks the status.
     async fn send(&mut self, request: ApiRequest<'_>) -> Result<HttpAnswer, ClientError> {
-        // A client that works under a lock has a `fence`: query parameters that name its grant.
-        // With them the store refuses the request once that lock is lost.
-        let mut path = Cow::Borrowed(request.path);
-        if let Some(fence) = &self.fence
-            && request.path.starts_with("/kvs")
-        {
-            let separator = if request.path.contains('?') { '&' } else { '?' };
-            path = Cow::Owned(format!("{}{separator}{fence}", request.path));
-        }
-
+        let path = self.with_fence(request.path);
         let answer = self.servers.ask(ApiRequest { path: &path, ..request }).await?;
         let answer = self.read(answer).await?;
 
@@ -604,6 +609,15 @@ impl Client {
             return Err(ClientError::Unanswered { address: self.servers.address(), reason });
         }
         Ok(answer)
+    }
+
+    /// Adds the grants of a client under a lock to a path of the store. With them the store refuses
+    /// the request once a lock is lost.
+    pub(super) fn with_fence<'a>(&self, path: &'a str) -> Cow<'a, str> {
+        match &self.fence {
+            Some(fence) if path.starts_with("/kvs") => Cow::Owned(with_query(path, fence)),
+            _ => Cow::Borrowed(path),
+        }
     }
 
     /// Reads an answer to its end. A body that is not JSON becomes a JSON string.
@@ -621,8 +635,17 @@ impl Client {
             }
         };
 
-        let body = serde_json::from_slice(&bytes)
+        let mut body = serde_json::from_slice(&bytes)
             .unwrap_or_else(|_| Value::from(String::from_utf8_lossy(&bytes)));
+
+        // The peer does not know at which address this client reaches it.
+        if self.explains
+            && !head.status.is_success()
+            && let Some(Value::String(advice)) = body.get_mut("reason")
+        {
+            *advice =
+                advice.replace("--attach ADDR", &format!("--attach {}", self.servers.address()));
+        }
         Ok(HttpAnswer { status: head.status, headers: head.headers, body, explains: self.explains })
     }
 }
@@ -675,6 +698,12 @@ pub(super) fn take_list(body: &mut Value, name: &str) -> Vec<Value> {
         Some(Value::Array(items)) => items,
         _ => Vec::new(),
     }
+}
+
+/// Adds parameters to a path, which may have some already.
+pub(crate) fn with_query(path: &str, query: &str) -> String {
+    let separator = if path.contains('?') { '&' } else { '?' };
+    format!("{path}{separator}{query}")
 }
 
 /// Returns the path of a key.

@@ -207,8 +207,6 @@ mod tests {
         let serve = async {
             answer(None, "").await;
             answer(Some("0"), "id: 1\ndata: {\"key\": \"a\"}\n\n").await;
-            // The connection breaks between an early id and the report of its gap.
-            answer(Some("1"), "id: 7\n\n").await;
             answer(Some("1"), "event: missed\n\nid: 2\ndata: {\"key\": \"b\"}\n\n").await;
         };
         let follow = async {

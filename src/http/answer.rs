@@ -43,14 +43,14 @@ pub fn over_limits_of<M: Hosted>(node: &Handle<M>) -> OverLimit {
 }
 
 /// Builds a JSON response. A 503 gets `Retry-After: 1`, because the condition is temporary.
-pub fn json_of(status: StatusCode, body: &Value) -> Response {
+pub(crate) fn json_of(status: StatusCode, body: &Value) -> Response {
     let mut text = Text::with_capacity(128);
     text.json(body);
     text_of(status, text)
 }
 
 /// Like [`json_of`], for JSON that is text already.
-pub fn text_of(status: StatusCode, mut text: Text) -> Response {
+pub(crate) fn text_of(status: StatusCode, mut text: Text) -> Response {
     // End with a newline, so that the shell prompt after `curl` starts on its own line.
     text.push("\n");
 
@@ -61,31 +61,31 @@ pub fn text_of(status: StatusCode, mut text: Text) -> Response {
 }
 
 /// Returns a JSON answer with status 200.
-pub fn ok(body: &Value) -> Response {
+pub(crate) fn ok(body: &Value) -> Response {
     json_of(StatusCode::OK, body)
 }
 
 /// Formats the value of an `ETag` header.
-pub fn etag(tag: ETag) -> HeaderValue {
+pub(crate) fn etag(tag: ETag) -> HeaderValue {
     // Hexadecimal digits and quotes are valid in a header, so this cannot fail.
     HeaderValue::try_from(format!("\"{tag}\"")).unwrap_or(HeaderValue::from_static("\"\""))
 }
 
 /// The liveness check. It ignores parameters and body fields, which load balancers may add.
-pub async fn health() -> &'static str {
+pub(crate) async fn health() -> &'static str {
     "OK"
 }
 
 /// Answers with the fingerprints of a node's network keys. The node uses the first key for outgoing
 /// connections.
-pub async fn fingerprints<M: Hosted>(State(node): State<Handle<M>>) -> Response {
+pub(crate) async fn fingerprints<M: Hosted>(State(node): State<Handle<M>>) -> Response {
     let key = |(index, text)| serde_json::json!({ "fingerprint": text, "outgoing": index == 0 });
     let keys: Value = node.key_fingerprints().into_iter().enumerate().map(key).collect();
     ok(&serde_json::json!({ "keys": keys }))
 }
 
 /// Answers whether a node is ready, and why.
-pub fn readiness(Readiness { ready, reason, seeds_reachable, of }: &Readiness) -> Response {
+pub(crate) fn readiness(Readiness { ready, reason, seeds_reachable, of }: &Readiness) -> Response {
     let body = serde_json::json!({
         "ready": ready,
         "reason": reason,
@@ -97,7 +97,7 @@ pub fn readiness(Readiness { ready, reason, seeds_reachable, of }: &Readiness) -
 
 /// An error of the API.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ApiError {
+pub(crate) struct ApiError {
     status: StatusCode,
     /// The field `error`, and any further ones.
     body: Map<String, Value>,
@@ -108,21 +108,21 @@ pub struct ApiError {
 }
 
 impl ApiError {
-    pub fn new(status: StatusCode, what: impl Into<String>) -> Self {
+    pub(crate) fn new(status: StatusCode, what: impl Into<String>) -> Self {
         let error = Value::String(what.into());
         let body = [("error".to_owned(), error)].into_iter().collect();
         Self { status, body, versions: Vec::new(), is_overload: false }
     }
 
     /// The 503 for a request that is refused because of the load. The metrics count it.
-    pub fn overloaded(overload: Overload, what: &str) -> Self {
+    pub(crate) fn overloaded(overload: Overload, what: &str) -> Self {
         BUDGET.count_refusal(overload);
         Self { is_overload: true, ..Self::new(StatusCode::SERVICE_UNAVAILABLE, what) }
     }
 
     /// Adds a field, unless the body has one with this name.
     #[must_use]
-    pub fn with(mut self, name: &str, value: impl Into<Value>) -> Self {
+    pub(crate) fn with(mut self, name: &str, value: impl Into<Value>) -> Self {
         self.body.entry(name).or_insert(value.into());
         self
     }
@@ -130,13 +130,13 @@ impl ApiError {
     /// Marks the error of a request that may have taken effect. Its answer does not invite a
     /// repetition.
     #[must_use]
-    pub fn uncertain(self) -> Self {
+    pub(crate) fn uncertain(self) -> Self {
         self.with(UNCERTAIN, true)
     }
 
     /// Adds advice to the text of a 400.
     #[must_use]
-    pub fn advising(mut self, advice: &str) -> Self {
+    pub(crate) fn advising(mut self, advice: &str) -> Self {
         if self.status == StatusCode::BAD_REQUEST
             && let Some(Value::String(what)) = self.body.get_mut("error")
         {
@@ -145,49 +145,49 @@ impl ApiError {
         self
     }
 
-    pub fn status(&self) -> StatusCode {
+    pub(crate) fn status(&self) -> StatusCode {
         self.status
     }
 
-    pub fn field(&self, name: &str) -> Option<&Value> {
+    pub(crate) fn field(&self, name: &str) -> Option<&Value> {
         self.body.get(name)
     }
 
     /// Adds the values of a key, and their ETag.
     #[must_use]
-    pub fn showing(self, versions: Vec<Version>) -> Self {
+    pub(crate) fn showing(self, versions: Vec<Version>) -> Self {
         Self { versions, ..self }
     }
 }
 
 /// Whether a request was refused because of the load.
-pub fn is_overloaded(response: &Response) -> bool {
+pub(crate) fn is_overloaded(response: &Response) -> bool {
     response.extensions().get::<ApiError>().is_some_and(|error| error.is_overload)
 }
 
 /// The error for a request that finds no room in the budget.
-pub fn out_of_memory() -> ApiError {
+pub(crate) fn out_of_memory() -> ApiError {
     let what = "other clients take all the memory that this process has for them; try again, or ask another peer";
     ApiError::overloaded(Overload::Memory, what)
 }
 
 /// Charges the bytes of new work to the clients' budget of memory. While that is nearly used up,
 /// this waits, and fails with 503 after `BUDGET_WAIT`. With 0 bytes it only waits.
-pub async fn reserve(bytes: usize) -> Result<Charge, ApiError> {
+pub(crate) async fn reserve(bytes: usize) -> Result<Charge, ApiError> {
     timeout(BUDGET_WAIT, BUDGET.reserve(bytes)).await.map_err(|_| out_of_memory())
 }
 
 /// The charge of a body, which grows as its bytes arrive.
 #[derive(Debug, Default)]
-pub struct BodyCharge(Option<Charge>);
+pub(crate) struct BodyCharge(Option<Charge>);
 
 impl BodyCharge {
     /// Bytes up to which a body needs no charge, because that of its connection covers it.
-    pub const SHORT: usize = 4 << 10;
+    pub(crate) const SHORT: usize = 4 << 10;
 
     /// Raises the charge to `bytes`, waiting for room as [`reserve`] does. The body will need at
     /// most `whole` bytes in the end.
-    pub async fn raise_to(&mut self, bytes: usize, whole: usize) -> Result<(), ApiError> {
+    pub(crate) async fn raise_to(&mut self, bytes: usize, whole: usize) -> Result<(), ApiError> {
         if bytes <= Self::SHORT {
             return Ok(());
         }
@@ -238,46 +238,46 @@ impl IntoResponse for ApiError {
 }
 
 /// A 400 Bad Request error.
-pub fn bad(what: impl Into<String>) -> ApiError {
+pub(crate) fn bad(what: impl Into<String>) -> ApiError {
     ApiError::new(StatusCode::BAD_REQUEST, what)
 }
 
 /// The result of a handler.
-pub type Served = Result<Response, ApiError>;
+pub(crate) type Served = Result<Response, ApiError>;
 
 /// Fallback handler for unknown paths (404).
-pub async fn no_such_path() -> ApiError {
+pub(crate) async fn no_such_path() -> ApiError {
     ApiError::new(StatusCode::NOT_FOUND, "no such path")
 }
 
 /// Fallback handler for a method that the path does not support (405).
-pub async fn wrong_method() -> ApiError {
+pub(crate) async fn wrong_method() -> ApiError {
     ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "this path does not take that method")
 }
 
 /// The media type of a backup.
-pub const LINES: &str = "application/x-ndjson";
+pub(crate) const LINES: &str = "application/x-ndjson";
 /// The content type of an export. Without a charset, Python's `requests` guesses one.
-pub const LINES_IN_UTF8: &str = "application/x-ndjson; charset=utf-8";
+pub(crate) const LINES_IN_UTF8: &str = "application/x-ndjson; charset=utf-8";
 /// The path for importing a backup. The request body is streamed and has no size limit.
-pub const IMPORT: &str = "/kvs/import";
+pub(crate) const IMPORT: &str = "/kvs/import";
 
 /// Whether the request imports a backup, and so is exempt from `MAX_BODY`.
-pub fn is_import(request: &Request) -> bool {
+pub(crate) fn is_import(request: &Request) -> bool {
     request.uri().path() == IMPORT && request.method() == Method::POST
 }
 
 /// Whether a path belongs to a single key.
-pub fn is_of_key(path: &str) -> bool {
+pub(crate) fn is_of_key(path: &str) -> bool {
     path.starts_with("/kvs/") && path != "/kvs/sync"
 }
 
 /// The query parameter that selects members by a tag.
-pub const TAG: &str = "tag";
+pub(crate) const TAG: &str = "tag";
 /// The query parameter that selects messages by their topic.
-pub const TOPIC: &str = "topic";
+pub(crate) const TOPIC: &str = "topic";
 /// The query parameter that selects messages by the start of their topic.
-pub const TOPIC_PREFIX: &str = "topic-prefix";
+pub(crate) const TOPIC_PREFIX: &str = "topic-prefix";
 /// The query parameters that may be given several times.
 const REPEATABLE: [&str; 3] = [TAG, TOPIC, TOPIC_PREFIX];
 
@@ -286,7 +286,7 @@ const REPEATABLE: [&str; 3] = [TAG, TOPIC, TOPIC_PREFIX];
 /// # Errors
 ///
 /// 400 if the query is malformed.
-pub fn pairs_of(uri: &Uri) -> Result<Vec<(String, String)>, ApiError> {
+pub(crate) fn pairs_of(uri: &Uri) -> Result<Vec<(String, String)>, ApiError> {
     if uri.query().is_none() {
         return Ok(Vec::new());
     }
@@ -298,7 +298,7 @@ pub fn pairs_of(uri: &Uri) -> Result<Vec<(String, String)>, ApiError> {
 /// # Errors
 ///
 /// 400 if the query is malformed or has a name twice.
-pub fn parameters_of(uri: &Uri) -> Result<SortedMap<String, String>, ApiError> {
+pub(crate) fn parameters_of(uri: &Uri) -> Result<SortedMap<String, String>, ApiError> {
     let mut parameters = SortedMap::new();
     for (name, value) in pairs_of(uri)? {
         if parameters.contains_key(&name) && !REPEATABLE.contains(&name.as_str()) {
@@ -314,11 +314,11 @@ pub fn parameters_of(uri: &Uri) -> Result<SortedMap<String, String>, ApiError> {
 /// # Errors
 ///
 /// If it is no time with a unit.
-pub fn time_of(
+pub(crate) fn time_of(
     parameters: &mut SortedMap<String, String>,
     name: &str,
 ) -> Result<Option<Duration>, ApiError> {
-    let time = parameters.remove(name).map(|text| crate::json::parse_duration(&text));
+    let time = parameters.remove(name).map(|text| crate::http::json::parse_duration(&text));
     time.transpose().map_err(|error| bad(format!("{name} is a time such as 30s: {error}")))
 }
 
@@ -327,7 +327,10 @@ pub fn time_of(
 /// # Errors
 ///
 /// 400 if it is neither true nor false.
-pub fn flag_of(parameters: &mut SortedMap<String, String>, name: &str) -> Result<bool, ApiError> {
+pub(crate) fn flag_of(
+    parameters: &mut SortedMap<String, String>,
+    name: &str,
+) -> Result<bool, ApiError> {
     match parameters.remove(name).as_deref() {
         None | Some("false") => Ok(false),
         Some("true") => Ok(true),
@@ -338,7 +341,7 @@ pub fn flag_of(parameters: &mut SortedMap<String, String>, name: &str) -> Result
 /// Removes the parameter `unordered` from a query. Returns a handle whose messages, requests,
 /// tags and grants are delivered only after the writes before them, unless the client has sent
 /// `unordered=true`.
-pub fn ordered_as_asked(
+pub(crate) fn ordered_as_asked(
     peer: &PeerHandle,
     parameters: &mut SortedMap<String, String>,
 ) -> Result<PeerHandle, ApiError> {
@@ -346,7 +349,7 @@ pub fn ordered_as_asked(
 }
 
 /// The path below which a program serves the routes, without a final slash.
-pub fn prefix_of(request: &Request) -> &str {
+pub(crate) fn prefix_of(request: &Request) -> &str {
     request
         .extensions()
         .get::<NestedPath>()
@@ -354,7 +357,7 @@ pub fn prefix_of(request: &Request) -> &str {
 }
 
 /// Answers `GET /openapi.json`.
-pub async fn describe(role: Role, request: Request) -> Served {
+pub(crate) async fn describe(role: Role, request: Request) -> Served {
     let mut document = openapi::description(role);
     let prefix = prefix_of(&request);
     if !prefix.is_empty() {
@@ -368,6 +371,6 @@ pub async fn describe(role: Role, request: Request) -> Served {
 /// # Errors
 ///
 /// 400 if the decoded text is not UTF-8.
-pub fn path_of<T>(path: Result<Path<T>, PathRejection>) -> Result<T, ApiError> {
+pub(crate) fn path_of<T>(path: Result<Path<T>, PathRejection>) -> Result<T, ApiError> {
     path.map(|Path(parts)| parts).map_err(|_| bad("the path is not UTF-8"))
 }

@@ -63,7 +63,7 @@ fn answer(media_type: &'static str, text: impl Into<String>) -> Response {
 }
 
 /// Returns the routes of the page.
-pub fn routes(role: Role, me: &Addr) -> Router {
+pub(crate) fn routes(role: Role, me: &Addr) -> Router {
     let role = if role == Role::Seed { "seed" } else { "peer" };
     let page = PAGE
         .replace("{role}", role)

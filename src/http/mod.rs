@@ -11,11 +11,14 @@
 //!
 //! let listener = rumormill::bind("127.0.0.1:0".parse()?).await?;
 //! let gate = Gate::new(None, listener.local_addr()?.ip());
-//! // `GET /events` shows this log. `Setup::with_log` or `Port::with_log` connects a node to it.
+//! // `GET /events` shows this log. `Setup::with_log` connects a node to it.
 //! let routes = peer_routes(peer.handle(), rumormill::EventLog::default());
 //! let over_limit = over_limits_of(&peer.handle());
 //! let stop = std::future::pending();
 //! tokio::spawn(serve(Source::Own(listener), routes, gate, over_limit, stop));
+//!
+//! // An embedded seed has routes too.
+//! let routes = rumormill::http::seed_routes(seed.handle(), rumormill::EventLog::default());
 //! # Ok(()) }
 //! ```
 
@@ -30,11 +33,14 @@
 mod answer;
 mod dashboard;
 mod guards;
+pub(crate) mod json;
 mod openapi;
+pub(crate) mod outer_lock;
 mod route;
 mod routes;
 mod server;
 mod store;
+pub(crate) mod views;
 
 pub use answer::{OverLimit, over_limits_of};
 pub use guards::auth::Gate;

@@ -86,7 +86,7 @@ fn widen_integers(part: &mut Value) {
 
 /// The input that an operation takes.
 #[derive(Debug, Default)]
-pub struct OperationInput {
+pub(crate) struct OperationInput {
     /// The names of its query parameters.
     pub query: SortedSet<String>,
     /// Whether it takes a body.
@@ -136,14 +136,14 @@ fn read_operations() -> Operations {
 }
 
 /// Returns the input that an operation accepts. `path` is a route pattern, such as `/kvs/{*key}`.
-pub fn takes(method: &Method, path: &str) -> Option<&'static OperationInput> {
+pub(crate) fn takes(method: &Method, path: &str) -> Option<&'static OperationInput> {
     // HEAD is GET without a body.
     let method = if *method == Method::HEAD { &Method::GET } else { method };
     OPERATIONS.get(path)?.get(method.as_str())
 }
 
 /// The value of the header `Allow` for a path. None if no operation has that path.
-pub fn allowed(path: &str) -> Option<String> {
+pub(crate) fn allowed(path: &str) -> Option<String> {
     // Several patterns can fit. A path such as `/kvs/import` also names a key.
     let fitting = OPERATIONS.iter().filter(|(pattern, _)| fits(path, pattern));
     let methods: SortedSet<&str> =

@@ -19,11 +19,12 @@ use crate::node::timings::Timings;
 const ROOTS: [&str; 7] = ["kvs", "claims", "queries", "answers", "view", "gossip", "replica"];
 
 /// The times that this process has taken for the requests that [are timed](Route::is_timed).
-pub static REQUEST_TIMES: LazyLock<Timings> = LazyLock::new(Timings::default);
+pub(crate) static REQUEST_TIMES: LazyLock<Timings> = LazyLock::new(Timings::default);
 
-/// The threads that serve a request (`lanes`). The limits on requests apply only to the bulk lane.
+/// A *lane*: the threads that serve one kind of request, so that it does not wait for the others
+/// (`lanes`). The limits on requests apply only to the bulk lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lane {
+pub(crate) enum Lane {
     /// New connections until their first request is known, and probes of health.
     Front,
     /// The requests that take, hold or release a lock.
@@ -34,7 +35,7 @@ pub enum Lane {
 
 /// The treatment of the requests of one route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Route {
+pub(crate) struct Route {
     pub lane: Lane,
     /// Whether only a few requests get that lane at a time. Further ones are bulk work.
     pub is_lookup: bool,
@@ -82,7 +83,7 @@ impl Route {
 
     /// Finds out how the server has to treat a request before the router has matched it: on which
     /// threads, and with which limits. The routes may be nested below any path of a program.
-    pub fn of(method: &Method, uri: &Uri) -> Self {
+    pub(crate) fn of(method: &Method, uri: &Uri) -> Self {
         // After one of the `ROOTS` the client chooses the rest of the path. So `/kvs/health` is a
         // key, and no health check.
         let mut segments = uri.path().split('/');

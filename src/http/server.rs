@@ -107,8 +107,8 @@ pub async fn serve(
 }
 
 /// Accepts and serves HTTP connections until `stop`. Unlike in [`serve`], the routes in `api` are
-/// replaced as the process starts and stops. And each *lane* (health checks, locks, other requests)
-/// has its own runtime, so that load in one does not delay the others.
+/// replaced as the process starts and stops. And each [lane](Lane) has its own runtime, so that
+/// load in one does not delay the others.
 ///
 /// Returns the source if it is a port that is shared with the node, which stays open.
 pub(crate) async fn serve_stages(
@@ -174,9 +174,9 @@ pub(crate) async fn serve_stages(
 /// Serves the requests of one connection, until the connection ends, a new client takes its `slot`,
 /// or the server stops.
 ///
-/// Each request sets `wanted` to its *lane*, the threads for its kind of work: health checks,
-/// locks, or all else (bulk). The task of the connection then moves there. `stream_slots` has a
-/// permit for each stream of events that may stay open while the node cannot serve it yet.
+/// Each request sets `wanted` to its [lane](Lane). The task of the connection then moves there.
+/// `stream_slots` has a permit for each stream of events that may stay open while the node cannot
+/// serve it yet.
 async fn serve_one(
     socket: ClientSocket,
     slot: Arc<ConnectionSlot>,

@@ -27,7 +27,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use self::condition::condition_of;
-use self::copies::Writer;
+use self::copies::{Writer, note_one_copy};
 use self::errors::explained;
 use self::export::{EXPORT, export};
 use self::fence::Fence;
@@ -43,7 +43,7 @@ use super::answer::{
 };
 use super::guards::request_body::{as_documented, discard, take_field};
 use super::routes::routing::{delete, get, post, put};
-use crate::json::{self, TTL, Taken};
+use crate::http::json::{self, TTL, Taken};
 use crate::node::{PeerHandle, Store};
 use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::condition::{Condition, ETag};
@@ -61,7 +61,7 @@ type KeyPath = Result<Path<String>, PathRejection>;
 const CONDITIONS: [HeaderName; 3] = [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_RANGE];
 
 /// Returns all routes of the store.
-pub fn routes() -> Router<Arc<StoreRoutes>> {
+pub(crate) fn routes() -> Router<Arc<StoreRoutes>> {
     let key = put(write).merge(get(read)).merge(delete(delete_key)).merge(post(post_to_key));
     // Each answer of these routes gets causal metadata, also a refusal of the request's form.
     let keys = Router::new()
@@ -156,6 +156,7 @@ async fn write(
     let status = if written.created { StatusCode::CREATED } else { StatusCode::OK };
     let result = if written.created { "created" } else { "replaced" };
     let mut outcome = json!({ "result": result, METADATA: written.seen.to_metadata() });
+    note_one_copy(&mut outcome, written.copies);
     if written.siblings {
         outcome["siblings"] = true.into();
         advise_on_siblings(&mut outcome, &body);
@@ -191,7 +192,10 @@ async fn read(
     let lines_or_json =
         (key == EXPORT).then(|| accept::compare(&headers, LINES, "application/json"));
     if is_framed || lines_or_json == Some(Ordering::Greater) {
-        fence.refuse("an export")?;
+        let settle = |store: Store| async move { store.settle(None).await };
+        if fence.names_claim() {
+            fence.run(routes.peer.store(), settle).await??;
+        }
         return export(seen).await;
     }
 
@@ -236,11 +240,12 @@ async fn read(
 async fn post_to_key(
     State(routes): State<Arc<StoreRoutes>>,
     uri: Uri,
+    writer: Writer,
     sent_metadata: RequestMetadata,
     body: Body,
 ) -> Served {
     match uri.path() {
-        IMPORT => import::import(&routes.peer, &sent_metadata, body).await,
+        IMPORT => import::import(&routes, &writer, &sent_metadata, body).await,
         _ => Err(wrong_method().await),
     }
 }
@@ -269,6 +274,7 @@ async fn delete_if(store: Store, condition: Condition, key: String, seen: Option
 fn deleted(reply: Reply) -> Served {
     let done = reply?;
     let mut body = json!({ "result": "deleted", METADATA: done.seen.to_metadata() });
+    note_one_copy(&mut body, done.copies);
     if !done.beside.is_empty() {
         body["siblings"] = true.into();
     }
@@ -307,7 +313,7 @@ fn clock_of(body: &Value) -> Result<Option<VersionVector>, ApiError> {
     match Seen::from_json(body.get(METADATA).unwrap_or(&Value::Null), |_| true) {
         Ok(Some(seen)) if !seen.clock.is_sane() => Err(bad("causal-metadata has no sane names")),
         // The other parts belong to the metadata of a client.
-        Ok(Some(Seen { clock, extra, floor }))
+        Ok(Some(Seen { clock, extra, floor, .. }))
             if extra.is_empty() && floor.is_empty() && !clock.is_empty() =>
         {
             Ok(Some(clock))

@@ -3,10 +3,8 @@
 //! `frame` has the length prefix and the limits, `opening` the frames of a handshake, `numbering`
 //! the short form of the store's messages, and `version` the protocol versions. The golden vectors
 //! in `tests/fixtures` pin the format.
-//!
-//! Each link has a [`ProtocolVersion`]. For versions before 11, `compat::version_10` converts each
-//! message.
 
+mod earlier_greeting;
 mod frame;
 mod numbering;
 mod opening;
@@ -16,36 +14,35 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 
-pub use self::frame::{
-    DecodeError, EncodeError, HEADER, MAX_FRAME, MAX_OPENING, frames, next_frame, opening_frames,
-};
-use self::frame::{frame, header, put, take, whole};
-#[doc(hidden)]
+#[cfg(feature = "planted")]
+pub use self::frame::MAX_FRAME;
+pub(crate) use self::frame::MAX_OPENING;
+pub use self::frame::{DecodeError, EncodeError, HEADER, frames, next_frame, opening_frames};
+use self::frame::{frame, header, put, whole};
 pub use self::numbering::{Naming, Numbering};
+pub(crate) use self::opening::take_identity;
 pub use self::opening::{
-    MAGIC, NO_VERSION, Opening, SEALED_MAGIC, decode_inner_greeting, decode_opening,
-    decode_response, encode_greeting, encode_inner_greeting, encode_response, encode_sealed_hello,
-    encode_sealed_opening, encode_sealed_reply, prologue, sealed_reply, take_identity,
+    NO_VERSION, Opening, decode_inner_greeting, decode_opening, decode_response, encode_greeting,
+    encode_inner_greeting, encode_response, encode_sealed_hello, encode_sealed_opening,
+    encode_sealed_reply, prologue, sealed_reply,
 };
 pub use self::version::VersionRange;
-pub use crate::compat::net::codec::*;
-use crate::compat::version_10;
-use crate::proto::base::address::Addr;
-pub use crate::proto::base::protocol_version::{
-    HIGHEST, LOWEST, ProtocolVersion, VERSION_9, VERSION_10, VERSION_11, VERSION_12, VERSION_13,
-    VERSION_14, VERSION_15, VERSION_16,
-};
+#[cfg(feature = "planted")]
+pub use crate::proto::base::protocol_version::LOWEST;
+#[cfg(feature = "planted")]
+pub use crate::proto::base::protocol_version::VERSION_16;
+pub use crate::proto::base::protocol_version::{HIGHEST, ProtocolVersion};
 use crate::proto::message::{Envelope, Message, Records, ToPeer};
 
 /// Minimum size in bytes at which send queues share part of a frame instead of copying it. Below
 /// this size, copying takes less time and memory than reference counting.
-pub const SHARED: usize = 4_096;
+pub(crate) const SHARED: usize = 4_096;
 
-/// Appends a message as a frame, in the form that it has in this version.
+/// Appends a message as a frame.
 ///
 /// # Errors
 ///
-/// If it does not fit a frame. The buffer is then unchanged.
+/// If it does not fit a frame, or this version lacks it. The buffer is then unchanged.
 pub fn encode_envelope(
     message: &Envelope,
     version: ProtocolVersion,
@@ -77,7 +74,7 @@ impl Frame<'_> {
 /// Encodes messages one after another. Peers that register together are sent the same member list,
 /// so the encoded records of the last list are kept and reused.
 #[derive(Debug, Default)]
-pub struct Encoder {
+pub(crate) struct Encoder {
     buffer: Vec<u8>,
     last_list: Option<EncodedRecords>,
 }
@@ -96,7 +93,7 @@ impl Encoder {
     /// # Errors
     ///
     /// As [`encode_envelope`].
-    pub fn encode_envelope(
+    pub(crate) fn encode_envelope(
         &mut self,
         message: &Envelope,
         version: ProtocolVersion,
@@ -181,120 +178,41 @@ impl Encoder {
     }
 }
 
-/// Appends a message in the form that it has in this protocol version, without a length prefix.
-/// Fails with [`EncodeError::Version`] if the version has no form for the message.
-///
-/// The encoding of a store's value leaves out its time to live (TTL). So the TTLs of a message are
-/// sent separately, in a way that depends on the version.
+/// Appends a message without a length prefix. Fails with [`EncodeError::Version`] if the version
+/// lacks the message.
 fn put_envelope(
     envelope: &Envelope,
     version: ProtocolVersion,
     buffer: &mut Vec<u8>,
 ) -> Result<(), EncodeError> {
-    // An older process gets a newer message as an earlier one that it knows, if there is one.
-    if let Some(earlier) = envelope.earlier_form(version) {
-        return put_envelope(&earlier, version, buffer);
-    }
-
-    // A real version has no prefix. One that tests invent has a byte that makes it unreadable in
-    // others.
-    buffer.extend(version.test_prefix());
     if version < envelope.since() {
         return Err(EncodeError::Version(version));
     }
+    buffer.extend(version.test_prefix());
 
-    let ttls = match envelope {
-        Envelope::Base(Message::StoreSync(message)) => message.ttls(),
-        _ => Vec::new(),
-    };
-
-    // From version 12 on, a message with TTLs is wrapped in `Expiring`.
-    if version >= VERSION_12 {
-        return match envelope {
-            Envelope::Base(Message::StoreSync(message)) if !ttls.is_empty() => {
-                put(&Envelope::Expiring(message.clone(), ttls), buffer)
-            }
-            _ => put(envelope, buffer),
-        };
+    // The encoding of a store's value leaves out its time to live (TTL). So a message with TTLs is
+    // wrapped in `Expiring`.
+    if let Envelope::Base(Message::StoreSync(message)) = envelope {
+        let ttls = message.ttls();
+        if !ttls.is_empty() {
+            return put(&Envelope::Expiring(message.clone(), ttls), buffer);
+        }
     }
-
-    if version >= VERSION_11 {
-        put(envelope, buffer)?;
-    } else {
-        put_bare_message(envelope, version, buffer)?;
-    }
-
-    // In versions 10 and 11, the TTLs follow the message. Version 9 has none: there, a value
-    // expires only when the replica that wrote it deletes it.
-    if version >= VERSION_10 && !ttls.is_empty() {
-        put(&ttls, buffer)?;
-    }
-    Ok(())
+    put(envelope, buffer)
 }
 
-/// Appends a message for version 9 or 10, which send a [`Message`] without an envelope.
-fn put_bare_message(
-    envelope: &Envelope,
-    version: ProtocolVersion,
-    buffer: &mut Vec<u8>,
-) -> Result<(), EncodeError> {
-    let message = version_10::write(envelope).ok_or(EncodeError::Version(version))?;
-
-    let needs_version_10 =
-        matches!(*message, Message::Claims(_) | Message::Calls(_) | Message::Tags(_));
-    if needs_version_10 && version < VERSION_10 {
-        return Err(EncodeError::Version(version));
-    }
-
-    put::<Message>(&*message, buffer)
-}
-
-/// Decodes the message in a frame, in the form that it has in this version. `sender` is the process
-/// at the other end of the connection.
+/// Decodes the message in a frame, and gives the values of the store their times to live.
 ///
 /// # Errors
 ///
 /// If the frame is anything but exactly one message.
-pub fn decode_envelope(
-    frame: &[u8],
-    version: ProtocolVersion,
-    sender: Option<Addr>,
-) -> Result<Envelope, DecodeError> {
-    Ok(match take_envelope(frame, version)? {
-        Envelope::Base(message) if version < VERSION_11 => version_10::read(message, sender),
-        envelope => envelope,
-    })
-}
-
-/// Decodes the one message in a frame, and gives the values of the store their times to live
-/// (TTLs), which are sent separately. A message of a version before 11 is only wrapped in
-/// `Envelope::Base`. [`decode_envelope`] also translates it to the newer message that it stands
-/// for.
-pub(crate) fn take_envelope(
-    frame: &[u8],
-    version: ProtocolVersion,
-) -> Result<Envelope, DecodeError> {
-    // A real version has no prefix. One that tests invent has a byte that makes it unreadable in
-    // others.
+pub fn decode_envelope(frame: &[u8], version: ProtocolVersion) -> Result<Envelope, DecodeError> {
     let prefix = version.test_prefix();
     let frame = frame.strip_prefix(prefix.as_slice()).ok_or(DecodeError::Version(version))?;
 
-    // Versions before 11 send a message without an envelope.
-    let (envelope, rest) = if version < VERSION_11 {
-        let (message, rest) = take(frame)?;
-        (Envelope::Base(message), rest)
-    } else {
-        take(frame)?
-    };
-
-    // The TTLs are part of an `Expiring`, or follow the message in versions 10 and 11. Any other
-    // bytes after the message are an error.
-    let ttls_may_follow = (VERSION_10..VERSION_12).contains(&version);
-    let (mut message, ttls) = match envelope {
-        Envelope::Expiring(message, ttls) if rest.is_empty() => (message, ttls),
-        envelope if rest.is_empty() => return Ok(envelope),
-        Envelope::Base(Message::StoreSync(message)) if ttls_may_follow => (message, whole(rest)?),
-        _ => return Err(DecodeError::LeftOver(rest.len())),
+    let (mut message, ttls) = match whole(frame)? {
+        Envelope::Expiring(message, ttls) => (message, ttls),
+        envelope => return Ok(envelope),
     };
 
     let each_ttl_has_a_value = message.set_ttls(ttls);
@@ -339,20 +257,25 @@ mod tests {
             }
         }
         let mut encoder = Encoder::default();
-        for message in messages {
+        for message in messages.into_iter().map(Envelope::Base) {
             let mut bytes = Vec::new();
-            encode(&message, HIGHEST, &mut bytes).unwrap();
-            assert_eq!(whole(&encoder.encode(&message, HIGHEST).unwrap()), bytes);
+            encode_envelope(&message, HIGHEST, &mut bytes).unwrap();
+            assert_eq!(whole(&encoder.encode_envelope(&message, HIGHEST).unwrap()), bytes);
         }
         let thrice = [list(60_000), list(60_000), list(60_000)].concat();
-        let too_long =
-            Message::ToPeer(ToPeer::List { request: 1, records: thrice.into(), more: false });
-        assert!(matches!(encoder.encode(&too_long, HIGHEST), Err(EncodeError::TooLong(_))));
-        assert_eq!(whole(&encoder.encode(&Message::Ping(7), HIGHEST).unwrap()).len(), 7);
+        let too_long = ToPeer::List { request: 1, records: thrice.into(), more: false }.into();
+        assert!(matches!(
+            encoder.encode_envelope(&too_long, HIGHEST),
+            Err(EncodeError::TooLong(_))
+        ));
+        assert_eq!(
+            whole(&encoder.encode_envelope(&Message::Ping(7).into(), HIGHEST).unwrap()).len(),
+            7
+        );
     }
 
     #[test]
-    fn times_to_live_follow_a_message_from_version_10_on() {
+    fn times_to_live_travel_with_their_message() {
         let mut store = StoreState::new("127.0.0.1:1@7".into());
         let mut write = |key: &str, value| store.put(Time::from_millis(1), key, value, None).0;
         let value = Value::new(&"on".into()).unwrap();
@@ -370,19 +293,13 @@ mod tests {
             more: false,
         };
         for message in [StoreSync::Write(writes[1].clone()), StoreSync::Writes(writes), part] {
-            let sent = Message::StoreSync(message);
-            let received = |version| {
-                let mut bytes = Vec::new();
-                encode(&sent, version, &mut bytes).unwrap();
-                decode(&bytes[HEADER..], version).unwrap()
-            };
-            assert_eq!([VERSION_10, VERSION_11].map(received), [sent.clone(), sent.clone()]);
-            let Message::StoreSync(without) = received(VERSION_9) else { panic!() };
-            assert_eq!(without.ttls(), []);
+            let (sent, mut bytes) = (Envelope::from(message), Vec::new());
+            encode_envelope(&sent, HIGHEST, &mut bytes).unwrap();
+            assert_eq!(decode_envelope(&bytes[HEADER..], HIGHEST).unwrap(), sent);
         }
+
         let mut bytes = Vec::new();
-        encode(&Message::StoreSync(StoreSync::SnapshotOffer), HIGHEST, &mut bytes).unwrap();
-        put(&vec![(0_u32, ttl)], &mut bytes).unwrap();
-        assert!(decode(&bytes[HEADER..], HIGHEST).is_err(), "there is no value at that index");
+        put(&Envelope::Expiring(StoreSync::SnapshotOffer, vec![(0, ttl)]), &mut bytes).unwrap();
+        assert!(decode_envelope(&bytes, HIGHEST).is_err(), "there is no value at that index");
     }
 }

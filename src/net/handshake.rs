@@ -21,7 +21,6 @@ use super::interfaces;
 use super::secure::{Security, Session};
 use super::stream::Stream;
 use super::transport::Transport;
-pub use crate::compat::net::handshake::*;
 use crate::os;
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
@@ -30,14 +29,16 @@ use crate::proto::machine::OpenError;
 use crate::proto::machine::interface::{DialLimits, OpenFailure};
 use crate::proto::machine::network::Network;
 use crate::proto::message::lineage::Origin;
-use crate::proto::message::{Answer, Greeting, Purpose, Refusal, Refused, Response, Welcome};
+use crate::proto::message::{Answer, Hello, Purpose, Refusal, Refused, Response, Welcome};
 
 mod by_name;
+#[cfg(any(test, feature = "planted"))]
+pub mod over_tcp;
 #[cfg(feature = "encryption")]
 mod sealed;
 
 /// Time that a caller has to send its hello.
-pub const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time without an acknowledgement of the called machine after which a dial ends, however long it
 /// would wait for a busy process. TCP repeats lost bytes after pauses that double, so a new dial
@@ -50,7 +51,7 @@ const REDIAL_PAUSE: Duration = Duration::from_millis(20);
 
 /// A connection that has completed its handshake, with any bytes already read beyond it.
 #[derive(Debug)]
-pub struct Established {
+pub(crate) struct Established {
     /// The open connection.
     pub stream: Stream,
     /// Bytes received after the handshake, already decrypted.
@@ -73,7 +74,7 @@ struct Terms<'a> {
 }
 
 impl<'a> Terms<'a> {
-    pub fn ours(security: Option<&'a Security>) -> Self {
+    pub(crate) fn ours(security: Option<&'a Security>) -> Self {
         Self { speaks: VersionRange::ours(), security, redials: true }
     }
 
@@ -123,7 +124,7 @@ pub enum AcceptError {
 impl AcceptError {
     /// Whether the connection ended or failed before its hello was complete. That is usual for a
     /// port scan or a health check, and not worth a warning.
-    pub fn is_silent(&self) -> bool {
+    pub(crate) fn is_silent(&self) -> bool {
         matches!(self, AcceptError::Closed | AcceptError::Io(_))
     }
 }
@@ -213,7 +214,7 @@ fn other_protocol(bytes: &[u8]) -> Option<&'static str> {
 /// Whether a connection on a shared port speaks the link protocol. A hello is short, so its length
 /// prefix starts with 0. A silent connection also counts as a link, so that `read_greeting` reports
 /// the error.
-pub async fn is_link(stream: &TcpStream) -> bool {
+pub(crate) async fn is_link(stream: &TcpStream) -> bool {
     let mut first = [0; 1];
     match timeout(HELLO_TIMEOUT, stream.peek(&mut first)).await {
         Ok(Ok(1)) => first == [0],
@@ -247,7 +248,7 @@ pub(crate) async fn read_greeting(
     stream: Stream,
     network: &Network,
     security: Option<&Security>,
-) -> Result<(Established, Greeting), AcceptError> {
+) -> Result<(Established, Hello), AcceptError> {
     accept_on(stream, network, Terms::ours(security)).await
 }
 
@@ -256,7 +257,7 @@ async fn accept_on(
     stream: Stream,
     network: &Network,
     Terms { speaks, security, .. }: Terms<'_>,
-) -> Result<(Established, Greeting), AcceptError> {
+) -> Result<(Established, Hello), AcceptError> {
     let opening = Incomplete::new(stream, speaks);
     timeout(HELLO_TIMEOUT, opening.read_hello(network, security))
         .await
@@ -271,7 +272,7 @@ impl Incomplete {
         mut self,
         network: &Network,
         security: Option<&Security>,
-    ) -> Result<(Established, Greeting), AcceptError> {
+    ) -> Result<(Established, Hello), AcceptError> {
         let frame = read_opening(&mut self.stream.read, &mut self.rest).await?;
         let opening = codec::decode_opening(&frame)?;
 
@@ -304,10 +305,10 @@ impl Incomplete {
     async fn accept_or_refuse(
         self,
         version: ProtocolVersion,
-        hello: Greeting,
+        hello: Hello,
         refused: Option<Refused>,
         encryption: Option<Encryption>,
-    ) -> Result<(Established, Greeting), AcceptError> {
+    ) -> Result<(Established, Hello), AcceptError> {
         if let Some(refused) = refused {
             return self.refuse(version, refused, Some(hello.from), encryption).await;
         }
@@ -357,7 +358,7 @@ impl Incomplete {
 }
 
 /// Returns a refusal if the hello names a different network.
-fn objection(hello: &Greeting, network: &Network) -> Option<Refused> {
+fn objection(hello: &Hello, network: &Network) -> Option<Refused> {
     (hello.network != network.name).then_some(Refused::Network)
 }
 
@@ -377,7 +378,7 @@ pub(crate) async fn greet(
     transport: &Transport,
     to: Addr,
     hints: Vec<SocketAddr>,
-    hello: &Greeting,
+    hello: &Hello,
     DialLimits { within, patience, redials }: DialLimits,
     security: Option<&Security>,
 ) -> Result<(Established, Welcome), OpenFailure> {
@@ -403,7 +404,7 @@ async fn dial_until_answered(
     transport: &Transport,
     to: Addr,
     at: SocketAddr,
-    hello: &Greeting,
+    hello: &Hello,
     connect_by: Instant,
     terms: Terms<'_>,
 ) -> Result<(Established, Welcome), OpenFailure> {
@@ -482,7 +483,7 @@ async fn dial(
     transport: &Transport,
     to: Addr,
     at: SocketAddr,
-    hello: &Greeting,
+    hello: &Hello,
     connect_by: Instant,
     Terms { speaks, security, .. }: Terms<'_>,
     key_index: usize,
@@ -516,7 +517,7 @@ async fn dial(
 
 impl Incomplete {
     /// Sends the hello over a plain link, and reads the answer.
-    async fn send_hello(mut self, hello: &Greeting) -> Result<(Established, Welcome), DialError> {
+    async fn send_hello(mut self, hello: &Hello) -> Result<(Established, Welcome), DialError> {
         let mut bytes = Vec::new();
         codec::encode_greeting(hello, self.speaks, &mut bytes)?;
         self.stream.write_all(&bytes).await?;

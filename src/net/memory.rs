@@ -105,7 +105,7 @@ pub(crate) struct Route {
 
 impl Route {
     /// The two directions between two hosts.
-    pub fn both_ways(one: IpAddr, other: IpAddr) -> [Self; 2] {
+    pub(crate) fn both_ways(one: IpAddr, other: IpAddr) -> [Self; 2] {
         [Self { from: one, to: other }, Self { from: other, to: one }]
     }
 }
@@ -129,7 +129,7 @@ pub(crate) struct Endpoint {
 
 impl Switch {
     /// Draws the delay of each route and write from this number, unless a test sets it.
-    pub fn draw_delays(&self, number: u64) {
+    pub(crate) fn draw_delays(&self, number: u64) {
         let rng = SmallRng::seed_from_u64(number);
         self.state().drawn = Some(DrawnDelays { rng, usual: SortedMap::new() });
     }
@@ -138,21 +138,21 @@ impl Switch {
         lock(&self.0.state)
     }
 
-    pub fn change_routes(&self, change: impl FnOnce(&mut Routes)) {
+    pub(crate) fn change_routes(&self, change: impl FnOnce(&mut Routes)) {
         change(&mut self.state().routes);
         self.0.routes_changed.notify_waiters();
     }
 
-    pub fn set_name(&self, name: &str, host: IpAddr) {
+    pub(crate) fn set_name(&self, name: &str, host: IpAddr) {
         self.state().names.insert(name.to_ascii_lowercase(), host);
     }
 
-    pub fn look_up(&self, name: &str) -> Option<IpAddr> {
+    pub(crate) fn look_up(&self, name: &str) -> Option<IpAddr> {
         self.state().names.get(&name.to_ascii_lowercase()).copied()
     }
 
     /// Takes a port, until the receiver is dropped.
-    pub fn listen(&self, at: SocketAddr) -> io::Result<mpsc::UnboundedReceiver<Endpoint>> {
+    pub(crate) fn listen(&self, at: SocketAddr) -> io::Result<mpsc::UnboundedReceiver<Endpoint>> {
         let mut state = self.state();
         if state.listeners.get(&at).is_some_and(|listener| !listener.is_closed()) {
             return Err(io::ErrorKind::AddrInUse.into());
@@ -165,7 +165,7 @@ impl Switch {
 
     /// Loses the bytes that are on their way from a node, and frees its port. Its tasks are dropped
     /// only later.
-    pub fn crash(&self, node: SocketAddr) {
+    pub(crate) fn crash(&self, node: SocketAddr) {
         let mut state = self.state();
         state.listeners.remove(&node);
         *state.crashes.entry(node.ip()).or_default() += 1;
@@ -176,7 +176,7 @@ impl Switch {
     }
 
     /// Opens a connection, which takes one round trip.
-    pub async fn connect(&self, from: IpAddr, to: SocketAddr) -> io::Result<Endpoint> {
+    pub(crate) async fn connect(&self, from: IpAddr, to: SocketAddr) -> io::Result<Endpoint> {
         let there = Route { from, to: to.ip() };
         let back = Route { from: to.ip(), to: from };
         self.travel(there, Instant::now()).await;
@@ -260,7 +260,7 @@ pub(crate) struct Writer {
 
 impl Writer {
     /// Sends as many bytes as the window has room for, and returns their number.
-    pub fn try_write(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+    pub(crate) fn try_write(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
         let room = self.window.available_permits();
         if room == 0 {
             return Err(io::ErrorKind::WouldBlock.into());
@@ -282,7 +282,7 @@ impl Writer {
     }
 
     /// Waits until the window has room.
-    pub async fn writable(&self) {
+    pub(crate) async fn writable(&self) {
         let _ = self.window.acquire().await;
     }
 }
@@ -297,7 +297,7 @@ pub(crate) struct Reader {
 
 impl Reader {
     /// Reads some bytes, or none at the end of the connection.
-    pub fn poll_read(&mut self, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<()> {
+    pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<()> {
         while self.unread.as_ref().is_none_or(|segment| segment.bytes.is_empty()) {
             self.unread = ready!(self.arrived.poll_recv(cx));
             if self.unread.is_none() {

@@ -6,7 +6,7 @@ pub mod codec;
 pub mod handshake;
 pub(crate) mod interfaces;
 pub(crate) mod memory;
-pub mod names;
+pub(crate) mod names;
 pub(crate) mod partners;
 #[cfg(not(feature = "encryption"))]
 pub(crate) mod plain;

@@ -5,20 +5,18 @@
 //! server that is down before it tries another one. If each dial ended its lookup, no lookup would
 //! ever finish.
 
+use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
 use tokio::sync::watch;
 
-use crate::os;
 use crate::proto::base::address::Addr;
 use crate::proto::base::mutex::lock;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::OpenError;
-use crate::proto::machine::interface::OpenFailure;
 
 /// Maximum number of names that are looked up at the same time, each in a thread of its own. This
 /// exceeds any practical number of seeds. Any further name counts as unresolved, and is looked up
@@ -33,7 +31,7 @@ const MAX_ANSWER_AGE: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 struct Answer {
     received: Instant,
-    addresses: Result<Vec<SocketAddr>, OpenFailure>,
+    addresses: Result<Vec<SocketAddr>, OpenError>,
 }
 
 /// One lookup. Its value is None until the answer arrives.
@@ -52,43 +50,8 @@ struct Lookups {
 
 static LOOKUPS: Lookups = Lookups::new(resolve);
 
-/// The names whose last addresses came from the hosts file.
-static FROM_HOSTS_FILE: Mutex<SortedSet<String>> = Mutex::new(SortedSet::new());
-
-/// Asks the system's resolver.
-///
-/// A name that was removed from the hosts file has no address, even if the resolver then fails. A
-/// machine that takes its names from that file often has no name server.
 fn resolve(name: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    let is_in_file = is_in_hosts_file(name);
-    let resolved = (name, port).to_socket_addrs().map(Iterator::collect);
-
-    let mut from_file = lock(&FROM_HOSTS_FILE);
-    match (&resolved, is_in_file) {
-        (Ok(_), Ok(true)) => _ = from_file.insert(name.to_owned()),
-        (Ok(_), Ok(false)) => _ = from_file.remove(name),
-        (Err(_), Ok(false)) if from_file.contains(name) => return Ok(Vec::new()),
-        _ => {}
-    }
-    resolved
-}
-
-fn is_in_hosts_file(name: &str) -> io::Result<bool> {
-    let bytes = fs::read("/etc/hosts")?;
-    let text = String::from_utf8_lossy(&bytes);
-    let entries = text.lines().filter_map(|line| line.split('#').next());
-    Ok(entries.flat_map(str::split_whitespace).any(|word| word.eq_ignore_ascii_case(name)))
-}
-
-/// Classifies the result of the system's resolver. Only an answer shows that a name has no address.
-/// After any other error, such as a name server that fails or is silent, it may still have one.
-fn classify(resolved: io::Result<Vec<SocketAddr>>) -> Result<Vec<SocketAddr>, OpenFailure> {
-    match resolved {
-        Ok(addresses) if addresses.is_empty() => Err(OpenFailure::NoSuchName),
-        Ok(addresses) => Ok(addresses),
-        Err(error) if os::is_name_unknown(&error) => Err(OpenFailure::NoSuchName),
-        Err(_) => Err(OpenError::Unresolved.into()),
-    }
+    (name, port).to_socket_addrs().map(Iterator::collect)
 }
 
 /// The IP addresses of a process that is known by the name of its host, at least one.
@@ -97,12 +60,7 @@ fn classify(resolved: io::Result<Vec<SocketAddr>>) -> Result<Vec<SocketAddr>, Op
 ///
 /// [`OpenError::Unresolved`] if the name has no address now, or was never given to this process.
 /// [`OpenError::Local`] if the lookup thread cannot be spawned.
-pub async fn look_up(to: Addr) -> Result<Vec<SocketAddr>, OpenError> {
-    addresses_of(to).await.map_err(OpenFailure::into_error)
-}
-
-/// As [`look_up`], but fails with [`OpenFailure::NoSuchName`] if DNS has answered.
-pub(crate) async fn addresses_of(to: Addr) -> Result<Vec<SocketAddr>, OpenFailure> {
+pub(crate) async fn look_up(to: Addr) -> Result<Vec<SocketAddr>, OpenError> {
     LOOKUPS.look_up(to).await
 }
 
@@ -111,7 +69,7 @@ impl Lookups {
         Self { by_name: Mutex::new(SortedMap::new()), resolve }
     }
 
-    async fn look_up(&self, to: Addr) -> Result<Vec<SocketAddr>, OpenFailure> {
+    async fn look_up(&self, to: Addr) -> Result<Vec<SocketAddr>, OpenError> {
         // If this future is cancelled during the wait, the answer is kept for the next dial.
         let mut lookup = self.begin(to)?;
         let answer = lookup.wait_for(Option::is_some).await;
@@ -145,7 +103,10 @@ impl Lookups {
         let resolve = self.resolve;
         let port = to.port();
         let spawned = thread::Builder::new().name("lookup".to_owned()).spawn(move || {
-            let addresses = classify(resolve(&name, port));
+            // glibc may report a name server that fails as an unknown name, so all errors are
+            // alike.
+            let addresses = resolve(&name, port).ok().filter(|found| !found.is_empty());
+            let addresses = addresses.ok_or(OpenError::Unresolved);
             let _ = sender.send(Some(Answer { received: Instant::now(), addresses }));
         });
         spawned.map_err(|_| OpenError::Local)?;
@@ -195,27 +156,13 @@ mod tests {
             Ok(if is_known { vec![(ip, port).into()] } else { Vec::new() })
         });
         let (there, absent) = (name("there.test"), name("absent.test"));
-        assert_eq!(NAMES.look_up(there).await, Err(OpenFailure::NoSuchName), "not yet");
+        assert_eq!(NAMES.look_up(there).await, Err(OpenError::Unresolved), "not yet");
         assert_eq!(NAMES.look_up(there).await, Ok(vec![([127, 0, 0, 1], 5000).into()]));
         assert_eq!(NAMES.look_up(there).await, Ok(vec![([127, 0, 0, 2], 5000).into()]));
-        assert_eq!(NAMES.look_up(absent).await, Err(OpenFailure::NoSuchName));
+        assert_eq!(NAMES.look_up(absent).await, Err(OpenError::Unresolved));
         let unheard = "[100::7]:5000".parse().unwrap();
-        assert_eq!(NAMES.look_up(unheard).await, Err(OpenError::Unresolved.into()));
+        assert_eq!(NAMES.look_up(unheard).await, Err(OpenError::Unresolved));
         assert_eq!(ASKED.load(Ordering::Relaxed), 4, "what was never given is not asked for");
-    }
-
-    #[cfg(unix)]
-    #[test]
-    fn only_an_answer_of_dns_shows_that_a_name_has_no_address() {
-        for (text, expected) in [
-            ("Name or service not known", OpenFailure::NoSuchName),
-            ("No address associated with hostname", OpenFailure::NoSuchName),
-            ("Temporary failure in name resolution", OpenError::Unresolved.into()),
-            ("Non-recoverable failure in name resolution", OpenError::Unresolved.into()),
-        ] {
-            let error = io::Error::other(format!("failed to lookup address information: {text}"));
-            assert_eq!(classify(Err(error)), Err(expected));
-        }
     }
 
     #[tokio::test]

@@ -2,7 +2,7 @@
 //!
 //! A route to a listed address proves nothing, because a default route leads anywhere. A welcome
 //! shows that the network is at that address. So `--advertise auto` follows the routes to these
-//! *partners*.
+//! [partners](Partners).
 
 // Only the programs choose their address.
 #![cfg_attr(not(feature = "programs"), allow(dead_code))]
@@ -17,7 +17,8 @@ use crate::proto::message::Role;
 /// a usual peer.
 const MAX_PARTNERS: usize = 16;
 
-/// The latest partners of one node.
+/// The latest *partners* of one node: the machines with which it has had a connection that was
+/// welcomed.
 #[derive(Debug)]
 pub(crate) struct Partners {
     /// Nodes with another role are left out.
@@ -27,13 +28,13 @@ pub(crate) struct Partners {
 }
 
 impl Partners {
-    pub fn with_role(role: Role) -> Self {
+    pub(crate) fn with_role(role: Role) -> Self {
         Self { role, ips: Mutex::default() }
     }
 
     /// Notes a connection in either direction. `ip` is its other end, and `role` that of the node
     /// there.
-    pub fn add(&self, role: Role, ip: IpAddr) {
+    pub(crate) fn add(&self, role: Role, ip: IpAddr) {
         if role != self.role {
             return;
         }
@@ -47,7 +48,7 @@ impl Partners {
         ips.push(ip);
     }
 
-    pub fn ips(&self) -> Vec<IpAddr> {
+    pub(crate) fn ips(&self) -> Vec<IpAddr> {
         lock(&self.ips).clone()
     }
 }

@@ -17,8 +17,8 @@ pub const MAX_RECORD: usize = 65_519;
 pub struct Never(Infallible);
 
 pub(crate) use Never as Admission;
-pub use Never as Opener;
-pub use Never as Sealer;
+pub(crate) use Never as Opener;
+pub(crate) use Never as Sealer;
 pub use Never as Security;
 
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub struct Session {
 
 impl Never {
     /// Marks code as unreachable: no value of `Never` exists, so this cannot be called.
-    pub fn unreachable<T>(&self) -> T {
+    pub(crate) fn unreachable<T>(&self) -> T {
         match self.0 {}
     }
 
@@ -38,7 +38,7 @@ impl Never {
         match self.0 {}
     }
 
-    pub fn fingerprints(&self) -> Vec<String> {
+    pub(crate) fn fingerprints(&self) -> Vec<String> {
         match self.0 {}
     }
 

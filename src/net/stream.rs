@@ -25,7 +25,7 @@ pub(crate) struct Traffic {
 
 /// An open connection.
 #[derive(Debug)]
-pub struct Stream {
+pub(crate) struct Stream {
     pub(crate) read: ReadHalf,
     pub(crate) write: WriteHalf,
     /// The address of the other side.
@@ -154,7 +154,7 @@ impl TryFrom<TcpStream> for Stream {
 
 impl ReadHalf {
     /// The socket, unless the connection is in memory.
-    pub fn socket(&self) -> Option<&TcpStream> {
+    pub(crate) fn socket(&self) -> Option<&TcpStream> {
         match &self.source {
             Source::Tcp(read) => Some(read.as_ref()),
             Source::Memory(_) => None,
@@ -162,7 +162,7 @@ impl ReadHalf {
     }
 
     /// As [`os::limit_unacknowledged`].
-    pub fn limit_unacknowledged(&self, time: Option<Duration>) {
+    pub(crate) fn limit_unacknowledged(&self, time: Option<Duration>) {
         if let Some(socket) = self.socket() {
             os::limit_unacknowledged(socket, time);
         }
@@ -189,7 +189,7 @@ impl AsyncRead for ReadHalf {
 
 impl WriteHalf {
     /// Writes the bytes that the connection accepts now, and returns their number.
-    pub fn try_write(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+    pub(crate) fn try_write(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
         let written = match (&self.sink, pieces) {
             (Sink::Tcp(write), [only]) => write.try_write(only),
             (Sink::Tcp(write), _) => write.try_write_vectored(pieces),
@@ -200,7 +200,7 @@ impl WriteHalf {
         Ok(written)
     }
 
-    pub async fn writable(&self) -> io::Result<()> {
+    pub(crate) async fn writable(&self) -> io::Result<()> {
         match &self.sink {
             Sink::Tcp(write) => write.writable().await?,
             Sink::Memory(write) => write.writable().await,
@@ -210,7 +210,7 @@ impl WriteHalf {
 
     /// Drops this half without shutting the socket down. The socket closes when its other half is
     /// dropped. That saves a system call.
-    pub fn forget(self) {
+    pub(crate) fn forget(self) {
         if let Sink::Tcp(write) = self.sink {
             write.forget();
         }

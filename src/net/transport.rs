@@ -15,7 +15,7 @@ use super::stream::{Stream, Traffic};
 use super::{interfaces, names};
 use crate::os;
 use crate::proto::base::address::Addr;
-use crate::proto::machine::interface::OpenFailure;
+use crate::proto::machine::OpenError;
 
 /// The default is TCP. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -43,7 +43,7 @@ pub(crate) enum Listener {
 
 impl Transport {
     /// Waits for an incoming connection.
-    pub async fn accept(&self, listener: &mut Listener) -> io::Result<Stream> {
+    pub(crate) async fn accept(&self, listener: &mut Listener) -> io::Result<Stream> {
         match listener {
             Listener::Tcp(listener) => {
                 let (stream, from) = listener.accept().await?;
@@ -58,7 +58,7 @@ impl Transport {
     }
 
     /// Opens a connection, without a handshake.
-    pub async fn connect(&self, to: SocketAddr, is_probe: bool) -> io::Result<Stream> {
+    pub(crate) async fn connect(&self, to: SocketAddr, is_probe: bool) -> io::Result<Stream> {
         if let Some(InMemory { switch, host }) = &self.in_memory {
             let end = switch.connect(*host, to).await?;
             return Ok(Stream::in_memory(end, &self.traffic));
@@ -69,7 +69,7 @@ impl Transport {
     }
 
     /// The addresses of a `HOST:PORT` that a user has given.
-    pub async fn resolve(&self, text: &str) -> io::Result<Vec<SocketAddr>> {
+    pub(crate) async fn resolve(&self, text: &str) -> io::Result<Vec<SocketAddr>> {
         if self.in_memory.is_none() {
             return Ok(tokio::net::lookup_host(text).await?.collect());
         }
@@ -81,13 +81,12 @@ impl Transport {
         }
     }
 
-    /// As [`names::addresses_of`].
-    pub async fn look_up(&self, to: Addr) -> Result<Vec<SocketAddr>, OpenFailure> {
+    /// As [`names::look_up`].
+    pub(crate) async fn look_up(&self, to: Addr) -> Result<Vec<SocketAddr>, OpenError> {
         let Some(InMemory { switch, .. }) = &self.in_memory else {
-            return names::addresses_of(to).await;
+            return names::look_up(to).await;
         };
-        let host =
-            to.name().and_then(|name| switch.look_up(&name)).ok_or(OpenFailure::NoSuchName)?;
+        let host = to.name().and_then(|name| switch.look_up(&name)).ok_or(OpenError::Unresolved)?;
         Ok(vec![SocketAddr::new(host, to.port())])
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! One task owns the machine and the queues of all its connections. It takes all waiting inputs,
 //! and lets the machine handle them. Only then does it write the queue of each connection. Under
-//! load, writes are most of the cost of a delivery, so one write has to carry many messages. In the
-//! host, a *turn* is one such round.
+//! load, writes are most of the cost of a delivery, so one write has to carry many messages. One
+//! such round is a [turn](Host::run) of the host.
 //!
 //! An event is always logged before any message or reply can reveal it to another process.
 
@@ -54,7 +54,7 @@ use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::interface::{Effect, EffectOf, Input, OpenFailure};
 use crate::proto::machine::network::Network;
 use crate::proto::machine::{Batch, Conn, DiskRoom};
-use crate::proto::message::{Envelope, Greeting, Welcome};
+use crate::proto::message::{Envelope, Hello, Welcome};
 use crate::task::{self, Task};
 
 /// Capacity of the inbox, in batches. When it is full, the reader tasks block, and TCP backpressure
@@ -84,7 +84,8 @@ const PAUSE_ALLOWANCE: Duration = Duration::from_secs(DISK_STALL.as_secs() / 5);
 /// Maximum time for sending the last messages to all connections once the machine has stopped.
 const FAREWELL_TIME: Duration = Duration::from_millis(300);
 
-/// A running machine.
+/// A *host*: it runs a machine, and owns the sockets, the clock and the disk that the machine
+/// lacks.
 pub(super) struct Host<M: Hosted> {
     machine: M,
     /// In-process callers waiting for replies, and event subscribers.
@@ -134,7 +135,7 @@ impl<M: Hosted> Host<M> {
     /// Starts to listen at `port`, and builds the host that will run the machine once [`Host::run`]
     /// is awaited. `files` are the small files that the host keeps up to date with the machine's
     /// state. Also returns the channels to its inboxes.
-    pub fn start(
+    pub(crate) fn start(
         machine: M,
         port: Port,
         me: Addr,
@@ -193,7 +194,7 @@ impl<M: Hosted> Host<M> {
     /// # Errors
     ///
     /// The reason for a fatal failure, such as a disk error.
-    pub async fn run(mut self) -> Result<(), String> {
+    pub(crate) async fn run(mut self) -> Result<(), String> {
         let mut now = self.clock.now();
         if let Some(warning) = self.writer.as_ref().and_then(|writer| writer.warning()) {
             self.note(Severity::Warn, "journal incomplete", &warning);
@@ -509,7 +510,7 @@ impl<M: Hosted> Host<M> {
         &mut self,
         now: Time,
         opened: Established,
-        hello: Greeting,
+        hello: Hello,
         slots: ConnectionSlots,
     ) {
         let version = opened.version;
@@ -678,7 +679,13 @@ impl<M: Hosted> Host<M> {
             Effect::Answer { conn, answer } => self.conns.answer(&mut self.log, conn, &answer),
             Effect::Close { conn } => self.conns.close(&mut self.log, conn),
             Effect::Persist { batch, changes } => self.persist(batch, changes),
-            Effect::Stopped => _ = self.ended.get_or_insert(Ok(())),
+            Effect::Stopped => {
+                let refusal = self.machine.network().refusal().map(str::to_owned);
+                if let Some(reason) = &refusal {
+                    self.note(Severity::Error, "data directory refused", reason);
+                }
+                self.ended.get_or_insert(refusal.map_or(Ok(()), Err));
+            }
         }
     }
 

@@ -177,5 +177,5 @@ async fn a_waiting_publisher_is_served_after_the_messages_that_wait_before_it() 
         }
     }
     publisher.publish_waiting("last").await.unwrap();
-    assert_eq!(peer.look(|peer| peer.rumors().list().len()).await, Ok(4_001));
+    assert_eq!(peer.handle().look(|peer| peer.rumors().list().len()).await, Ok(4_001));
 }

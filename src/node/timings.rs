@@ -26,14 +26,14 @@ pub(crate) struct Histogram {
 }
 
 impl Timings {
-    pub fn add(&self, time: Duration) {
+    pub(crate) fn add(&self, time: Duration) {
         let bucket = BOUNDS.partition_point(|bound| *bound < time.as_secs_f64());
         self.counts[bucket].fetch_add(1, Ordering::Relaxed);
         self.micros.fetch_add(time.as_micros() as u64, Ordering::Relaxed);
     }
 
     #[cfg(feature = "http")]
-    pub fn read(&self) -> Histogram {
+    pub(crate) fn read(&self) -> Histogram {
         let sum = self.micros.load(Ordering::Relaxed) as f64 / 1e6;
         let counts = self.counts.iter().map(|count| count.load(Ordering::Relaxed));
         Histogram { sum, buckets: BOUNDS.into_iter().zip(counts).collect() }

@@ -4,8 +4,8 @@
 //! and no other module has a condition on the system. `unix` describes each item, and `windows`
 //! only what differs.
 //!
-//! A *guard* is a second process of this program. It runs an operator's command as its only child,
-//! so it knows all processes that the command starts (`cli/supervisor.rs`).
+//! A guard (`programs::cli::supervisor::Guard`) runs an operator's command, and knows all processes
+//! that the command starts.
 
 // Without the programs, a part of the interface has no user.
 #![cfg_attr(not(feature = "programs"), allow(dead_code, unused_imports))]
@@ -22,23 +22,23 @@ use unix as system;
 #[cfg(windows)]
 use windows as system;
 
-pub use system::access::{
-    access_advice, create_private, exposes_given, exposes_made, give_to_owner_of, mode_of,
+pub(crate) use system::access::{
+    access_advice, create_private, exposes_given, exposes_made, give_to_owner_of, make_private,
+    mode_of, open_log,
 };
-pub use system::files::{
-    allocate, file_name, is_deleted, is_on_volume_of, is_same_file, move_command, space_of,
-    sync_dir, write_all_at,
+pub(crate) use system::files::{
+    allocate, file_name, is_deleted, is_on_volume_of, is_same_file, move_command, remove_command,
+    shell_word, space_of, sync_dir, write_all_at,
 };
-pub use system::net::{
+pub(crate) use system::net::{
     LOCAL_REFUSAL_TIME, allow_rebinding, delay_acks, interface_addresses, ipv6_addresses,
-    is_host_down, is_lookup_temporary, is_name_unknown, limit_retransmission, limit_unacknowledged,
-    limit_unsent,
+    is_host_down, is_lookup_temporary, limit_retransmission, limit_unacknowledged, limit_unsent,
 };
-pub use system::runtime::{
+pub(crate) use system::runtime::{
     allow_files, enable_colours, file_limit, file_of, resident_bytes, stopwatch,
 };
 #[cfg(feature = "programs")]
-pub use {
+pub(crate) use {
     signal::Signal,
     system::process::{
         Descendants, GuardedParent, Interrupts, SIGNALS_CHILD_END, collect_children, has_terminal,
@@ -52,7 +52,7 @@ pub use {
 };
 
 /// An address of an interface that is up.
-pub struct InterfaceAddress {
+pub(crate) struct InterfaceAddress {
     /// The name of the interface, such as `eth0`.
     pub interface: String,
     pub ip: std::net::IpAddr,
@@ -60,7 +60,7 @@ pub struct InterfaceAddress {
 }
 
 /// An IPv6 address of this machine.
-pub struct OwnIpv6 {
+pub(crate) struct OwnIpv6 {
     pub ip: std::net::Ipv6Addr,
     /// Whether it ends within days (RFC 8981).
     pub is_temporary: bool,

@@ -2,7 +2,7 @@
 
 /// A signal, by its meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Signal {
+pub(crate) enum Signal {
     /// SIGINT, or Ctrl-C.
     Interrupt,
     /// Ctrl-C, which the terminal has sent to a whole process group. A guard gets it as SIGUSR2.

@@ -13,5 +13,3 @@ pub mod membership;
 pub mod message;
 pub mod peer;
 pub mod seed;
-
-pub use crate::compat::proto::modules::*;

@@ -41,7 +41,7 @@ pub(crate) struct Prepared<M: Hosted> {
 }
 
 impl<M: Hosted> Prepared<M> {
-    pub fn run(self) -> Result<Node<M>, StartError> {
+    pub(crate) fn run(self) -> Result<Node<M>, StartError> {
         (self.start)(self.port)
     }
 }
@@ -50,7 +50,7 @@ impl Launch {
     /// Prepares a peer: loads its identity and its replica from the data directory, on another
     /// thread. Without a data directory, the peer begins with the `carried_state` of an earlier
     /// peer of this process.
-    pub async fn peer(
+    pub(crate) async fn peer(
         self,
         port: Port,
         config: PeerConfig,
@@ -80,7 +80,7 @@ impl Launch {
     /// With `is_new_name`, its address in `config` is a host name that the disk does not have yet.
     /// That name is then stored, so that the next start does not depend on DNS.
     #[cfg_attr(not(feature = "durable"), expect(unused_variables))]
-    pub async fn seed(
+    pub(crate) async fn seed(
         self,
         port: Port,
         config: SeedConfig,
@@ -101,8 +101,9 @@ impl Launch {
             return self.on_other_thread(port, load).await;
         }
 
+        // The caller has checked that the user allows a seed without a disk.
         let network = config.network.clone();
-        self.without_disk(port, &network, Box::new(|port| Ok(Seed::start(port, config)?)))
+        self.without_disk(port, &network, Box::new(|port| Ok(Seed::start_ephemeral(port, config)?)))
     }
 
     /// Prepares a node that has nothing to load. With keys it gets a new identity.

@@ -2,32 +2,14 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use super::{Setup, refused};
-use crate::logging::{LogCrate, Sink};
 use crate::node::host::own_entry::wait_for_name;
 use crate::node::{Log, NodeLog, Port, StartError};
 use crate::proto::base::address::Addr;
-use crate::proto::base::time::Time;
-use crate::proto::machine::event::Event;
+use crate::proto::base::mutex::lock;
 use crate::proto::machine::network::Network;
 use crate::proto::message::Role;
-
-/// Passes all lines to the logger of the process, except those that show a payload.
-#[derive(Debug)]
-struct WithoutPayloads;
-
-impl Sink for WithoutPayloads {
-    fn write(&self, role: Role, me: Addr, at: Time, events: &[Event]) {
-        let has_payload = |event: &Event| {
-            matches!(event, Event::GossipSent { .. } | Event::GossipReceived { .. })
-        };
-        for events in events.split(has_payload) {
-            LogCrate.write(role, me, at, events);
-        }
-    }
-}
 
 impl Setup {
     /// Binds the port of a node with this role. Also returns the address to which others connect.
@@ -36,12 +18,8 @@ impl Setup {
         role: Role,
         network: &Network,
     ) -> Result<(Port, Addr), StartError> {
-        let log = Log {
-            sink: Arc::new(WithoutPayloads),
-            followed: self.log.clone(),
-            clock: self.platform.clock(),
-            ..Log::default()
-        };
+        let log =
+            Log { followed: self.log.clone(), clock: self.platform.clock(), ..Log::default() };
         // A seed's own host name may appear in DNS only after its start.
         if role == Role::Seed {
             self.wait_for_listed_names(network, &log).await;
@@ -56,9 +34,8 @@ impl Setup {
             ));
         }
 
-        let (listener, bound) = self.platform.listen(at).await.or_else(|error| {
-            refused(format!("cannot listen on {at}: {error}; choose another address"))
-        })?;
+        let (mut port, bound) = self.bind(at).await?;
+        port.log.followed = log.followed;
 
         // Unlike `at`, the bound address has the real port in place of port 0.
         let me = match &self.advertise {
@@ -71,9 +48,24 @@ impl Setup {
             None => bound,
         };
 
-        let mut port = Port::on(self.platform.for_new_node(), listener);
-        port.log = log;
         Ok((port, me.into()))
+    }
+
+    /// Takes the port that the application has given, or binds one. Also returns its address.
+    async fn bind(&self, at: SocketAddr) -> Result<(Port, SocketAddr), StartError> {
+        if let Some(given) = &self.given_port {
+            return match lock(given).take() {
+                Some(port) => Ok((port, at)),
+                None => refused(format!(
+                    "an earlier start with this Setup has taken the port {at}; bind it again, and pass it to Setup::on"
+                )),
+            };
+        }
+
+        let (listener, bound) = self.platform.listen(at).await.or_else(|error| {
+            refused(format!("cannot listen on {at}: {error}; choose another address"))
+        })?;
+        Ok((Port::on(self.platform.for_new_node(), listener), bound))
     }
 
     /// Waits until DNS knows the names at which this seed listens and which it advertises, if the

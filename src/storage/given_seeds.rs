@@ -34,7 +34,7 @@ impl GivenSeedsFile {
     /// application's list for this start. The file has the list that was `given` to the running
     /// node earlier, if any, with the settings of that time. The more recent of the two decisions
     /// wins.
-    pub fn open(
+    pub(crate) fn open(
         dir: &Directory,
         mut settings: Vec<String>,
     ) -> Result<(Self, Vec<String>), StorageError> {
@@ -56,7 +56,7 @@ impl GivenSeedsFile {
     }
 
     /// Stores a list, and returns once it is on disk.
-    pub fn keep(&self, given: Vec<String>) -> Result<(), StorageError> {
+    pub(crate) fn keep(&self, given: Vec<String>) -> Result<(), StorageError> {
         let file = lock(&self.file);
         let text = serde_json::to_string(&Lists { settings: self.settings.clone(), given });
         let written = text.map_err(Into::into).and_then(|text| file.replace(&text));

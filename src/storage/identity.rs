@@ -29,7 +29,7 @@ pub(crate) fn secret_file(dir: &Path) -> PathBuf {
 }
 
 /// Whether a data directory has a secret.
-pub fn has_secret(dir: &Path) -> bool {
+pub(crate) fn has_secret(dir: &Path) -> bool {
     secret_file(dir).exists()
 }
 
@@ -38,9 +38,8 @@ pub fn has_secret(dir: &Path) -> bool {
 /// # Errors
 ///
 /// If the file cannot be read or created, is not a secret, or can be read by others.
-pub fn open_secret(dir: &Path) -> Result<Secret, StorageError> {
-    fs::create_dir_all(dir)
-        .map_err(|source| StorageError::Directory { dir: dir.to_owned(), source })?;
+pub(crate) fn open_secret(dir: &Path) -> Result<Secret, StorageError> {
+    super::create_own_dir(dir)?;
 
     let file = secret_file(dir);
     let disk_error = |source| StorageError::Disk { file: file.clone(), source };
@@ -90,20 +89,10 @@ fn make_secret(unfinished: &Path, file: &Path) -> io::Result<()> {
     remove_if_there(unfinished)
 }
 
-/// The identities of a network's seeds. Those in the settings take precedence over those learned
-/// before a restart. New ones are added to the file.
-///
-/// # Errors
-///
-/// If the file cannot be read, or a line is not of the form `ADDRESS IDENTITY`.
-pub fn open_known_seeds(dir: &Path, network: &Network) -> Result<KnownSeeds, StorageError> {
-    open_known_seeds_in(&dir.into(), network)
-}
-
 /// Reads the identities of seeds that this process has learned in earlier runs, and combines them
 /// with those in the settings of `network`. The result stores each identity that is learned later
 /// in the same file.
-fn open_known_seeds_in(dir: &Directory, network: &Network) -> Result<KnownSeeds, StorageError> {
+fn open_known_seeds(dir: &Directory, network: &Network) -> Result<KnownSeeds, StorageError> {
     let file = SmallFile::new(dir, KNOWN_SEEDS);
     let mut learned = file.read_lines("a seed's address and its identity", parse_known_seed)?;
 
@@ -154,7 +143,7 @@ pub(crate) fn open_security(
 ) -> Result<Security, String> {
     let Some(dir) = dir else { return Security::fresh(keys, network) };
     let secret = open_secret_in(dir)?;
-    let seeds = open_known_seeds_in(dir, network).map_err(|error| error.to_string())?;
+    let seeds = open_known_seeds(dir, network).map_err(|error| error.to_string())?;
     Ok(Security::new(keys, secret, seeds))
 }
 
@@ -190,7 +179,7 @@ mod tests {
     #[test]
     fn each_address_that_was_written_is_read_again() {
         let (dir, network) = (tempfile::tempdir().unwrap(), Network::new("test", []));
-        let open = || open_known_seeds(dir.path(), &network).unwrap();
+        let open = || open_known_seeds(&dir.path().into(), &network).unwrap();
         let of_unknown_name = "[100::7]:5000";
         for (byte, text) in (1..).zip([of_unknown_name, "0.0.0.0:0", "[::ffff:10.0.0.1]:5000"]) {
             let (seed, identity) = (text.parse().unwrap(), Identity([byte; 32]));
@@ -205,32 +194,32 @@ mod tests {
         let addr = |port| Addr::from(([127, 0, 0, 1], port));
         let id = |byte| Identity([byte; 32]);
         let network = Network::new("test", [addr(1), addr(2)]).with_identity(addr(1), id(1));
-        let known = open_known_seeds(dir.path(), &network).unwrap();
+        let known = open_known_seeds(&dir.path().into(), &network).unwrap();
         assert!(known.answered(addr(2), &id(2)));
-        let known = open_known_seeds(dir.path(), &network).unwrap();
+        let known = open_known_seeds(&dir.path().into(), &network).unwrap();
         assert_eq!((known.known(&addr(1)), known.known(&addr(2))), (Some(id(1)), Some(id(2))));
         // A seed is known by the name of its host, whatever its address.
         let named = Addr::named("seed.test", 3).unwrap();
         let with_name = Network::new("test", [addr(1), named]);
-        assert!(open_known_seeds(dir.path(), &with_name).unwrap().answered(named, &id(4)));
-        let known = open_known_seeds(dir.path(), &with_name).unwrap();
+        assert!(open_known_seeds(&dir.path().into(), &with_name).unwrap().answered(named, &id(4)));
+        let known = open_known_seeds(&dir.path().into(), &with_name).unwrap();
         assert_eq!((known.known(&named), known.answered(named, &id(5))), (Some(id(4)), false));
         // A new seed has joined, but CONFIG does not list it yet.
-        assert!(open_known_seeds(dir.path(), &network).unwrap().answered(addr(9), &id(6)));
-        let known = open_known_seeds(dir.path(), &network).unwrap();
+        assert!(open_known_seeds(&dir.path().into(), &network).unwrap().answered(addr(9), &id(6)));
+        let known = open_known_seeds(&dir.path().into(), &network).unwrap();
         assert!(!known.answered(addr(9), &id(7)), "nobody else is taken for it after a restart");
         // The settings override a learned identity.
         let network = network.with_identity(addr(2), id(3));
-        let known = open_known_seeds(dir.path(), &network).unwrap();
+        let known = open_known_seeds(&dir.path().into(), &network).unwrap();
         assert_eq!(known.known(&addr(2)), Some(id(3)));
         // An earlier release was killed while it added a line.
         fs::write(dir.path().join(KNOWN_SEEDS), format!("{} {}\n127.0.0.1:8 0a", addr(7), id(7)))
             .unwrap();
-        assert!(open_known_seeds(dir.path(), &network).unwrap().answered(addr(8), &id(8)));
-        let known = open_known_seeds(dir.path(), &network).unwrap();
+        assert!(open_known_seeds(&dir.path().into(), &network).unwrap().answered(addr(8), &id(8)));
+        let known = open_known_seeds(&dir.path().into(), &network).unwrap();
         assert_eq!((known.known(&addr(7)), known.known(&addr(8))), (Some(id(7)), Some(id(8))));
         fs::write(dir.path().join(KNOWN_SEEDS), "\n127.0.0.1:1\n").unwrap();
-        let error = open_known_seeds(dir.path(), &network).unwrap_err().to_string();
+        let error = open_known_seeds(&dir.path().into(), &network).unwrap_err().to_string();
         assert!(error.contains("line 2"), "{error}");
     }
 }

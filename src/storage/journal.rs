@@ -8,12 +8,11 @@
 //! makes syncing faster. Records are numbered consecutively, so a break in the sequence marks the
 //! end of the new ones.
 //!
-//! A crash can tear only the last record, which was not confirmed. A mark with the next number
-//! follows each record once it is synced. So an intact record or mark behind a bad record proves
-//! damage.
+//! A crash can tear only the last record, which was not confirmed. A mark, which is a header with
+//! the next number and no content, follows each record once it is synced. So an intact record or
+//! mark behind a bad record proves damage.
 //!
-//! The journal begins with an *epoch*, a random number that the database has too. Each start takes
-//! a new one, so no other database and no backup of this one matches. Format 4 has no epoch.
+//! The journal begins with an [epoch](Journal::epoch), which ties it to its database.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -52,6 +51,8 @@ struct Parsed<'a> {
 pub(super) struct Journal {
     file: File,
     path: PathBuf,
+    /// The *epoch*: a random number that the database has too. Each start takes a new one, so no
+    /// other database and no backup of this one matches. Format 4 has no epoch.
     epoch: Option<u64>,
     /// Whether the file begins with the header of `epoch`.
     has_header: bool,
@@ -70,7 +71,7 @@ pub(super) struct Span {
 
 impl Span {
     /// The record's content within that of the whole file.
-    pub fn within(self, file: &[u8]) -> &[u8] {
+    pub(crate) fn within(self, file: &[u8]) -> &[u8] {
         let rest = usize::try_from(self.offset).ok().and_then(|offset| file.get(offset..));
         rest.and_then(|rest| rest.get(..self.length)).unwrap_or_default()
     }
@@ -96,7 +97,7 @@ impl Journal {
     /// # Errors
     ///
     /// `InvalidData` if the journal is damaged or belongs to another database. It is not changed.
-    pub fn open(path: &Path, epoch: Option<u64>, known: u64) -> io::Result<(Self, Replay)> {
+    pub(crate) fn open(path: &Path, epoch: Option<u64>, known: u64) -> io::Result<(Self, Replay)> {
         let is_new = !path.try_exists()?;
         let mut options = OpenOptions::new();
         let mut file = options.read(true).write(true).create(true).truncate(false).open(path)?;
@@ -181,8 +182,8 @@ impl Journal {
             )));
         }
 
-        // A *mark*, a header without content, is written behind each record once that is synced.
-        // Without it, the file may have lost its end.
+        // A mark is written behind each record once that is synced. Without it, the file may have
+        // lost its end.
         let ends_with_mark = matches!(self.parse(unread), Some(Parsed { content: None, .. }));
         let is_cut = !body.is_empty() && !ends_with_mark;
         Ok(Replay { content: Vec::new(), records, is_cut })
@@ -253,16 +254,16 @@ impl Journal {
     }
 
     /// Number of the last record.
-    pub fn last(&self) -> u64 {
+    pub(crate) fn last(&self) -> u64 {
         self.last
     }
 
     /// Bytes that the records take.
-    pub fn length(&self) -> u64 {
+    pub(crate) fn length(&self) -> u64 {
         self.length
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
@@ -272,12 +273,12 @@ impl Journal {
     }
 
     /// The place of the last record, whose content has this length.
-    pub fn last_place(&self, length: usize) -> Span {
+    pub(crate) fn last_place(&self, length: usize) -> Span {
         Span { offset: (self.start() + self.length).saturating_sub(length as u64), length }
     }
 
     /// Reads a record again. The journal must not have been rewound since.
-    pub fn read_at(&mut self, place: Span) -> io::Result<Vec<u8>> {
+    pub(crate) fn read_at(&mut self, place: Span) -> io::Result<Vec<u8>> {
         let mut record = vec![0; place.length];
         self.file.seek(SeekFrom::Start(place.offset))?;
         self.file.read_exact(&mut record)?;
@@ -285,7 +286,7 @@ impl Journal {
     }
 
     /// Appends a record, and waits until it is on disk.
-    pub fn append(&mut self, record: &[u8]) -> io::Result<()> {
+    pub(crate) fn append(&mut self, record: &[u8]) -> io::Result<()> {
         self.write_header()?;
 
         let number = self.last + 1;
@@ -313,12 +314,12 @@ impl Journal {
     }
 
     /// Makes the next append overwrite the old records. They must already be in the database.
-    pub fn rewind(&mut self) {
+    pub(crate) fn rewind(&mut self) {
         self.length = 0;
     }
 
     /// Removes all records. They must already be in the database.
-    pub fn clear(&mut self) -> io::Result<()> {
+    pub(crate) fn clear(&mut self) -> io::Result<()> {
         self.rewind();
 
         // Setting the same length would still make the system write the file's times.
@@ -327,13 +328,13 @@ impl Journal {
     }
 
     /// Removes all records durably, so that the database may take another epoch.
-    pub fn end_epoch(&mut self) -> io::Result<()> {
+    pub(crate) fn end_epoch(&mut self) -> io::Result<()> {
         self.clear()?;
         self.file.sync_data()
     }
 
     /// Continues with the epoch that the database has taken after `end_epoch`.
-    pub fn begin_epoch(&mut self, epoch: Option<u64>) -> io::Result<()> {
+    pub(crate) fn begin_epoch(&mut self, epoch: Option<u64>) -> io::Result<()> {
         self.epoch = epoch;
         // Without an epoch the header is empty, so the file has it already.
         self.has_header = epoch.is_none();

@@ -17,14 +17,14 @@ pub(crate) struct LineageFile(SmallFile);
 impl LineageFile {
     /// Reads the file in this data directory, if there is one. A damaged file is an error, because
     /// the peer would otherwise join the first network that it reaches.
-    pub fn open(dir: impl Into<Directory>) -> Result<(Self, String), StorageError> {
+    pub(crate) fn open(dir: impl Into<Directory>) -> Result<(Self, String), StorageError> {
         let file = SmallFile::new(dir, FILE);
         let text = file.read(|text| PeerMachine::check_lineage(text).map(|()| text.to_owned()))?;
         Ok((Self(file), text.unwrap_or_default()))
     }
 
     /// Stores this text, and returns once it is on disk.
-    pub fn write(&self, text: &str) -> io::Result<()> {
+    pub(crate) fn write(&self, text: &str) -> io::Result<()> {
         self.0.replace(text)
     }
 }

@@ -11,13 +11,13 @@ pub(crate) struct LoggedFile(SmallFile);
 
 impl LoggedFile {
     /// The file in this data directory, and its text if it has one.
-    pub fn open(dir: &Directory) -> (Self, Option<String>) {
+    pub(crate) fn open(dir: &Directory) -> (Self, Option<String>) {
         let file = SmallFile::new(dir, "logged");
         let text = file.read_bytes(usize::MAX).ok().and_then(|bytes| String::from_utf8(bytes).ok());
         (Self(file), text)
     }
 
-    pub fn write(&self, text: &str) -> io::Result<()> {
+    pub(crate) fn write(&self, text: &str) -> io::Result<()> {
         self.0.replace_unsynced(text)
     }
 }

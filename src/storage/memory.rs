@@ -19,7 +19,7 @@ use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::request::StoreChange;
 use crate::proto::kv::store::StoreState;
 use crate::proto::kv::write::{Version, Write};
-use crate::proto::machine::commands::SeedWrite;
+use crate::proto::machine::commands::SeedChange;
 
 /// Clones share the content.
 #[derive(Clone, Debug, Default)]
@@ -39,7 +39,7 @@ pub(crate) struct MemoryWriter<C> {
 }
 
 impl<C> MemoryWriter<C> {
-    pub fn keep(&self, batch: Vec<C>) {
+    pub(crate) fn keep(&self, batch: Vec<C>) {
         (self.apply)(&mut self.disk.content(), batch);
     }
 }
@@ -64,7 +64,7 @@ impl MemoryDisk {
     }
 
     /// The stored replica, and a writer for its further changes.
-    pub fn open_replica(&self) -> (StoreState, MemoryWriter<StoreChange>) {
+    pub(crate) fn open_replica(&self) -> (StoreState, MemoryWriter<StoreChange>) {
         let apply = |content: &mut Content, batch| content.replica.apply(batch);
         let store = self.content().replica.open();
         (store, MemoryWriter { disk: self.clone(), apply })
@@ -72,7 +72,9 @@ impl MemoryDisk {
 
     /// The stored registry, and a writer for its further changes. The first call creates the
     /// database.
-    pub fn open_registry(&self) -> Result<(RegistryState, MemoryWriter<SeedWrite>), StorageError> {
+    pub(crate) fn open_registry(
+        &self,
+    ) -> Result<(RegistryState, MemoryWriter<SeedChange>), StorageError> {
         // There is no file, but an error has to name one.
         let file = Path::new(registry::FORMAT.name);
 
@@ -93,8 +95,8 @@ fn new_registry() -> Result<Database, redb::Error> {
     Ok(database)
 }
 
-fn write_registry(content: &mut Content, batch: Vec<SeedWrite>) {
-    let changes: Vec<&SeedWrite> = batch.iter().collect();
+fn write_registry(content: &mut Content, batch: Vec<SeedChange>) {
+    let changes: Vec<&SeedChange> = batch.iter().collect();
     let written = content.registry.as_ref().map(|database| registry::write(database, &changes));
     debug_assert!(matches!(written, Some(Ok(()))), "memory does not fail: {written:?}");
 }
@@ -127,9 +129,8 @@ impl StoredReplica {
     /// Adds one batch of a replica's changes to the state that this in-memory disk keeps for a
     /// restart.
     fn apply(&mut self, batch: Vec<StoreChange>) {
-        // A snapshot, the copy of another replica's keys, arrives in several batches (*pieces*),
-        // each with a marker as its first change. They take effect together with the batch that has
-        // the snapshot's version vector.
+        // Each piece of a snapshot is a batch with a marker as its first change. The pieces take
+        // effect together with the batch that has the snapshot's version vector.
         if batch.first() == Some(&StoreChange::piece_mark()) {
             return self.add_piece(batch);
         }

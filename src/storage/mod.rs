@@ -4,6 +4,7 @@
 //! commit. A file that is damaged, foreign or in use is refused, and never overwritten. Each writer
 //! has a thread of its own, because the task that runs the protocol must never wait for the disk.
 
+mod addresses;
 mod given_seeds;
 #[cfg(feature = "encryption")]
 mod identity;
@@ -11,7 +12,7 @@ mod journal;
 mod lineage;
 mod logged;
 mod memory;
-mod neighbours;
+mod migrations;
 mod own_name;
 mod registry;
 mod replica;
@@ -31,24 +32,24 @@ use crate::proto::base::mutex::lock;
 use crate::proto::machine::{Batch, DiskRoom};
 use redb::{Builder, Database, DatabaseError, ReadableTable, TableDefinition, WriteTransaction};
 
+pub(crate) use addresses::AddressesFile;
 pub(crate) use given_seeds::GivenSeedsFile;
 #[cfg(feature = "encryption")]
 pub(crate) use identity::open_security;
 #[cfg(feature = "programs")]
 pub(crate) use identity::secret_file;
 #[cfg(feature = "encryption")]
-pub use identity::{has_secret, open_known_seeds, open_secret};
+pub(crate) use identity::{has_secret, open_secret};
 pub(crate) use lineage::LineageFile;
 pub(crate) use logged::LoggedFile;
 pub(crate) use memory::{MemoryDisk, MemoryWriter};
-pub(crate) use neighbours::NeighboursFile;
 pub(crate) use own_name::{keep_own_name, read_own_name};
+pub use registry::OpenStore;
 pub(crate) use registry::RegistryState;
-pub use registry::{OpenStore, RegistryStore};
-pub use replica::{OpenReplica, ReplicaStore};
-pub(crate) use seed_notes::SeedNotesFile;
+pub use replica::OpenReplica;
+pub(crate) use seed_notes::{SeedNotesFile, foreign_data};
 pub(crate) use small_file::Directory;
-pub(crate) use tags::TagsFile;
+pub(crate) use tags::{Cover, TagsFile};
 
 /// The table that every file has, with the version of its format and other numbers.
 const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");
@@ -175,14 +176,23 @@ fn builder() -> Builder {
     builder
 }
 
+/// Creates the directory of a node if it is missing, and closes it to other users.
+fn create_own_dir(dir: &Path) -> Result<(), StorageError> {
+    fs::create_dir_all(dir)
+        .map_err(|source| StorageError::Directory { dir: dir.to_owned(), source })?;
+
+    // Some mounts refuse that, and so does a directory of another user.
+    let _ = os::make_private(dir);
+    Ok(())
+}
+
 /// Opens a database in `dir`, creating the directory and the file if needed. Also returns the path
 /// of the file.
 ///
 /// A new database has a temporary name until it is complete. Otherwise a crash during creation
 /// would leave a partial file that blocks every later start.
 fn open(dir: &Path, name: &str) -> Result<(Database, PathBuf), StorageError> {
-    fs::create_dir_all(dir)
-        .map_err(|source| StorageError::Directory { dir: dir.to_owned(), source })?;
+    create_own_dir(dir)?;
 
     let file = dir.join(name);
     let unfinished = dir.join(format!("{name}{UNFINISHED}"));
@@ -310,32 +320,31 @@ fn open_and_read<T>(
     catch_panic(work, |what| StorageError::Damaged { file: dir.join(format.name), what })
 }
 
-/// Upgrades a new or supported older database and creates missing tables. Returns the resulting
+/// Upgrades a new or supported older registry and creates missing tables. Returns the resulting
 /// format version. A database with an unsupported version is left unchanged.
 fn upgrade(database: &Database, format: &FileFormat) -> Result<u64, redb::Error> {
     let transaction = database.begin_write()?;
 
-    let version = {
-        let mut meta = transaction.open_table(META)?;
-        let stored = meta.get(VERSION_KEY)?.map(|version| version.value());
-        match stored {
-            // This is the current version, or one that this program does not read.
-            Some(stored) if !format.older.contains(&stored) => stored,
-            // The database is new, or of a supported older version.
-            _ => {
-                meta.insert(VERSION_KEY, format.version)?;
-                format.version
-            }
-        }
-    };
-
-    if version == format.version {
-        (format.make_tables)(&transaction)?;
-        transaction.commit()?;
-    } else {
+    let stored = transaction.open_table(META)?.get(VERSION_KEY)?.map(|version| version.value());
+    let is_older = stored.is_some_and(|stored| format.older.contains(&stored));
+    if let Some(stored) = stored
+        && stored != format.version
+        && !is_older
+    {
         transaction.abort()?;
+        return Ok(stored);
     }
-    Ok(version)
+
+    if stored != Some(format.version) {
+        transaction.open_table(META)?.insert(VERSION_KEY, format.version)?;
+    }
+    (format.make_tables)(&transaction)?;
+    if is_older {
+        migrations::registry::migrate(&transaction)?;
+    }
+
+    transaction.commit()?;
+    Ok(format.version)
 }
 
 /// Creates an empty database, in place of any file that a killed process left under this name.
@@ -489,19 +498,21 @@ impl<T: Send + 'static> Writer<T> {
     }
 
     /// Submits a batch. The numbers have to ascend. Returns false if the writer has failed.
+    #[cfg(feature = "planted")]
     pub fn submit(&self, number: u64, changes: Vec<T>) -> bool {
         self.submit_together(vec![(number, changes)])
     }
 
     /// Submits several batches, which are written in one commit. Returns false if the writer has
     /// failed.
-    pub fn submit_together(&self, group: Vec<Batch<T>>) -> bool {
+    pub(crate) fn submit_together(&self, group: Vec<Batch<T>>) -> bool {
         self.batches.as_ref().is_some_and(|batches| batches.send(group).is_ok())
     }
 }
 
 impl<T> Writer<T> {
     /// Waits until everything submitted is written. Returns whether that succeeded.
+    #[cfg(feature = "planted")]
     pub fn finish(mut self) -> bool {
         self.end() != WriterEnd::Failed
     }

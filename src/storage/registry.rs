@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use self::record::{decode, encode};
 use super::{
-    Backend, FileFormat, Loaded, META, OpenDatabase, StorageError, Writer, open_and_read,
-    put_in_place,
+    Backend, FileFormat, Loaded, META, OpenDatabase, StorageError, Writer, migrations,
+    open_and_read, put_in_place,
 };
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::sorted::sort_by_key;
@@ -28,10 +28,10 @@ use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::Batch;
 use crate::proto::machine::claims::{MissedHolders, StoredClaim, forgotten_claims};
-use crate::proto::machine::commands::{KeptLists, SeedChange, SeedWrite};
+use crate::proto::machine::commands::{KeptLists, SeedChange};
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::{Record, Status};
-use crate::proto::message::last_holders::{LastHolders, LastHolders13};
+use crate::proto::message::last_holders::LastHolders;
 
 /// Name of the file in the data directory.
 const FILE: &str = "registry.redb";
@@ -42,18 +42,18 @@ const FOUNDERS: TableDefinition<'_, u64, ()> = TableDefinition::new("founders");
 /// Seed lists by number. There are few, so they are stored as JSON. Key 0 holds the Paxos acceptor
 /// state for the next list.
 const LISTS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("lists");
-/// The seed's votes on claims, as JSON, keyed by the claimed name. Files of earlier releases do not
-/// have this table.
-const CLAIMS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("claims");
-/// The last holders of names, each a `HoldersRow` as JSON. Releases up to 0.1.2 ignore this table.
-const LAST_HOLDERS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("last holders");
+/// The seed's votes on claims, as JSON, keyed by the claimed name.
+pub(super) const CLAIMS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("claims");
+/// The last holders of names, each a `HoldersRow` as JSON.
+pub(super) const LAST_HOLDERS: TableDefinition<'_, &str, &[u8]> =
+    TableDefinition::new("last holders");
 /// Key of the Paxos acceptor state in `LISTS`.
 const VOW: u64 = 0;
 /// Format of the file.
 pub(super) const FORMAT: FileFormat = FileFormat {
     name: FILE,
-    version: 4,
-    older: &[1],
+    version: 5,
+    older: migrations::registry::FORMATS,
     make_tables: |transaction| {
         transaction.open_table(RECORDS)?;
         transaction.open_table(FOUNDERS)?;
@@ -68,15 +68,13 @@ const STANDING_KEY: &str = "standing";
 /// Key in `META` for the modification time of the last CONFIG read, in Unix milliseconds.
 const CONFIG_KEY: &str = "config";
 /// The two fields of [`MissedHolders`].
-const MISSED_TOKEN_KEY: &str = "missed holders: token";
-const MISSED_UNTIL_KEY: &str = "missed holders: until";
+pub(super) const MISSED_TOKEN_KEY: &str = "missed holders: token";
+pub(super) const MISSED_UNTIL_KEY: &str = "missed holders: until";
 
 /// The handle for the writer of the registry.
-pub type RegistryStore = Writer<SeedChange>;
+pub(crate) type RegistryStore = Writer<SeedChange>;
 
-/// A seed's registry on disk, for [`Seed::start_durable`](crate::Seed::start_durable).
-///
-/// Needs the feature `durable`.
+/// A seed's registry on disk.
 #[derive(Debug)]
 pub struct OpenStore {
     database: OpenDatabase,
@@ -96,37 +94,23 @@ pub(crate) struct RegistryState {
     pub missed_holders: MissedHolders,
 }
 
-/// The last holders of a name, in a form that release 0.1.3 reads too.
+/// The last holders of a name.
 #[derive(Serialize, Deserialize)]
-struct HoldersRow {
-    #[serde(flatten)]
-    earlier: LastHolders13,
-    /// The whole record, unless `earlier` has all of it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    exact: Option<LastHolders>,
-    /// Releases up to 0.1.5 ignore it, and take these writes for confirmed.
-    #[serde(default, skip_serializing_if = "VersionVector::is_empty")]
+pub(super) struct HoldersRow {
+    holders: LastHolders,
+    /// The unconfirmed writes of the release, which are not serialised with it.
     unconfirmed: VersionVector,
 }
 
 impl HoldersRow {
-    fn of(holders: &LastHolders) -> Self {
-        let earlier = LastHolders13::of(holders, None);
+    pub(crate) fn of(holders: &LastHolders) -> Self {
         let mut holders = holders.clone();
         let unconfirmed = holders.take_unconfirmed();
-
-        // The whole record is stored only if the earlier form loses a part of it.
-        let (restored, _) = earlier.clone().read();
-        let exact = (restored != holders).then_some(holders);
-        Self { earlier, exact, unconfirmed }
+        Self { holders, unconfirmed }
     }
 
     fn read(self) -> LastHolders {
-        let holders = self.exact.unwrap_or_else(|| {
-            let (holders, _) = self.earlier.read();
-            holders
-        });
-        holders.with_unconfirmed(self.unconfirmed)
+        self.holders.with_unconfirmed(self.unconfirmed)
     }
 }
 
@@ -152,31 +136,30 @@ impl OpenStore {
     }
 
     /// The bootstrap stage that the seed has stored last.
-    #[doc(hidden)]
-    pub fn standing(&self) -> BootstrapStage {
+    #[cfg(test)]
+    pub(crate) fn standing(&self) -> BootstrapStage {
         self.state.standing
     }
 
     /// The founder marks: a unique number for each seed that founded this registry.
-    #[doc(hidden)]
-    pub fn founders(&self) -> &[u64] {
+    #[cfg(test)]
+    pub(crate) fn founders(&self) -> &[u64] {
         &self.state.founders
     }
 
     /// The stored seed lists, and the Paxos acceptor state for the next list.
-    #[doc(hidden)]
     pub fn lists(&self) -> &KeptLists {
         &self.state.lists
     }
 
     /// The stored votes on claims.
-    #[doc(hidden)]
+    #[cfg(feature = "planted")]
     pub fn claims(&self) -> &[StoredClaim] {
         &self.state.claims
     }
 
     /// The stored records, in order of address.
-    #[doc(hidden)]
+    #[cfg(feature = "planted")]
     pub fn records(&self) -> &[(Addr, Record)] {
         &self.state.records
     }
@@ -187,22 +170,11 @@ impl OpenStore {
     /// # Errors
     ///
     /// If the writer thread cannot be spawned.
-    #[doc(hidden)]
     pub fn start(
         self,
         durable: impl FnMut(u64) + Send + 'static,
         failed: impl FnOnce(String) + Send + 'static,
     ) -> Result<RegistryStore, StorageError> {
-        Writer::start(self.database, self.file, "registry", RegistryWriter, durable, failed)
-    }
-
-    /// As [`start`](Self::start), but for a [`SeedWrite`], which also has the changes that the
-    /// released [`SeedChange`] lacks.
-    pub(crate) fn start_writer(
-        self,
-        durable: impl FnMut(u64) + Send + 'static,
-        failed: impl FnOnce(String) + Send + 'static,
-    ) -> Result<Writer<SeedWrite>, StorageError> {
         Writer::start(self.database, self.file, "registry", RegistryWriter, durable, failed)
     }
 }
@@ -213,30 +185,13 @@ impl OpenStore {
 struct RegistryWriter;
 
 impl Backend<SeedChange> for RegistryWriter {
-    fn write(
-        &mut self,
-        database: &Database,
-        file: &Path,
-        group: &[Batch<SeedChange>],
-    ) -> Result<(), redb::Error> {
-        let writes: Vec<Batch<SeedWrite>> = group
-            .iter()
-            .map(|(number, changes)| {
-                (*number, changes.iter().cloned().map(SeedWrite::Base).collect())
-            })
-            .collect();
-        Backend::<SeedWrite>::write(self, database, file, &writes)
-    }
-}
-
-impl Backend<SeedWrite> for RegistryWriter {
     /// Makes all changes of these batches durable, in their order. A `SetAside` among them copies
     /// the registry into a backup file beside `file`.
     fn write(
         &mut self,
         database: &Database,
         file: &Path,
-        group: &[Batch<SeedWrite>],
+        group: &[Batch<SeedChange>],
     ) -> Result<(), redb::Error> {
         if group.iter().all(|(_, changes)| changes.is_empty()) {
             return Ok(());
@@ -244,13 +199,12 @@ impl Backend<SeedWrite> for RegistryWriter {
 
         // A backup has the changes before its `SetAside`, and none after it. So each `SetAside`
         // ends a commit.
-        let changes: Vec<&SeedWrite> = group.iter().flat_map(|(_, changes)| changes).collect();
-        let parts = changes
-            .split_inclusive(|change| matches!(change, SeedWrite::Base(SeedChange::SetAside(_))));
+        let changes: Vec<&SeedChange> = group.iter().flat_map(|(_, changes)| changes).collect();
+        let parts = changes.split_inclusive(|change| matches!(change, SeedChange::SetAside(_)));
 
         for part in parts {
             write(database, part)?;
-            if let Some(SeedWrite::Base(SeedChange::SetAside(number))) = part.last() {
+            if let Some(SeedChange::SetAside(number)) = part.last() {
                 set_aside(database, &file.with_file_name(format!("registry-{number}.redb")))?;
             }
         }
@@ -259,7 +213,7 @@ impl Backend<SeedWrite> for RegistryWriter {
 }
 
 /// Writes changes in one transaction.
-pub(super) fn write(database: &Database, changes: &[&SeedWrite]) -> Result<(), redb::Error> {
+pub(super) fn write(database: &Database, changes: &[&SeedChange]) -> Result<(), redb::Error> {
     let transaction = database.begin_write()?;
 
     let mut tables = Tables::open(&transaction)?;
@@ -295,26 +249,7 @@ impl<'a> Tables<'a> {
     }
 
     /// Writes one change of a seed's durable state to its table.
-    fn apply(&mut self, change: &SeedWrite) -> Result<(), redb::Error> {
-        match change {
-            SeedWrite::Base(change) => self.apply_base(change)?,
-            SeedWrite::LastHolders(name, Some(holders)) => {
-                self.last_holders.insert(&**name, json(&HoldersRow::of(holders)).as_slice())?;
-            }
-            SeedWrite::LastHolders(name, None) => {
-                self.last_holders.remove(&**name)?;
-            }
-            SeedWrite::HoldersMissed(MissedHolders { token, until }) => {
-                self.meta.insert(MISSED_TOKEN_KEY, token)?;
-                self.meta.insert(MISSED_UNTIL_KEY, until.micros())?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Writes one change of a seed's bootstrap state, seed lists, votes on claims or member records
-    /// to its table.
-    fn apply_base(&mut self, change: &SeedChange) -> Result<(), redb::Error> {
+    fn apply(&mut self, change: &SeedChange) -> Result<(), redb::Error> {
         match change {
             // The standing is the seed's bootstrap stage: fresh, founding or voting.
             SeedChange::Standing(standing) => {
@@ -355,6 +290,16 @@ impl<'a> Tables<'a> {
             }
             SeedChange::Record(peer, record) => self.merge_record(peer, record)?,
             SeedChange::Forget(peer, incarnation) => self.forget_record(peer, *incarnation)?,
+            SeedChange::LastHolders(name, Some(holders)) => {
+                self.last_holders.insert(&**name, json(&HoldersRow::of(holders)).as_slice())?;
+            }
+            SeedChange::LastHolders(name, None) => {
+                self.last_holders.remove(&**name)?;
+            }
+            SeedChange::HoldersMissed(MissedHolders { token, until }) => {
+                self.meta.insert(MISSED_TOKEN_KEY, token)?;
+                self.meta.insert(MISSED_UNTIL_KEY, until.micros())?;
+            }
         }
         Ok(())
     }
@@ -446,7 +391,7 @@ fn copy_table<K: redb::Key + 'static, V: redb::Value + 'static>(
 }
 
 /// Serialises a seed list, acceptor state or claim as JSON. This cannot fail for those types.
-fn json(value: &impl Serialize) -> Vec<u8> {
+pub(super) fn json(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).unwrap_or_default()
 }
 
@@ -547,8 +492,8 @@ fn read_founders(transaction: &ReadTransaction) -> Result<Vec<u64>, String> {
     Ok(founders)
 }
 
-/// Reads a table that maps the names of locks to JSON. Files of earlier releases lack such a table,
-/// so a missing one counts as empty.
+/// Reads a table that maps the names of locks to JSON. The table of last holders is made by the
+/// first write, so a missing one counts as empty.
 fn read_by_name<T: DeserializeOwned>(
     transaction: &ReadTransaction,
     table: TableDefinition<'_, &str, &[u8]>,
@@ -646,27 +591,6 @@ mod tests {
         assert_eq!(again.records()[99], (addr(6100), record(100, Status::Alive)));
     }
 
-    /// The rows are from a seed of that release.
-    #[test]
-    fn the_last_holders_of_0_1_3_keep_their_meaning_and_their_form() {
-        let released = r#"{"release":{"token":1798681084643,"past":[["10.9.0.2:6000@1798681084573",1]],"is_whole":true,"is_finished":true},"lost":0,"unknown":0,"forgotten":[],"is_partial":false}"#;
-        let lost = r#"{"release":null,"lost":1798681084647,"unknown":0,"forgotten":[],"is_partial":false}"#;
-        let read = |row: &[u8]| serde_json::from_slice::<HoldersRow>(row).unwrap().read();
-        let holders = read(released.as_bytes());
-        let needed = &holders.release.as_ref().unwrap().needed;
-        assert!(needed.is_whole() && needed.past.get("10.9.0.2:6000@1798681084573") == 1);
-        assert_eq!(json(&HoldersRow::of(&holders)), released.as_bytes());
-        let holders = holders.clone().with_unconfirmed(needed.past.clone());
-        assert_eq!(read(&json(&HoldersRow::of(&holders))), holders);
-
-        let mut holders = read(lost.as_bytes());
-        assert_eq!((holders.lost, holders.unknown), (1798681084647, 1798681084647));
-        holders.add_lost(addr(6000), 1798681084650);
-        let row = json(&HoldersRow::of(&holders));
-        assert_eq!(read(&row), holders);
-        assert_eq!(serde_json::from_slice::<LastHolders13>(&row).unwrap().lost, 1798681084650);
-    }
-
     #[test]
     fn only_records_that_ended_in_the_named_incarnation_are_forgotten() {
         let dir = tempfile::tempdir().unwrap();
@@ -713,13 +637,13 @@ mod tests {
         let mut holders = LastHolders::default();
         holders.add_lost(addr(6000), 42);
         let changes = vec![
-            SeedWrite::LastHolders("lock".into(), Some(holders.clone())),
-            SeedWrite::Base(SeedChange::SetAside(5)),
+            SeedChange::LastHolders("lock".into(), Some(holders.clone())),
+            SeedChange::SetAside(5),
         ];
 
         let dir = tempfile::tempdir().unwrap();
         let open = OpenStore::open(dir.path()).unwrap();
-        let store = open.start_writer(|_| {}, |error| panic!("the disk failed: {error}")).unwrap();
+        let store = open.start(|_| {}, |error| panic!("the disk failed: {error}")).unwrap();
         store.submit(1, changes);
         drop(store);
 

@@ -29,24 +29,9 @@ use crate::proto::kv::request::StoreChange;
 use crate::proto::kv::store::StoreState;
 
 /// The handle for the writer of the replica.
-pub type ReplicaStore = Writer<StoreChange>;
+pub(crate) type ReplicaStore = Writer<StoreChange>;
 
-/// A peer's replica of the store on disk, for [`Peer::start_durable`](crate::Peer::start_durable).
-///
-/// Needs the feature `durable`.
-///
-/// ```
-#[doc = include_str!("../example_setup.txt")]
-/// use rumormill::{OpenReplica, Peer, PeerConfig, bind};
-///
-/// # let folder = tempfile::tempdir()?;
-/// # let data_dir = folder.path();
-/// let listener = bind("127.0.0.1:0".parse()?).await?;
-/// let config = PeerConfig::new(listener.local_addr()?.into(), network.clone());
-/// let peer = Peer::start_durable(listener, config, OpenReplica::open(data_dir)?)?;
-/// peer.leave().await;
-/// # Ok(()) }
-/// ```
+/// A peer's replica of the store on disk.
 #[derive(Debug)]
 pub struct OpenReplica {
     writer: ReplicaWriter,
@@ -120,7 +105,7 @@ impl OpenReplica {
     }
 
     /// The stored replica. Its name is empty if the file is new.
-    #[doc(hidden)]
+    #[cfg(feature = "planted")]
     pub fn store(&self) -> &StoreState {
         &self.store
     }
@@ -131,7 +116,6 @@ impl OpenReplica {
     }
 
     /// Moves the loaded state out, to avoid keeping a second copy in memory.
-    #[doc(hidden)]
     pub fn take_store(&mut self) -> StoreState {
         std::mem::replace(&mut self.store, StoreState::new("".into()))
     }
@@ -142,7 +126,6 @@ impl OpenReplica {
     /// # Errors
     ///
     /// If the writer thread cannot be spawned.
-    #[doc(hidden)]
     pub fn start(
         self,
         mut durable: impl FnMut(u64) + Send + 'static,

@@ -2,9 +2,13 @@
 
 use std::io;
 
-use super::StorageError;
 use super::small_file::{Directory, MAX_BYTES, SmallFile};
+use super::{StorageError, addresses, lineage};
+use crate::os;
 use crate::proto::machine::network::notes::SeedNotes;
+
+/// Name of the file.
+const FILE: &str = "seeds.json";
 
 /// The file with the notes of one node.
 #[derive(Debug)]
@@ -17,8 +21,10 @@ pub(crate) struct SeedNotesFile {
 
 impl SeedNotesFile {
     /// Reads the file in this data directory, if there is one.
-    pub fn open(dir: impl Into<Directory>) -> Result<(Self, Option<SeedNotes>), StorageError> {
-        let file = SmallFile::new(dir, "seeds.json");
+    pub(crate) fn open(
+        dir: impl Into<Directory>,
+    ) -> Result<(Self, Option<SeedNotes>), StorageError> {
+        let file = SmallFile::new(dir, FILE);
         let stored = file.read(|text| Ok((text.to_owned(), parse(text)?)))?;
         let (text, notes) = stored.unwrap_or_default();
         Ok((Self { file, text }, notes))
@@ -26,7 +32,7 @@ impl SeedNotesFile {
 
     /// Stores these notes, and returns once they are on disk. The notes about thousands of seeds
     /// are not stored, because the file would be too long to be read again.
-    pub fn keep(&mut self, notes: &SeedNotes) -> io::Result<()> {
+    pub(crate) fn keep(&mut self, notes: &SeedNotes) -> io::Result<()> {
         let text = serde_json::to_string(notes)? + "\n";
 
         let may_differ = text != self.text || self.file.is_in_doubt();
@@ -36,6 +42,20 @@ impl SeedNotesFile {
         }
         Ok(())
     }
+}
+
+/// The error for a data directory whose store is of another network. `difference` describes that
+/// network. The files that name it are the only obstacle, so deleting them adopts the data.
+pub(crate) fn foreign_data(dir: &Directory, difference: &str) -> String {
+    let paths =
+        [FILE, lineage::FILE, addresses::NEIGHBOURS].map(|name| SmallFile::new(dir, name).path());
+    let files: Vec<_> =
+        paths.into_iter().filter(|file| file.ends_with(FILE) || file.exists()).collect();
+    format!(
+        "the data directory has the store of another network, {difference}; start with an empty directory, \
+         or adopt its keys into this network: {}",
+        os::remove_command(&files)
+    )
 }
 
 /// The notes in the text of the file. An empty file counts as a missing one.

@@ -45,12 +45,12 @@ pub(crate) struct SmallFile {
 }
 
 impl SmallFile {
-    pub fn new(dir: impl Into<Directory>, name: &'static str) -> Self {
+    pub(crate) fn new(dir: impl Into<Directory>, name: &'static str) -> Self {
         Self { dir: dir.into(), name, is_in_doubt: Arc::default() }
     }
 
     /// The path for messages.
-    pub fn path(&self) -> PathBuf {
+    pub(crate) fn path(&self) -> PathBuf {
         match &self.dir {
             Directory::Path(dir) => dir.join(self.name),
             Directory::Memory(_) => self.name.into(),
@@ -59,7 +59,7 @@ impl SmallFile {
 
     /// Reads up to one byte more than `limit`, so that the caller can recognise a file that is too
     /// long.
-    pub fn read_bytes(&self, limit: usize) -> io::Result<Vec<u8>> {
+    pub(crate) fn read_bytes(&self, limit: usize) -> io::Result<Vec<u8>> {
         if let Directory::Memory(disk) = &self.dir {
             return Ok(disk.read(self.name).ok_or(io::ErrorKind::NotFound)?.into_bytes());
         }
@@ -71,12 +71,12 @@ impl SmallFile {
 
     /// Whether a replacement has failed so late that the file may have its content. Until the next
     /// one succeeds, no write may be skipped because the content seems unchanged.
-    pub fn is_in_doubt(&self) -> bool {
+    pub(crate) fn is_in_doubt(&self) -> bool {
         self.is_in_doubt.load(Ordering::Relaxed)
     }
 
     /// Reads the file with `parse`, whose error describes the damage. None if there is no file.
-    pub fn read<T>(
+    pub(crate) fn read<T>(
         &self,
         parse: impl FnOnce(&str) -> Result<T, String>,
     ) -> Result<Option<T>, StorageError> {
@@ -96,7 +96,7 @@ impl SmallFile {
     /// Reads one item from each line with `parse`. A missing file has no items. An incomplete last
     /// line that does not parse is left out: earlier releases did not write these files atomically.
     /// Any other bad line is an error, which says what was `expected`.
-    pub fn read_lines<T>(
+    pub(crate) fn read_lines<T>(
         &self,
         expected: &str,
         parse: impl Fn(&str) -> Option<T>,
@@ -120,12 +120,12 @@ impl SmallFile {
 
     /// Replaces the content. After a crash or a power cut the file has the old or the new content,
     /// and the new one once this has returned.
-    pub fn replace(&self, text: &str) -> io::Result<()> {
+    pub(crate) fn replace(&self, text: &str) -> io::Result<()> {
         self.write(text, true)
     }
 
     /// Replaces the content without waiting for the disk. A power cut may leave any part of it.
-    pub fn replace_unsynced(&self, text: &str) -> io::Result<()> {
+    pub(crate) fn replace_unsynced(&self, text: &str) -> io::Result<()> {
         self.write(text, false)
     }
 

@@ -3,14 +3,19 @@
 //! The file also has the tags of the settings at that time. At a start, a tag whose setting has
 //! changed since takes the new setting, and every other tag stays as the operator left it. So the
 //! later decision wins, wherever it was made.
+//!
+//! A tag with a time to live is stored only if it covers a lasting one. Otherwise a restart would
+//! bring that one back too early, as if a drained peer were up.
 
 use std::io;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
 use super::StorageError;
 use super::small_file::{Directory, SmallFile};
-use crate::proto::machine::config::check_tags;
+use crate::proto::machine::config::{MAX_WAIT, check_tags};
 use crate::proto::membership::tags::{MAX_TAGS, TagMap, check_name, size_of};
 
 /// Name of the file.
@@ -21,8 +26,31 @@ const FILE: &str = "tags.json";
 struct KeptTags {
     /// The tags in the settings of the peer's last start.
     settings: TagMap,
-    /// The tags in force, with the operator's changes.
+    /// The lasting tags, with the operator's changes.
     tags: TagMap,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    covers: Vec<Cover>,
+}
+
+/// A tag with a time to live that covers a lasting one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Cover {
+    pub name: Arc<str>,
+    pub value: Arc<str>,
+    /// The time that it had left when it was stored.
+    left: Duration,
+    stored: SystemTime,
+}
+
+impl Cover {
+    pub(crate) fn new(name: Arc<str>, value: Arc<str>, left: Duration) -> Self {
+        Self { name, value, left, stored: SystemTime::now() }
+    }
+
+    /// The time that it has left now. If the clock was set back, no time has passed.
+    pub(crate) fn left(&self) -> Duration {
+        self.left.saturating_sub(self.stored.elapsed().unwrap_or_default()).min(MAX_WAIT)
+    }
 }
 
 impl KeptTags {
@@ -40,22 +68,34 @@ impl KeptTags {
         Ok(kept)
     }
 
+    /// Whether only the ends of the covers differ.
+    fn is_renewal_of(&self, earlier: &Self) -> bool {
+        let named = |kept: &Self| -> TagMap {
+            kept.covers.iter().map(|cover| (cover.name.clone(), cover.value.clone())).collect()
+        };
+        !self.covers.is_empty() && self.tags == earlier.tags && named(self) == named(earlier)
+    }
+
     /// The tags after a start with these settings. Each tag whose setting was added, changed or
     /// removed follows that setting. The others stay.
     fn with_settings(&self, settings: TagMap) -> Self {
         let mut tags = self.tags.clone();
+        let mut covers = self.covers.clone();
         for name in settings.keys().chain(self.settings.keys()) {
             let setting = settings.get(name);
             if setting == self.settings.get(name) {
                 continue;
             }
 
+            covers.retain(|cover| cover.name != *name);
             match setting {
                 Some(value) => tags.insert(name.clone(), value.clone()),
                 None => tags.remove(name),
             };
         }
-        Self { settings, tags }
+
+        covers.retain(|cover| tags.contains_key(&cover.name) && !cover.left().is_zero());
+        Self { settings, tags, covers }
     }
 }
 
@@ -69,11 +109,14 @@ pub(crate) struct TagsFile {
 impl TagsFile {
     /// Reads the file in this data directory, if there is one, and combines it with the tags in the
     /// settings. A damaged file is an error, because a drained peer would otherwise serve again.
-    pub fn open(dir: impl Into<Directory>, settings: TagMap) -> Result<Self, StorageError> {
+    pub(crate) fn open(dir: impl Into<Directory>, settings: TagMap) -> Result<Self, StorageError> {
         let file = SmallFile::new(dir, FILE);
         let kept = file.read(KeptTags::parse)?;
-        let kept =
-            kept.unwrap_or_else(|| KeptTags { tags: settings.clone(), settings: settings.clone() });
+        let kept = kept.unwrap_or_else(|| KeptTags {
+            tags: settings.clone(),
+            settings: settings.clone(),
+            covers: Vec::new(),
+        });
         let opened = Self { file, kept: kept.with_settings(settings) };
 
         // Tags over the limit are not stored. The caller refuses to start with them.
@@ -85,14 +128,19 @@ impl TagsFile {
         Ok(opened)
     }
 
-    pub fn tags(&self) -> &TagMap {
+    pub(crate) fn tags(&self) -> &TagMap {
         &self.kept.tags
     }
 
+    pub(crate) fn covers(&self) -> &[Cover] {
+        &self.kept.covers
+    }
+
     /// Stores these tags, and returns the changed file once they are on disk.
-    pub fn replaced(self, tags: TagMap) -> io::Result<Self> {
+    pub(crate) fn replaced(self, tags: TagMap, covers: Vec<Cover>) -> io::Result<Self> {
         let mut new = self.clone();
         new.kept.tags = tags;
+        new.kept.covers = covers;
 
         let may_differ = new.kept != self.kept || self.file.is_in_doubt();
         if !may_differ {
@@ -105,7 +153,9 @@ impl TagsFile {
             if self.file.is_in_doubt() {
                 let _ = self.write();
             }
-            return Err(error);
+
+            // A health check renews its tag also on a full disk. A restart then ends it earlier.
+            return if new.kept.is_renewal_of(&self.kept) { Ok(self) } else { Err(error) };
         }
         Ok(new)
     }
@@ -128,7 +178,9 @@ mod tests {
     fn the_later_of_a_setting_and_an_operators_change_wins() {
         let dir = tempfile::tempdir().unwrap();
         let start = |settings| TagsFile::open(dir.path(), tags(settings)).unwrap();
-        start("role=web state=up v=1").replaced(tags("state=drained v=1 rack=7")).unwrap();
+        start("role=web state=up v=1")
+            .replaced(tags("state=drained v=1 rack=7"), Vec::new())
+            .unwrap();
         assert_eq!(*start("role=web state=up v=1").tags(), tags("state=drained v=1 rack=7"));
         assert_eq!(*start("role=db state=up").tags(), tags("role=db state=drained rack=7"));
         assert_eq!(*start("role=web state=up").tags(), tags("role=web state=drained rack=7"));

@@ -42,7 +42,7 @@ pub(super) struct Volume {
 }
 
 impl Volume {
-    pub fn of(dir: &Path) -> Self {
+    pub(crate) fn of(dir: &Path) -> Self {
         let mut volume =
             Self { dir: dir.to_owned(), reserve: None, reserved: 0, total: 0, free: 0 };
         volume.open_reserve();
@@ -63,7 +63,7 @@ impl Volume {
     }
 
     /// Measures the free space. A volume that does not report its size counts as endless.
-    pub fn measure(&mut self) {
+    pub(crate) fn measure(&mut self) {
         let (total, free) = space_of(&self.dir).unwrap_or((u64::MAX, u64::MAX));
         self.total = total;
         self.free = free;
@@ -78,7 +78,7 @@ impl Volume {
     }
 
     /// Free bytes, including those of the reserve.
-    pub fn usable(&self) -> u64 {
+    pub(crate) fn usable(&self) -> u64 {
         self.free.saturating_add(self.reserved)
     }
 
@@ -87,13 +87,13 @@ impl Volume {
         self.usable().saturating_sub(self.whole_reserve())
     }
 
-    pub fn is_nearly_full(&self) -> bool {
+    pub(crate) fn is_nearly_full(&self) -> bool {
         self.spare() < self.margin() + NEARLY_FULL
     }
 
     /// The room for further changes, if those in the journal still need `promised` bytes. The
     /// database and the journal take `used` bytes.
-    pub fn room(&self, promised: u64, used: u64) -> DiskRoom {
+    pub(crate) fn room(&self, promised: u64, used: u64) -> DiskRoom {
         let spare = self.spare().saturating_sub(promised);
         DiskRoom {
             for_clients: spare.saturating_sub(self.margin()) / EXPANSION,
@@ -102,13 +102,13 @@ impl Volume {
         }
     }
 
-    pub fn has_reserve(&self) -> bool {
+    pub(crate) fn has_reserve(&self) -> bool {
         self.reserved > 0
     }
 
     /// Frees enough of the reserve for a commit that adds `bytes`, but at most half of it. Another
     /// program may take what is freed.
-    pub fn release_for(&mut self, bytes: u64) {
+    pub(crate) fn release_for(&mut self, bytes: u64) {
         self.measure();
 
         let lacking = bytes.saturating_add(COMMIT_BYTES).saturating_sub(self.free);
@@ -117,7 +117,7 @@ impl Volume {
     }
 
     /// Frees the whole reserve.
-    pub fn release(&mut self) {
+    pub(crate) fn release(&mut self) {
         self.shrink(0);
     }
 
@@ -135,7 +135,7 @@ impl Volume {
     }
 
     /// Fills the reserve as far as there is space.
-    pub fn refill(&mut self) {
+    pub(crate) fn refill(&mut self) {
         let wanted = self.whole_reserve().min(self.usable());
         if self.reserved >= wanted {
             return;

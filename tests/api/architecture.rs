@@ -21,15 +21,10 @@ fn module_of(file: &Path) -> String {
     parts.join("::")
 }
 
-/// Whether a line makes released names available under their old paths.
-fn is_compat_export(line: &str) -> bool {
-    line.starts_with("pub use crate::compat::") && line.ends_with("::*;")
-}
-
 /// The code of a file without comments, tests and visibility, which imports nothing.
 fn code(text: &str) -> String {
     let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
-    let lines = text.lines().filter(|line| !is_compat_export(line));
+    let lines = text.lines();
     let uncommented = lines.map(|line| line.split("//").next().unwrap());
     uncommented
         .collect::<Vec<_>>()
@@ -155,7 +150,7 @@ fn modules_import_only_what_the_architecture_allows() {
     let mut real: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (module, imports) in imports() {
         let from = top(&module);
-        if from == "lib" || from == "compat" {
+        if from == "lib" {
             continue;
         }
         let of = real.entry(from.to_owned()).or_default();
@@ -204,46 +199,6 @@ fn imports_have_no_cycles() {
             assert!(!itself, "{module} imports itself over {:?}", imports[module]);
         }
     }
-}
-
-#[test]
-fn no_code_uses_the_paths_of_earlier_releases() {
-    let mut users = Vec::new();
-    for (module, imports) in imports().iter().filter(|(module, _)| top(module) != "compat") {
-        // An old path, such as `proto::address`, names no file. So it counts as an import of
-        // `proto`.
-        let old = imports.iter().filter(|other| top(other) == "compat" || *other == "proto");
-        users.extend(old.map(|other| format!("{module} > {other}")));
-    }
-    // The codec speaks earlier protocol versions.
-    let expected = ["net::codec > compat::version_10", "net::codec::opening > compat::version_10"];
-    assert_eq!(users, expected);
-}
-
-#[test]
-fn only_compat_knows_how_version_10_sends_the_later_messages() {
-    let mut found = Vec::new();
-    files(&root().join("src"), ".rs", &mut found);
-    found.retain(|file| !is_test(file) && top(&module_of(file)) != "compat");
-    assert!(found.len() > 100, "the files were found");
-    let forms = [
-        "b\"signal:",
-        "SnapshotPart { round: 0",
-        "Claims::Request",
-        "Claims::Answer",
-        "Incarnation::MAX",
-        "OF_NUMBERS",
-        "Calls::Request",
-        "Calls::Reply",
-        "x00query",
-    ];
-    let mut uses = Vec::new();
-    for file in found {
-        let code = code(&fs::read_to_string(&file).unwrap());
-        let used = forms.iter().filter(|form| code.contains(*form));
-        uses.extend(used.map(|form| format!("{} has {form}", module_of(&file))));
-    }
-    assert_eq!(uses, [""; 0]);
 }
 
 #[test]

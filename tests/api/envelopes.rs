@@ -1,39 +1,39 @@
-//! The messages that versions 11 to 16 have added keep their bytes, and their meaning in earlier versions.
+//! The messages outside `Envelope::Base` keep their bytes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rumormill::net::codec::{
-    self, EncodeError, HEADER, Numbering, ProtocolVersion, VERSION_9, VERSION_10, VERSION_11,
-    VERSION_12, VERSION_13, VERSION_14, VERSION_15, VERSION_16, VersionRange,
+use rumormill::internals::net::codec::{
+    self, EncodeError, HEADER, Numbering, ProtocolVersion, VersionRange,
 };
-use rumormill::proto::base::identity::Identity;
-use rumormill::proto::base::signature::Signature;
-use rumormill::proto::base::time::Time;
-use rumormill::proto::base::version_vector::Dot;
-use rumormill::proto::membership::seed_list::SeedList;
-use rumormill::proto::message::burst::Burst;
-use rumormill::proto::message::call::{Call, CallKind, Undelivered};
-use rumormill::proto::message::claims::{
+use rumormill::internals::proto::base::identity::Identity;
+use rumormill::internals::proto::base::signature::Signature;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::base::version_vector::Dot;
+use rumormill::internals::proto::membership::seed_list::SeedList;
+use rumormill::internals::proto::message::burst::Burst;
+use rumormill::internals::proto::message::call::{Call, CallKind, Undelivered};
+use rumormill::internals::proto::message::claims::{
     ClaimVote, FencingToken, LineState, NamedClaim, Report, ReportedVote, ToClaimant, ToVoter,
     VoteRequest,
 };
-use rumormill::proto::message::custody::{Custody, PeerState, ReplicaState};
-use rumormill::proto::message::inquiry::{Inquiry, Sighting};
-use rumormill::proto::message::last_holders::{
-    Gap, LastHolders, LastHolders13, NeededWrites, Release, Release13,
+use rumormill::internals::proto::message::custody::{Custody, PeerState, ReplicaState};
+use rumormill::internals::proto::message::data_disks::DataDisks;
+use rumormill::internals::proto::message::inquiry::{Inquiry, Sighting};
+use rumormill::internals::proto::message::last_holders::{Gap, LastHolders, NeededWrites, Release};
+use rumormill::internals::proto::message::lineage::{Founding, Introduction, Origin};
+use rumormill::internals::proto::message::needs::{Need, NeedyMember};
+use rumormill::internals::proto::message::order::{Cargo, Notice, Ordered, TagOrder};
+use rumormill::internals::proto::message::poll::{PollStep, RelayedPoll};
+use rumormill::internals::proto::message::progress::{AnchorChain, Progress};
+use rumormill::internals::proto::message::seed_lists::{Intent, ListLookup, ListNews};
+use rumormill::internals::proto::message::signal::{
+    Answer, Evicted, Exchange, Intake, Offer, Signal,
 };
-use rumormill::proto::message::lineage::{Founding, Introduction, Origin};
-use rumormill::proto::message::needs::{Need, NeedyMember};
-use rumormill::proto::message::order::{Cargo, Notice, Ordered, TagOrder};
-use rumormill::proto::message::poll::{PollStep, RelayedPoll};
-use rumormill::proto::message::progress::{AnchorChain, Progress};
-use rumormill::proto::message::seed_lists::{Intent, ListLookup, ListNews};
-use rumormill::proto::message::signal::{Answer, Evicted, Exchange, Intake, Offer, Signal};
-use rumormill::proto::message::slowness::{SlowReport, Slowness};
-use rumormill::proto::message::tags::TagSync;
-use rumormill::proto::message::{Broadcast, Envelope, Greeting, Hello, Members, Response, Tags};
+use rumormill::internals::proto::message::slowness::{SlowReport, Slowness};
+use rumormill::internals::proto::message::tags::TagSync;
+use rumormill::internals::proto::message::{Envelope, Hello, Members, Response};
 
 use crate::wire::{addr, assert_recorded, clock, golden, gossip, hello, only, record, tagged};
 
@@ -44,7 +44,7 @@ macro_rules! kinds {
         const KINDS: &[&str] = &[$($name),*];
 
         fn kind(message: &Envelope) -> &'static str {
-            match message {
+            match message.clone() {
                 Envelope::Base(_) | Envelope::Expiring(..) => unreachable!("wire.rs has these"),
                 $($pattern $(if $guard)? => $name,)*
                 Envelope::Ordered(_) => unreachable!("a kind is missing"),
@@ -59,7 +59,6 @@ kinds! {
     "Flow::Receipt" Envelope::Flow(Signal::Receipt(..)),
     "Flow::Offer" Envelope::Flow(Signal::Offer(_)),
     "Flow::Answer" Envelope::Flow(Signal::Answer(_)),
-    "Flow::Fetching" Envelope::Flow(Signal::Fetching(..)),
     "Exchange::Offer" Envelope::Exchange(Exchange::Offer(_)),
     "Exchange::Accept" Envelope::Exchange(Exchange::Accept(_)),
     "Exchange::Decline" Envelope::Exchange(Exchange::Decline(_)),
@@ -73,9 +72,6 @@ kinds! {
     "ToClaimant::Line" Envelope::ToClaimant(ToClaimant::Line { .. }),
     "ToClaimant::Vote" Envelope::ToClaimant(ToClaimant::Vote { .. }),
     "ToClaimant::Released" Envelope::ToClaimant(ToClaimant::Released { .. }),
-    "ToClaimant::Free" Envelope::ToClaimant(ToClaimant::Free { .. }),
-    "ToClaimant::NoRival" Envelope::ToClaimant(ToClaimant::NoRival { .. }),
-    "ToClaimant::Unready" Envelope::ToClaimant(ToClaimant::Unready { .. }),
     "Members" Envelope::Members { .. },
     "ProbeMe" Envelope::ProbeMe { .. },
     "Call::Request" Envelope::Call(Call::Request { .. }),
@@ -120,19 +116,17 @@ kinds! {
     "Flow::Stream" Envelope::Flow(Signal::Stream(_)),
     "ToVoter::Try" Envelope::ToVoter { message: ToVoter::Try(_), .. },
     "ToClaimant::NotFree" Envelope::ToClaimant(ToClaimant::NotFree { .. }),
-    "Ordered::Gossip" Envelope::Ordered(it) if matches!(**it, Ordered::Gossip(..)),
-    "Ordered::Call" Envelope::Ordered(it) if matches!(**it, Ordered::Call(..)),
-    "Ordered::Tags" Envelope::Ordered(it) if matches!(**it, Ordered::Tags(_)),
-    "Ordered::AskStart" Envelope::Ordered(it) if matches!(**it, Ordered::AskStart(_)),
-    "Ordered::Start" Envelope::Ordered(it) if matches!(**it, Ordered::Start(..)),
-    "Ordered::Moving" Envelope::Ordered(it) if matches!(**it, Ordered::Moving(_)),
-    "ToVoter::ReleaseAfter" Envelope::ToVoter { message: ToVoter::ReleaseAfter { .. }, .. },
-    "ToClaimant::VoteAfter" Envelope::ToClaimant(ToClaimant::VoteAfter { .. }),
+    "Ordered::Gossip" Envelope::Ordered(it) if matches!(*it, Ordered::Gossip(..)),
+    "Ordered::Call" Envelope::Ordered(it) if matches!(*it, Ordered::Call(..)),
+    "Ordered::Tags" Envelope::Ordered(it) if matches!(*it, Ordered::Tags(_)),
+    "Ordered::AskStart" Envelope::Ordered(it) if matches!(*it, Ordered::AskStart(_)),
+    "Ordered::Start" Envelope::Ordered(it) if matches!(*it, Ordered::Start(..)),
+    "Ordered::Moving" Envelope::Ordered(it) if matches!(*it, Ordered::Moving(_)),
     "ToVoter::ReleaseWith" Envelope::ToVoter { message: ToVoter::ReleaseWith { .. }, .. },
     "ToClaimant::VoteWith" Envelope::ToClaimant(ToClaimant::VoteWith { .. }),
-    "Ordered::Unordered" Envelope::Ordered(it) if matches!(**it, Ordered::Unordered(_)),
-    "Ordered::PromptTags" Envelope::Ordered(it) if matches!(**it, Ordered::PromptTags(_)),
-    "Ordered::FirstNew" Envelope::Ordered(it) if matches!(**it, Ordered::FirstNew(..)),
+    "Ordered::Unordered" Envelope::Ordered(it) if matches!(*it, Ordered::Unordered(_)),
+    "Ordered::PromptTags" Envelope::Ordered(it) if matches!(*it, Ordered::PromptTags(_)),
+    "Ordered::FirstNew" Envelope::Ordered(it) if matches!(*it, Ordered::FirstNew(..)),
     "ToVoter::ReleaseUnconfirmed" Envelope::ToVoter { message: ToVoter::ReleaseUnconfirmed { .. }, .. },
     "ToClaimant::VoteUnconfirmed" Envelope::ToClaimant(ToClaimant::VoteUnconfirmed { .. }),
     "Custody::Blocked" Envelope::Custody(Custody::Blocked(_)),
@@ -142,7 +136,12 @@ kinds! {
     "Slow" Envelope::Slow(_),
     "EarlierIncarnation" Envelope::EarlierIncarnation(_),
     "Custody::History" Envelope::Custody(Custody::History(_)),
-    "Ordered::WantsNew" Envelope::Ordered(it) if matches!(**it, Ordered::WantsNew(_)),
+    "DataDisks::Listed" Envelope::DataDisks(DataDisks::Listed(_)),
+    "DataDisks::Add" Envelope::DataDisks(DataDisks::Add),
+    "DataDisks::Remove" Envelope::DataDisks(DataDisks::Remove(_)),
+    "Custody::AskTimeLeft" Envelope::Custody(Custody::AskTimeLeft(_)),
+    "Custody::TimeLeft" Envelope::Custody(Custody::TimeLeft(_)),
+    "Ordered::WantsNew" Envelope::Ordered(it) if matches!(*it, Ordered::WantsNew(_)),
 }
 
 fn founding() -> Founding {
@@ -159,7 +158,6 @@ fn of_flow() -> Vec<Envelope> {
         Signal::Offer(Offer { tag, held_from: 3, dropped_from: 1, bytes: 9, runs: runs.clone() })
             .into(),
         Signal::Answer(Answer { tag, serial: 1, intake, wanted: runs, declined }).into(),
-        Signal::Fetching(tag, 4).into(),
         Exchange::Offer(clock()).into(),
         Exchange::Accept(clock()).into(),
         Exchange::Decline(clock()).into(),
@@ -199,9 +197,17 @@ fn of_claims() -> Vec<Envelope> {
         line(LineState::Unready),
         ToClaimant::Vote { name: name(), token, sent, vote: ClaimVote::Granted }.into(),
         ToClaimant::Released { name: name(), token }.into(),
-        ToClaimant::Free { name: name(), place: 1 }.into(),
-        ToClaimant::NoRival { name: name(), number: 4 }.into(),
-        ToClaimant::Unready { name: name(), number: 4 }.into(),
+    ]
+}
+
+fn of_version_17() -> Vec<Envelope> {
+    let write = Dot { replica: "127.0.0.1:6000@5".into(), count: 3 };
+    vec![
+        Envelope::DataDisks(DataDisks::Listed(vec![addr(6001)])),
+        Envelope::DataDisks(DataDisks::Add),
+        Envelope::DataDisks(DataDisks::Remove(vec![addr(6001)])),
+        Custody::AskTimeLeft(vec![("key".into(), write)]).into(),
+        Custody::TimeLeft(vec![Duration::from_secs(5)]).into(),
     ]
 }
 
@@ -210,7 +216,7 @@ fn of_version_13() -> Vec<Envelope> {
         maker: "127.0.0.1:6000@1000000000000000005".into(),
         anchors: vec![(2, clock())],
     };
-    let needs = [Need::PlainMetadata, Need::PackedMetadata, Need::Signatures];
+    let needs = [Need::Retired0, Need::Retired1, Need::Signatures];
     vec![
         Progress::Anchors(vec![chain]).into(),
         Envelope::Needs(
@@ -224,118 +230,65 @@ fn of_version_13() -> Vec<Envelope> {
     ]
 }
 
-/// The messages that name a past, each with the one that an earlier version gets instead.
-fn with_pasts() -> Vec<(Envelope, Envelope)> {
-    let (name, token, sent) = (|| Arc::from("job"), FencingToken(8), Time::from_micros(300));
-    let reply = || Call::Reply { number: 3, result: Ok("ho".into()) };
-    let release = Release13 { token, past: clock(), is_whole: true, is_finished: true };
-    let last = LastHolders13 {
-        release: Some(release.clone()),
-        lost: 3,
-        unknown: 4,
-        forgotten: clock(),
-        is_partial: true,
-    };
-    let to_voter = |message| Envelope::ToVoter { list: 0, message };
+fn with_pasts() -> Vec<Envelope> {
     vec![
-        (Ordered::Gossip(gossip(), clock()).into(), Broadcast::Gossip(gossip()).into()),
-        (Ordered::Call(reply(), clock()).into(), reply().into()),
-        (Ordered::Tags(vec![(tagged(), clock())]).into(), Tags::Changed(vec![tagged()]).into()),
-        (
-            to_voter(ToVoter::ReleaseAfter { name: name(), release }),
-            to_voter(ToVoter::Release { name: name(), token, held: true }),
-        ),
-        (
-            ToClaimant::VoteAfter { name: name(), token, sent, last: Box::new(last) }.into(),
-            ToClaimant::Vote { name: name(), token, sent, vote: ClaimVote::Granted }.into(),
-        ),
+        Ordered::Gossip(gossip(), clock()).into(),
+        Ordered::Call(Call::Reply { number: 3, result: Ok("ho".into()) }, clock()).into(),
+        Ordered::Tags(vec![(tagged(), clock())]).into(),
     ]
 }
 
-/// The messages of version 14 that version 13 has another form for, each with that form.
-fn narrowed() -> Vec<(Envelope, Envelope)> {
-    let (name, token, sent) = (|| Arc::from("job"), FencingToken(8), Time::from_micros(300));
+fn release() -> Box<Release> {
     let needed = NeededWrites {
         past: clock(),
         given_up: clock(),
         lost_holders: vec![addr(6001)],
         ..NeededWrites::default()
     };
-    let release = Release { token, needed, is_finished: None };
-    let release_13 = Release13 { token, past: clock(), is_whole: false, is_finished: true };
-    let last = Box::new(LastHolders {
-        release: Some(release.clone()),
-        lost: 9,
-        lost_holders: vec![(addr(6002), 9)],
-        unknown: 4,
-    });
-    let gap = Some(Gap { age: Duration::from_secs(2), had_holders: true });
-    let last_13 = Box::new(LastHolders13 {
-        release: Some(release_13.clone()),
-        lost: 9,
-        unknown: 4,
-        is_partial: true,
-        ..LastHolders13::default()
-    });
-    let to_voter = |message| Envelope::ToVoter { list: 0, message };
-    let line = |state| ToClaimant::Line { name: name(), ticket: 7, state }.into();
-    let (by, order) = (addr(6001), TagOrder { past: clock(), prompt: vec!["state".into()] });
-    vec![
-        (Ordered::Unordered(gossip()).into(), Broadcast::Gossip(gossip()).into()),
-        (
-            Ordered::PromptTags(vec![(tagged(), order)]).into(),
-            Ordered::Tags(vec![(tagged(), clock())]).into(),
-        ),
-        (
-            to_voter(ToVoter::ReleaseWith { name: name(), release: Box::new(release) }),
-            to_voter(ToVoter::ReleaseAfter { name: name(), release: release_13 }),
-        ),
-        (
-            ToClaimant::VoteWith { name: name(), token, sent, last, gap }.into(),
-            ToClaimant::VoteAfter { name: name(), token, sent, last: last_13 }.into(),
-        ),
-        (line(LineState::Candidate { by, token }), line(LineState::Voted { by, token })),
-    ]
+    Box::new(Release { token: FencingToken(8), needed, is_finished: None })
 }
 
+fn last_holders() -> Box<LastHolders> {
+    let lost_holders = vec![(addr(6002), 9)];
+    Box::new(LastHolders { release: Some(*release()), lost: 9, lost_holders, unknown: 4 })
+}
+
+const GAP: Option<Gap> = Some(Gap { age: Duration::from_secs(2), had_holders: true });
+
 fn of_version_14() -> Vec<Envelope> {
-    let new = [
+    let (name, token, sent) = (|| Arc::from("job"), FencingToken(8), Time::from_micros(300));
+    let order = TagOrder { past: clock(), prompt: vec!["state".into()] };
+    let state = LineState::Candidate { by: addr(6001), token };
+    vec![
+        Ordered::Unordered(gossip()).into(),
+        Ordered::PromptTags(vec![(tagged(), order)]).into(),
+        Envelope::ToVoter {
+            list: 0,
+            message: ToVoter::ReleaseWith { name: name(), release: release() },
+        },
+        ToClaimant::VoteWith { name: name(), token, sent, last: last_holders(), gap: GAP }.into(),
+        ToClaimant::Line { name: name(), ticket: 7, state }.into(),
         Ordered::FirstNew([7; 8], 3).into(),
         Ordered::WantsNew(Duration::from_secs(2)).into(),
         Progress::Size { bytes: 70_000, writes: clock() }.into(),
         Progress::AskSize.into(),
-    ];
-    narrowed().into_iter().map(|(message, _)| message).chain(new).collect()
-}
-
-/// The messages of version 15 that version 14 has another form for, each with that form.
-fn with_unconfirmed() -> Vec<(Envelope, Envelope)> {
-    let later = |earlier| match earlier {
-        Envelope::ToVoter { list, message: ToVoter::ReleaseWith { name, release } } => {
-            let message = ToVoter::ReleaseUnconfirmed { name, release, unconfirmed: clock() };
-            Some(Envelope::ToVoter { list, message })
-        }
-        Envelope::ToClaimant(ToClaimant::VoteWith { name, token, sent, last, gap }) => {
-            let unconfirmed = clock();
-            Some(ToClaimant::VoteUnconfirmed { name, token, sent, last, gap, unconfirmed }.into())
-        }
-        _ => None,
-    };
-    narrowed()
-        .into_iter()
-        .filter_map(|(earlier, _)| Some((later(earlier.clone())?, earlier)))
-        .collect()
+    ]
 }
 
 fn of_version_15() -> Vec<Envelope> {
-    let with_earlier_form = with_unconfirmed().into_iter().map(|(message, _)| message);
+    let (name, token, sent) = (|| Arc::from("job"), FencingToken(8), Time::from_micros(300));
+    let message =
+        ToVoter::ReleaseUnconfirmed { name: name(), release: release(), unconfirmed: clock() };
+    let (last, unconfirmed) = (last_holders(), clock());
     let first = Dot { replica: "127.0.0.1:6000@5".into(), count: 3 };
-    let new = [
-        Custody::Blocked(true),
-        Custody::Unconfirmed(first),
-        Custody::History(Duration::from_secs(10)),
-    ];
-    with_earlier_form.chain(new.map(Envelope::from)).collect()
+    vec![
+        Envelope::ToVoter { list: 0, message },
+        ToClaimant::VoteUnconfirmed { name: name(), token, sent, last, gap: GAP, unconfirmed }
+            .into(),
+        Custody::Blocked(true).into(),
+        Custody::Unconfirmed(first).into(),
+        Custody::History(Duration::from_secs(10)).into(),
+    ]
 }
 
 fn of_version_16() -> Vec<Envelope> {
@@ -440,7 +393,6 @@ pub fn examples() -> Vec<Envelope> {
         Envelope::ToVoter { list: 2, message: ToVoter::Try(vote_request()) },
         ToClaimant::NotFree { name: "job".into(), token: FencingToken(8) }.into(),
     ];
-    let pasts = with_pasts().into_iter().map(|(message, _)| message).collect();
     [
         of_flow(),
         of_claims(),
@@ -448,20 +400,24 @@ pub fn examples() -> Vec<Envelope> {
         of_version_12(),
         numbered(),
         of_version_13(),
-        pasts,
+        with_pasts(),
         of_version_14(),
         of_version_15(),
         of_version_16(),
+        of_version_17(),
     ]
     .concat()
+}
+
+pub fn greeting_without_seeds() -> Hello {
+    let introduction = Introduction::new(addr(6001), true, [founding()].into_iter());
+    Hello { config: Vec::new(), introduction: Some(introduction), ..hello() }
 }
 
 /// The frames of the examples that this version has a form for. Each is read back.
 fn frames(version: ProtocolVersion) -> Vec<(&'static str, Vec<u8>)> {
     let mut frames = Vec::new();
-    let introduction = Introduction::new(addr(6001), true, [founding()].into_iter());
-    let base = Hello { config: Vec::new(), ..hello() };
-    let (greeting, mut frame) = (Greeting { base, introduction: Some(introduction) }, Vec::new());
+    let (greeting, mut frame) = (greeting_without_seeds(), Vec::new());
     codec::encode_greeting(&greeting, only(version), &mut frame).unwrap();
     assert_eq!(codec::decode_opening(&frame[HEADER..]).unwrap().greeting().unwrap(), greeting);
     frames.push(("introduction", frame));
@@ -478,23 +434,11 @@ fn frames(version: ProtocolVersion) -> Vec<(&'static str, Vec<u8>)> {
 
     for message in examples() {
         let mut frame = Vec::new();
-        let is_among =
-            |pairs: Vec<(Envelope, Envelope)>| pairs.iter().any(|(later, _)| *later == message);
-        if version < VERSION_13 && is_among(with_pasts())
-            || version < VERSION_14 && is_among(narrowed())
-            || version < VERSION_15 && is_among(with_unconfirmed())
-        {
-            continue;
-        }
         match codec::encode_envelope(&message, version, &mut frame) {
             Err(EncodeError::Version(_)) => continue,
             result => result.unwrap(),
         }
-        let mut read = codec::decode_envelope(&frame[HEADER..], version, Some(addr(6000))).unwrap();
-        // The receiver only repeats the number, so version 10 leaves the time limit in it.
-        if let Envelope::Call(Call::Request { number, .. }) = &mut read {
-            *number %= 1 << 44;
-        }
+        let read = codec::decode_envelope(&frame[HEADER..], version).unwrap();
         assert_eq!(read, message, "in version {version}");
         frames.push((kind(&message), frame));
     }
@@ -508,50 +452,8 @@ fn every_kind_has_an_example() {
 }
 
 #[test]
-fn each_message_keeps_its_bytes_and_its_meaning_in_versions_10_to_16() {
-    for version in
-        [VERSION_10, VERSION_11, VERSION_12, VERSION_13, VERSION_14, VERSION_15, VERSION_16]
-    {
+fn each_message_keeps_its_bytes_in_each_version() {
+    for version in VersionRange::ours().each() {
         assert_recorded(&format!("envelopes-{version}.txt"), &frames(version));
-    }
-}
-
-#[test]
-fn version_9_has_no_form_for_claims_and_calls() {
-    let is_later = |name: &str| ["To", "Call"].iter().any(|start| name.starts_with(start));
-    let names = |version| frames(version).into_iter().map(|(name, _)| name);
-    assert!(names(VERSION_9).eq(names(VERSION_10).filter(|name| !is_later(name))));
-}
-
-#[test]
-fn an_earlier_version_gets_its_own_form_of_a_message() {
-    for version in [VERSION_10, VERSION_11, VERSION_12, VERSION_13, VERSION_14] {
-        let added = [
-            (VERSION_13, with_pasts()),
-            (VERSION_14, narrowed()),
-            (VERSION_15, with_unconfirmed()),
-        ];
-        let later_ones = added.into_iter().filter(|(since, _)| version < *since);
-        for (later, earlier) in later_ones.flat_map(|(_, pairs)| pairs) {
-            let [later, earlier] = [later, earlier].map(|message| {
-                let mut frame = Vec::new();
-                codec::encode_envelope(&message, version, &mut frame).unwrap();
-                frame
-            });
-            assert_eq!(later, earlier, "in version {version}");
-        }
-    }
-}
-
-/// A host of the released `Machine` would otherwise lose such a message, for example the release of a lock.
-#[test]
-fn the_released_type_of_messages_has_the_form_of_version_10_for_each_later_message() {
-    for (later, _) in [with_pasts(), narrowed(), with_unconfirmed()].concat() {
-        let [newest, in_10] = [VERSION_16, VERSION_10].map(|version| {
-            let mut frame = Vec::new();
-            codec::encode_envelope(&later, version, &mut frame).unwrap();
-            codec::decode(&frame[HEADER..], version).unwrap()
-        });
-        assert_eq!(newest, in_10, "{later:?}");
     }
 }

@@ -1,5 +1,5 @@
-//! Tests that start no process: the library inside a program, its released names, the wire format,
-//! and the agreement of code and docs.
+//! Tests that start no process: the library inside a program, the wire format, and the agreement
+//! of code and docs.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod architecture;
@@ -8,7 +8,6 @@ mod examples;
 mod library;
 mod protocol_page;
 mod reference;
-mod released_api;
 mod sources;
 #[path = "../support/mod.rs"]
 mod support;

@@ -3,15 +3,14 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use rumormill::net::codec::{self, MAX_FRAME, VersionRange};
-use rumormill::proto::membership::change::Fingerprint;
-use rumormill::proto::message::burst::Stamp;
-use rumormill::proto::message::claims::LEASES;
-use rumormill::proto::message::gossip::{MAX_AGE, Print, Salt, Tag};
-use rumormill::proto::message::{Message, ToSeed};
+use rumormill::internals::net::codec::{self, LOWEST, MAX_FRAME, VersionRange};
+use rumormill::internals::proto::membership::change::Fingerprint;
+use rumormill::internals::proto::message::burst::Stamp;
+use rumormill::internals::proto::message::gossip::{MAX_AGE, Print, Salt, Tag};
+use rumormill::internals::proto::message::{Message, ToSeed};
 
 use crate::reference::Unit::{Bytes, Count};
-use crate::reference::{constants, constants_of, evaluate, in_plain_units};
+use crate::reference::{constants, evaluate, in_plain_units};
 use crate::sources::{files, root};
 use crate::support::fixtures;
 
@@ -56,8 +55,7 @@ fn each_message_has_a_row_with_its_number() {
     for (letter, outer) in [("", "Message"), ("E", "Envelope")] {
         for (number, variant) in variants(outer).unwrap().iter().enumerate() {
             let name = match (outer, variant.as_str()) {
-                // Only versions 9 and 10 have `Calls`, and the appendix has no rows for them.
-                ("Envelope", "Base") | ("Message", "Calls") => continue,
+                ("Envelope", "Base") => continue,
                 ("Envelope", "Flow") => "Signal",
                 ("Envelope", "Members") => "Envelope::Members",
                 (_, name) => name,
@@ -70,6 +68,7 @@ fn each_message_has_a_row_with_its_number() {
             }
         }
     }
+    real.retain(|(_, name)| !name.contains("Retired"));
     let shown = BTreeSet::from_iter(rows("| # | message |"));
     let (wrong, missing) = (&shown - &real, &real - &shown);
     assert!(wrong.is_empty() && missing.is_empty(), "wrong: {wrong:?}; missing: {missing:?}");
@@ -95,12 +94,12 @@ fn each_message_is_listed_under_the_first_version_that_has_it() {
         row.map(|(version, _)| version.parse::<u8>().unwrap())
     };
     let mut earlier = BTreeSet::new();
-    for version in VersionRange::ours().each().map(|it| it.number()).filter(|it| *it >= 11) {
+    for version in VersionRange::ours().each().map(|it| it.number()) {
         for (name, _) in fixtures::frames(&format!("envelopes-{version}.txt")) {
             let name = name.replace("Flow::", "Signal::");
             let shown = version_of(&name).or_else(|| version_of(name.split_once("::")?.0));
             if earlier.insert(name.clone()) {
-                assert_eq!(shown.unwrap_or(11), version, "{name}");
+                assert_eq!(shown.unwrap_or(LOWEST.number()), version, "{name}");
             }
         }
     }
@@ -131,7 +130,7 @@ fn the_limits_are_those_of_the_code() {
         ("name of a replica", Bytes, "proto/base/version_vector.rs", "MAX_NAME"),
         ("single writes", Count, "", "MAX_EXTRA"),
         ("replicas that a seal ends", Count, "", "MAX_ENDED"),
-        ("names that one lane", Bytes, "", "MAX_RECEIVED_NAME_BYTES"),
+        ("names that one band", Bytes, "", "MAX_RECEIVED_NAME_BYTES"),
         ("snapshot", Bytes, "", "MAX_FETCHED"),
         ("versions in the answer", Count, "", "MAX_VERSIONS"),
         ("keys in that answer", Count, "proto/peer/inspect.rs", "MAX_KEYS"),
@@ -163,12 +162,11 @@ fn the_numbers_in_the_text_are_those_of_the_code() {
     };
     let frame = |message: Message| {
         let mut frame = Vec::new();
-        codec::encode(&message, highest, &mut frame).unwrap();
+        codec::encode_envelope(&message.into(), highest, &mut frame).unwrap();
         let digits: Vec<_> = frame.iter().map(|byte| format!("{byte:02x}")).collect();
         format!("`{} | {}`", digits[..4].join(" "), digits[4..].join(" "))
     };
     let leave = Message::ToSeed(ToSeed::Leave { request: 2, incarnation: 5 });
-    let compat = include_str!("../../src/compat/version_10.rs");
     let fan = number("", "FAN");
     let page = page().replace('\n', " ");
     for phrase in [
@@ -194,12 +192,8 @@ fn the_numbers_in_the_text_are_those_of_the_code() {
         format!("modulo {}.", in_plain_units(fan * fan, Count)),
         format!("A fingerprint is the first {} bytes", size_of::<Fingerprint>()),
         format!("with 10^{} added", number("", "ANCHOR_OFFSET").ilog10()),
-        format!("The {} low bits", number("", "CALL_NUMBERS").ilog2()),
         format!("rounded down to {} s", number("", "HISTORY_STEP") / 1_000_000),
         format!("history is shorter than {} minutes", MAX_AGE.as_secs() / 60),
-        format!("in units of {} ms", evaluate(&constants_of("", compat), "", "LIMIT_UNIT")),
-        format!("or 0 for {} s", number("", "REPLY_TIMEOUT") / 1_000_000),
-        format!("a lease of {} and", LEASES.0.as_millis()),
     ] {
         assert!(page.contains(&phrase), "the page lacks: {phrase}");
     }

@@ -8,7 +8,7 @@ use std::fs;
 use crate::sources::{files, is_test, root, with_slashes};
 use crate::support::reference::check;
 use clap::{Arg, Command, CommandFactory};
-use rumormill::config::{PeerOptions, SeedOptions};
+use rumormill::internals::config::{PeerArgs, SeedArgs};
 
 use Unit::{Bytes, Count, Rate, Time};
 
@@ -65,8 +65,8 @@ const SOURCES: &[(&str, Unit, &str, &str)] = &[
     ("bytes of changes kept for a watch that resumes", Bytes, "MAX_CHANGE_BYTES", "followers"),
     ("name of a lock", Bytes, "MAX_NAME", "Longest name in bytes"),
     ("locks held in a network", Count, "MAX_NAMES", "are held"),
-    ("shortest lease or `ttl`", Time, "LEASES.0", ""),
-    ("longest lease or `ttl`", Time, "LEASES.1", ""),
+    ("shortest lease or `ttl`", Time, "SHORTEST_LEASE", ""),
+    ("longest lease or `ttl`", Time, "LONGEST_LEASE", ""),
     ("body of a request, except an import", Bytes, "MAX_BODY", ""),
     ("line of an import", Bytes, "MAX_LINE", "JSON may need"),
     ("head of a request", Bytes, "MAX_HEAD", ""),
@@ -115,7 +115,7 @@ const SOURCES: &[(&str, Unit, &str, &str)] = &[
     ("bytes of such requests", Bytes, "MAX_REQUEST_BYTES", ""),
     ("answer that `Client` reads", Bytes, "MAX_ANSWER", ""),
     ("wait for the log file", Time, "MAX_WAIT_BUDGET", ""),
-    ("lines that wait for the log file", Bytes, "MAX_QUEUED", "logging/"),
+    ("lines that wait for the log file", Bytes, "MAX_QUEUED", "shared_log/"),
     ("free space that the log leaves", Bytes, "MAX_LEFT_TO_DATA", ""),
     ("size of CONFIG", Bytes, "MAX_CONFIG", ""),
     ("keys in a key file", Count, "MAX_KEYS", "one file"),
@@ -169,7 +169,7 @@ pub fn constants_of(path: &str, text: &str) -> Vec<Constant> {
 pub fn constants() -> Vec<Constant> {
     let (mut found, src) = (Vec::new(), root().join("src"));
     files(&src, ".rs", &mut found);
-    found.retain(|file| !is_test(file) && !file.starts_with(src.join("compat")));
+    found.retain(|file| !is_test(file));
     let of_file = |file: &std::path::PathBuf| {
         let path = with_slashes(file.strip_prefix(&src).unwrap());
         constants_of(&path, &fs::read_to_string(file).unwrap())
@@ -212,25 +212,17 @@ pub fn evaluate(all: &[Constant], path: &str, expression: &str) -> u64 {
     }
 }
 
-/// The value of a source: the default of `--option`, a constant, or a field such as `LEASES.0`.
+/// The value of a source: the default of `--option`, or a constant.
 fn value_of(all: &[Constant], source: &str, selector: &str) -> u64 {
     if let Some(option) = source.strip_prefix("--") {
-        let command = PeerOptions::command();
+        let command = PeerArgs::command();
         let option = command.get_arguments().find(|arg| arg.get_long() == Some(option)).unwrap();
         let default = option.get_default_values()[0].to_str().unwrap();
         return evaluate(all, "", &default.replace("GiB", " << 30").replace('s', " * 1_000_000"));
     }
-    let (name, field) = source.split_once('.').unwrap_or((source, ""));
     let constant =
-        only(all, name, |it| it.path.contains(selector) || it.comment.contains(selector));
-    let expression = match field.parse() {
-        Ok(field) => {
-            let tuple = constant.expression.trim().strip_prefix('(').unwrap();
-            tuple.strip_suffix(')').unwrap().split(',').nth(field).unwrap()
-        }
-        Err(_) => &constant.expression,
-    };
-    evaluate(all, &constant.path, expression)
+        only(all, source, |it| it.path.contains(selector) || it.comment.contains(selector));
+    evaluate(all, &constant.path, &constant.expression)
 }
 
 /// A value in the largest unit that divides it, such as `64 MiB` or `10 minutes`.
@@ -284,7 +276,7 @@ fn the_page_of_limits_matches_the_code() {
         assert!(comment.len() > 20, "{path}: {name} has no reason");
     }
     let mut table = String::from("| `limit` | what happened |\n| --- | --- |\n");
-    for limit in rumormill::proto::base::limits::Limit::ALL {
+    for limit in rumormill::internals::proto::base::limits::Limit::ALL {
         table += &format!("| `{}` | {} |\n", limit.label(), limit.words());
     }
     check("docs/reference/limits.md", &table);
@@ -312,7 +304,7 @@ fn option(arg: &Arg) -> Option<(String, String)> {
 fn the_page_of_options_matches_the_code() {
     let options =
         |command: Command| -> Vec<_> { command.get_arguments().filter_map(option).collect() };
-    let (seed, peer) = (options(SeedOptions::command()), options(PeerOptions::command()));
+    let (seed, peer) = (options(SeedArgs::command()), options(PeerArgs::command()));
     let mut tables = String::from("| option | program | default | |\n| --- | --- | --- | --- |\n");
     for (name, rest) in &seed {
         let program = if peer.contains(&(name.clone(), rest.clone())) { "both" } else { "seed" };

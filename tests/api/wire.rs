@@ -6,33 +6,33 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
-use rumormill::net::codec::{
-    self, DecodeError, HIGHEST, ProtocolVersion, VERSION_10, VERSION_11, VERSION_12, VERSION_13,
-    VERSION_14, VERSION_15, VERSION_16, VersionRange,
+use rumormill::internals::net::codec::{
+    self, DecodeError, EncodeError, HIGHEST, ProtocolVersion, VersionRange,
+    decode_envelope as decode,
 };
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::identity::Identity;
-use rumormill::proto::base::signature::Signature;
-use rumormill::proto::base::time::Time;
-use rumormill::proto::base::version_vector::{Dot, Seen, VersionVector};
-use rumormill::proto::kv::store::MAX_KEY;
-use rumormill::proto::kv::value::{MAX_VALUE, Value};
-use rumormill::proto::kv::write::Write;
-use rumormill::proto::machine::network::Network;
-use rumormill::proto::membership::change::{
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::base::identity::Identity;
+use rumormill::internals::proto::base::signature::Signature;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::base::version_vector::{Dot, Seen, VersionVector};
+use rumormill::internals::proto::kv::store::MAX_KEY;
+use rumormill::internals::proto::kv::value::{MAX_VALUE, Value};
+use rumormill::internals::proto::kv::write::Write;
+use rumormill::internals::proto::machine::network::Network;
+use rumormill::internals::proto::membership::change::{
     BootstrapStage, CastVote, Change, ChangeKind, Decision, LinkReport,
 };
-use rumormill::proto::membership::registry::{Record, Status};
-use rumormill::proto::membership::seed_list::SeedList;
-use rumormill::proto::message::claims::{ClaimVote, Claims, TableRow};
-use rumormill::proto::message::tags::TaggedMember;
-use rumormill::proto::message::{
-    Answer, AntiEntropy, Broadcast, Calls, Council, Detection, Envelope, Gossip, Hello, Inspection,
+use rumormill::internals::proto::membership::registry::{Record, Status};
+use rumormill::internals::proto::membership::seed_list::SeedList;
+use rumormill::internals::proto::message::claims::{Claims, TableRow};
+use rumormill::internals::proto::message::tags::TaggedMember;
+use rumormill::internals::proto::message::{
+    Answer, AntiEntropy, Broadcast, Council, Detection, Envelope, Gossip, Hello, Inspection,
     Members, Message, Parting, Parts, Prefix, Purpose, Ranges, Reconfiguration, Refusal, Refused,
     Role, Round, StoreSync, Tags, ToPeer, ToSeed, Welcome,
 };
 
-use crate::envelopes::examples;
+use crate::envelopes::{examples, greeting_without_seeds};
 use crate::support::fixtures;
 
 pub fn addr(port: u16) -> Addr {
@@ -87,13 +87,12 @@ fn seal() -> Write {
 
 fn write() -> Write {
     let dot = |count| Dot { replica: "127.0.0.1:6001@7".into(), count };
+    let mut past = Seen::of(clock());
+    past.extra = vec![Dot { replica: "elsewhere".into(), count: 4 }];
+    past.floor = [("127.0.0.1:6003@8".into(), 5)].into_iter().collect();
     Write {
         dot: dot(2),
-        past: Seen {
-            clock: clock(),
-            extra: vec![Dot { replica: "elsewhere".into(), count: 4 }],
-            floor: [("127.0.0.1:6003@8".into(), 5)].into_iter().collect(),
-        },
+        past,
         own: 1,
         lamport: 3,
         at: Time::from_micros(251),
@@ -226,7 +225,6 @@ pub fn golden() -> Vec<Message> {
             caught_up: true,
         }),
         Message::Members(Members::Changed(vec![(peer, record())])),
-        Message::Members(Members::Digest([5; 32])),
         Message::Inspection(Inspection::Ask(Some("k".into()))),
         Message::Inspection(Inspection::Ask(None)),
         Message::Inspection(Inspection::Versions {
@@ -244,11 +242,11 @@ pub fn golden() -> Vec<Message> {
     .into_iter()
     .chain(reconfiguration())
     .chain(news())
-    .chain(later())
+    .chain(claims_and_tags())
     .collect()
 }
 
-/// Messages that version 9 has added.
+/// Messages about the news of the member list, and about distance.
 fn news() -> [Message; 4] {
     let (records, dropped) = ([(addr(6001), record())].into(), [addr(6002)].into());
     [
@@ -271,40 +269,14 @@ fn seed_list() -> SeedList {
     }
 }
 
-/// The messages that version 10 has added.
-fn later() -> Vec<Message> {
-    let name = || Arc::from("leader");
-    let (token, lease, list, sent) = (9, 5_000, 1, 251);
-    let held = ClaimVote::Held { by: addr(6001), token: 8 };
-    let claims = [
-        Claims::Request { name: name(), token, lease, list, sent, waits: true, holds: false },
-        Claims::Answer { name: name(), token, sent, vote: ClaimVote::Granted },
-        Claims::Answer { name: name(), token, sent, vote: held },
-        Claims::Answer { name: name(), token, sent, vote: ClaimVote::Low(300) },
-        Claims::Answer { name: name(), token, sent, vote: ClaimVote::Unready },
-        Claims::Release { name: name(), token, held: true },
-        Claims::Free { name: name(), place: 1 },
-        Claims::List { request: 4 },
-        Claims::Table { request: Some(4), floor: 3, rows: Vec::new() },
-        Claims::Table {
-            request: None,
-            floor: 3,
-            rows: vec![TableRow {
-                name: name(),
-                last: token,
-                ended: 8,
-                votes: vec![(addr(6000), token, 5_000)],
-            }],
-        },
-    ];
-    let calls = [
-        Calls::Request { number: 7, payload: "hi".into() },
-        Calls::Reply { number: 7, result: Ok("ho".into()) },
-        Calls::Reply { number: 7, result: Err("no".into()) },
-    ];
-    let tags = [Tags::Sum(300), Tags::Changed(vec![tagged()])];
-    let all = claims.into_iter().map(Message::Claims);
-    all.chain(calls.map(Message::Calls)).chain(tags.map(Message::Tags)).collect()
+fn claims_and_tags() -> [Message; 3] {
+    let row =
+        TableRow { name: "leader".into(), last: 9, ended: 8, votes: vec![(addr(6000), 9, 5_000)] };
+    [
+        Claims::Table { request: None, floor: 3, rows: vec![row] }.into(),
+        Tags::Sum(300).into(),
+        Tags::Changed(vec![tagged()]).into(),
+    ]
 }
 
 /// Messages between seeds about a change of their list.
@@ -350,7 +322,7 @@ macro_rules! kinds {
         ];
 
         fn kind(message: &Message) -> &'static str {
-            match message {
+            match message.clone() {
                 $(Message::$bare { .. } => stringify!($bare),)*
                 $($(Message::$protocol($protocol::$kind { .. }) => {
                     concat!(stringify!($protocol), "::", stringify!($kind))
@@ -373,9 +345,8 @@ kinds! {
         LinkReports
     ]
     StoreSync [Write Context Writes SnapshotOffer SnapshotAsk SnapshotPart]
-    Members [Handshake Peers Changed Digest]
-    Claims [Request Answer Release Free List Table]
-    Calls [Request Reply]
+    Members [Handshake Peers Changed]
+    Claims [Table]
     Tags [Sum Changed]
     Inspection [Ask Versions Keys AskWrites Writes AskArrival Arrival]
     Reconfiguration [InForce Prepare Promise Accept Accepted Declined]
@@ -391,7 +362,7 @@ fn every_kind_of_message_has_golden_bytes() {
 /// The first bytes of a plain link for a process that speaks one version.
 fn openings(version: ProtocolVersion) -> Vec<(&'static str, Vec<u8>)> {
     let mut said = Vec::new();
-    codec::encode_hello(&hello(), only(version), &mut said).unwrap();
+    codec::encode_greeting(&hello(), only(version), &mut said).unwrap();
     let welcome = |role, from, incarnation| {
         let clock = hello().clock;
         Answer::Welcome(Welcome { role, from, incarnation, leaving: false, clock, identity: None })
@@ -405,9 +376,9 @@ fn openings(version: ProtocolVersion) -> Vec<(&'static str, Vec<u8>)> {
     let mut all = vec![("hello", said)];
     for (name, answer) in answers {
         let mut said = Vec::new();
-        codec::encode_answer(&answer, version, &mut said).unwrap();
-        let heard = codec::decode_answer(&said[4..], VersionRange::ours()).unwrap();
-        assert_eq!(heard, (version, answer));
+        codec::encode_response(&answer.clone().into(), version, &mut said).unwrap();
+        let heard = codec::decode_response(&said[4..], VersionRange::ours()).unwrap();
+        assert_eq!(heard, (version, answer.into()));
         all.push((name, said));
     }
     all
@@ -431,40 +402,42 @@ pub fn assert_recorded(file: &str, said: &[(&str, Vec<u8>)]) {
 }
 
 #[test]
-fn versions_10_to_16_keep_the_bytes_of_the_released_messages() {
-    for version in
-        [VERSION_10, VERSION_11, VERSION_12, VERSION_13, VERSION_14, VERSION_15, VERSION_16]
-    {
+fn each_version_keeps_the_bytes_of_the_basic_messages() {
+    for version in VersionRange::ours().each() {
         let mut said = openings(version);
         for message in golden() {
             let mut encoded = Vec::new();
-            codec::encode(&message, version, &mut encoded).unwrap();
-            // In version 11 most claims and all calls have types of their own (`envelopes.rs`).
-            let read = codec::decode_envelope(&encoded[4..], version, None).unwrap();
-            if version == VERSION_10 || matches!(read, Envelope::Base(_)) {
-                assert_eq!(codec::decode(&encoded[4..], version).unwrap(), message);
-                said.push((kind(&message), encoded));
-            }
+            encode(&message, version, &mut encoded).unwrap();
+            assert_eq!(decode(&encoded[4..], version).unwrap(), message.clone().into());
+            said.push((kind(&message), encoded));
         }
         assert_recorded(&format!("version-{version}.txt"), &said);
     }
 }
 
 #[test]
-fn recorded_messages_of_each_supported_version_round_trip() {
-    for version in VersionRange::ours().each() {
-        let mut said = fixtures::recorded(version.number()).into_iter();
-        for (name, bytes) in openings(version) {
-            assert_eq!(said.next(), Some((name, bytes)), "the opening of version {version}");
-        }
-        for (name, bytes) in said {
-            let message = codec::decode(&bytes[4..], version).unwrap();
-            assert_eq!(kind(&message), name);
-            let mut again = Vec::new();
-            codec::encode(&message, version, &mut again).unwrap();
-            assert_eq!(again, bytes, "{name} of version {version}");
-        }
-    }
+fn the_greetings_of_0_1_8_are_read() {
+    let read = |(_, frame): &(&str, Vec<u8>)| {
+        let opening = codec::decode_opening(&frame[4..]).unwrap();
+        assert_eq!(opening.speaks.common(VersionRange::ours()), Some(codec::VERSION_16));
+        opening.greeting().unwrap()
+    };
+    let greetings: Vec<Hello> = fixtures::frames("greetings-0.1.8.txt").iter().map(read).collect();
+    assert_eq!(greetings, [hello(), greeting_without_seeds()]);
+}
+
+#[test]
+fn a_retired_message_is_malformed() {
+    // `Claims::List` of version 10, with the request 4.
+    assert!(decode(&[0, 13, 4, 4], HIGHEST).is_err());
+}
+
+fn encode(
+    message: &Message,
+    version: ProtocolVersion,
+    buffer: &mut Vec<u8>,
+) -> Result<(), EncodeError> {
+    codec::encode_envelope(&message.clone().into(), version, buffer)
 }
 
 /// The network of the hello: one seed.
@@ -488,11 +461,11 @@ fn an_identity_is_encoded_after_the_voters_of_a_record() {
     let record = record().with(|facts| (facts.status, facts.identity) = (Status::Alive, identity));
     let message = Message::ToPeer(ToPeer::Update([(addr(6001), record)].into()));
     let mut encoded = Vec::new();
-    codec::encode(&message, VERSION_10, &mut encoded).unwrap();
+    encode(&message, HIGHEST, &mut encoded).unwrap();
     let bytes =
-        format!("00000036_070401007f000001fb7117fb2c01000701020002_01{}_00", "a5".repeat(32));
+        format!("00000037_00070401007f000001fb7117fb2c01000701020002_01{}_00", "a5".repeat(32));
     assert_eq!(hex(&encoded), plain(&bytes));
-    assert_eq!(codec::decode(&encoded[4..], VERSION_10).unwrap(), message);
+    assert_eq!(decode(&encoded[4..], HIGHEST).unwrap(), message.into());
 }
 
 #[test]
@@ -509,35 +482,38 @@ fn an_encrypted_opening_keeps_its_frames() {
     // The answer is never read as a second message.
     let refused = Answer::Refused(Refusal { reason: Refused::WrongKey, others: Vec::new() });
     let mut encoded = Vec::new();
-    codec::encode_answer(&refused, VERSION_11, &mut encoded).unwrap();
-    assert_eq!(hex(&encoded), plain("00000005_0b_00010b00"));
+    codec::encode_response(&refused.into(), HIGHEST, &mut encoded).unwrap();
+    assert_eq!(hex(&encoded), plain("00000005_11_00010b00"));
     assert_eq!(codec::sealed_reply(&encoded[4..]), None);
     // Inside the encrypted part the identity comes before the hello.
     let identity = Identity([9; 32]);
-    let inner = codec::encode_inner_hello(&identity, &hello()).unwrap();
+    let inner = codec::encode_inner_greeting(&identity, &hello()).unwrap();
     let mut outer = Vec::new();
-    codec::encode_hello(&hello(), VersionRange::ours(), &mut outer).unwrap();
+    codec::encode_greeting(&hello(), VersionRange::ours(), &mut outer).unwrap();
     assert_eq!(inner, [&[9; 32][..], &outer[10..]].concat());
-    assert_eq!(codec::decode_inner_hello(&inner).unwrap(), (identity, hello()));
+    assert_eq!(
+        codec::decode_inner_greeting(&inner, VersionRange::ours()).unwrap(),
+        (identity, hello())
+    );
 }
 
 #[test]
 fn other_versions_and_other_protocols_are_told_apart() {
     let mut encoded = Vec::new();
-    codec::encode_hello(&hello(), VersionRange::new(11, 13), &mut encoded).unwrap();
+    codec::encode_greeting(&hello(), VersionRange::new(11, 13), &mut encoded).unwrap();
     let body = &mut encoded[4..];
     let opening = codec::decode_opening(body).unwrap();
-    assert_eq!((opening.speaks, opening.hello().unwrap()), (VersionRange::new(11, 13), hello()));
+    assert_eq!((opening.speaks, opening.greeting().unwrap()), (VersionRange::new(11, 13), hello()));
     body[0] = b'G';
     assert!(matches!(codec::decode_opening(body), Err(DecodeError::Magic)));
     assert!(matches!(codec::decode_opening(b"RMIL\x08"), Err(DecodeError::Magic)));
     let mut answer = Vec::new();
     let refused = Answer::Refused(Refusal { reason: Refused::Full, others: Vec::new() });
-    codec::encode_answer(&refused, HIGHEST, &mut answer).unwrap();
+    codec::encode_response(&refused.into(), HIGHEST, &mut answer).unwrap();
     let other = VersionRange::new(HIGHEST.number() + 1, HIGHEST.number() + 3);
-    assert!(codec::decode_answer(&answer[4..], other).is_err(), "that version was not offered");
+    assert!(codec::decode_response(&answer[4..], other).is_err(), "that version was not offered");
     assert!(matches!(
-        codec::decode_answer(&codec::NO_VERSION[4..], other),
+        codec::decode_response(&codec::NO_VERSION[4..], other),
         Err(DecodeError::NoVersion)
     ));
 }
@@ -545,23 +521,23 @@ fn other_versions_and_other_protocols_are_told_apart() {
 #[test]
 fn a_frame_is_consumed_to_its_last_byte() {
     let mut encoded = Vec::new();
-    codec::encode(&Message::Ping(1), HIGHEST, &mut encoded).unwrap();
+    encode(&Message::Ping(1), HIGHEST, &mut encoded).unwrap();
     encoded.push(0);
-    assert!(matches!(codec::decode(&encoded[4..], HIGHEST), Err(codec::DecodeError::LeftOver(1))));
-    assert!(codec::decode(&encoded[4..5], HIGHEST).is_err(), "and not cut short");
+    assert!(matches!(decode(&encoded[4..], HIGHEST), Err(codec::DecodeError::LeftOver(1))));
+    assert!(decode(&encoded[4..5], HIGHEST).is_err(), "and not cut short");
 }
 
 #[test]
 fn a_short_frame_cannot_cause_a_large_allocation() {
     // A `Have` that claims 2^63 entries in ten bytes.
     let frame = [0, 3, 1, 253, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f];
-    assert!(codec::decode(&frame, HIGHEST).is_err());
+    assert!(decode(&frame, HIGHEST).is_err());
     // A length of four gigabytes without the payload.
     let mut frame = Vec::new();
-    codec::encode(&Message::Broadcast(Broadcast::Gossip(gossip())), HIGHEST, &mut frame).unwrap();
+    encode(&Message::Broadcast(Broadcast::Gossip(gossip())), HIGHEST, &mut frame).unwrap();
     let mut frame = frame[4..frame.len() - 3].to_vec();
     frame.extend_from_slice(&[252, 0xff, 0xff, 0xff, 0xff, b'h']);
-    assert!(codec::decode(&frame, HIGHEST).is_err());
+    assert!(decode(&frame, HIGHEST).is_err());
 }
 
 #[test]
@@ -587,7 +563,8 @@ fn full_clock(life: usize) -> VersionVector {
 
 #[test]
 fn the_largest_version_fits_into_one_snapshot_part() {
-    let past = Seen { clock: full_clock(1), floor: full_clock(2), ..Seen::default() };
+    let mut past = Seen::of(full_clock(1));
+    past.floor = full_clock(2);
     let text = "x".repeat(MAX_VALUE - 2);
     let value = Some(Value::new(&serde_json::json!(text)).unwrap());
     let version = Write { past, value, ..write() }.version().unwrap();
@@ -602,8 +579,8 @@ fn the_largest_version_fits_into_one_snapshot_part() {
         more: false,
     });
     let mut encoded = Vec::new();
-    codec::encode(&part, HIGHEST, &mut encoded).unwrap();
-    assert_eq!(codec::decode(&encoded[4..], HIGHEST).unwrap(), part);
+    encode(&part, HIGHEST, &mut encoded).unwrap();
+    assert_eq!(decode(&encoded[4..], HIGHEST).unwrap(), part.into());
 }
 
 #[test]
@@ -611,7 +588,7 @@ fn a_message_over_the_limit_is_not_sent_in_part() {
     let payload = Bytes::from(vec![0; codec::MAX_FRAME]);
     let mut buffer = b"before".to_vec();
     assert!(
-        codec::encode(
+        encode(
             &Message::Broadcast(Broadcast::Gossip(Gossip { payload, ..gossip() })),
             HIGHEST,
             &mut buffer
@@ -625,14 +602,14 @@ proptest! {
     #[test]
     fn garbage_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         for version in VersionRange::ours().each() {
-            let _ = codec::decode_envelope(&bytes, version, None);
+            let _ = codec::decode_envelope(&bytes, version);
         }
-        let _ = codec::decode_opening(&bytes).and_then(|opening| opening.hello());
-        let _ = codec::decode_answer(&bytes, VersionRange::ours());
+        let _ = codec::decode_opening(&bytes).and_then(|opening| opening.greeting());
+        let _ = codec::decode_response(&bytes, VersionRange::ours());
         let mut frames = codec::frames();
         let mut buffer = BytesMut::from(&bytes[..]);
         while let Ok(Some(frame)) = codec::next_frame(&mut frames, &mut buffer) {
-            let _ = codec::decode(&frame, HIGHEST);
+            let _ = decode(&frame, HIGHEST);
         }
     }
 
@@ -642,7 +619,7 @@ proptest! {
         hits in proptest::collection::vec((any::<usize>(), any::<u8>()), 1..4),
     ) {
         let all: Vec<Envelope> = golden().into_iter().map(Envelope::Base).chain(examples()).collect();
-        for version in [VERSION_10, HIGHEST] {
+        for version in VersionRange::ours().each() {
             let mut encoded = Vec::new();
             // An older version has no form for some messages.
             if codec::encode_envelope(which.get(&all), version, &mut encoded).is_ok() {
@@ -651,7 +628,7 @@ proptest! {
                     let place = place % body.len();
                     body[place] = *byte;
                 }
-                let _ = codec::decode_envelope(&body, version, None);
+                let _ = codec::decode_envelope(&body, version);
             }
         }
     }

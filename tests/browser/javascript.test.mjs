@@ -145,19 +145,20 @@ test('the service runs in a page of another site with a token, and frees no lock
 
   await ask(peer, 'kvs/flags/dark', 'PUT', { value: true });
   await output.shows(membersLine(network.peers), 'flags: {"flags/dark":true}', 'news: round 2');
-  await page.waitForRequest(/rounds\?claim=leader&token=\d+&copies=2$/);
+  await page.waitForRequest(/rounds\?claim=leader&token=\d+$/);
 });
 
 test('the service gives up a write that was lost with the last holder', async (t) => {
   const network = await Network.ready(t, { seeds: 1, peers: 1 });
   const [lost] = network.peers;
-  const { token } = await ask(lost, 'claims/leader?wait=1m', 'PUT');
+  const { token } = await ask(lost, 'claims/leader?wait=1m&ttl=1m', 'PUT');
   await ask(lost, `kvs/rounds?claim=leader&token=${token}`, 'PUT', { value: 7 });
   await ask(lost, `claims/leader?token=${token}`, 'DELETE');
   lost.child.kill('SIGKILL');
   await once(lost.child, 'exit');
 
-  network.peers.push(await network.peer(), await network.peer());
+  // The machine returns without its disk, so no peer waits for that.
+  network.peers.push(await network.node('peer', lost.address.split(':')[1], '--ephemeral'), await network.peer());
   await startService(t, network.peers[1]).shows('leading round 1');
 });
 

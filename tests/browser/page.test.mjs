@@ -207,7 +207,7 @@ test('with the keyboard alone, and with less motion', async () => {
 });
 
 test('each view is readable by everybody: axe finds nothing, wide and narrow, light and dark', async () => {
-  await ask(network.peers[1], 'claims/leader?wait=10s', 'PUT');
+  await ask(network.peers[1], 'claims/leader?wait=10s&ttl=10m', 'PUT');
   for (const [kind, views] of Object.entries(VIEWS)) {
     for (const look of LOOKS) {
       const page = await open(network[kind][0], views[0], look, { reducedMotion: 'reduce' });
@@ -228,7 +228,7 @@ test('each view is readable by everybody: axe finds nothing, wide and narrow, li
 test('held names are shown, and are unknown while the seeds are down', async (t) => {
   const small = await Network.start({ seeds: 1, peers: 1 });
   t.after(() => small.stop());
-  const { token } = await ask(small.peers[0], 'claims/leader?wait=10s', 'PUT');
+  const { token } = await ask(small.peers[0], 'claims/leader?wait=10s&ttl=10m', 'PUT');
   const page = await open(small.peers[0], 'locks');
   await page.locator('#claims tr', { hasText: 'leader' }).getByText(String(token)).waitFor();
   await page.locator('#claims').getByText(/^[1-9]\d? s$/).waitFor();
@@ -339,7 +339,7 @@ test('the tag `name` is shown beside the address, as text', async (t) => {
   const [here, web, long] = small.peers;
   await until('the peer is ready', async () => (await ask(long, 'ready')).ready);
   await ask(long, 'tags', 'PUT', { name: LONG, note: 'W'.repeat(200) });
-  await ask(long, `claims/${'W'.repeat(60)}?wait=10s`, 'PUT');
+  await ask(long, `claims/${'W'.repeat(60)}?wait=10s&ttl=10m`, 'PUT');
   for (const look of [LOOKS[0], LOOKS[3]]) {
     const page = await open(here, `overlay/${long.address}`, look);
     const named = (place, { address }, name) => page.locator(place, { hasText: address }).getByText(name, { exact: true }).first().waitFor();

@@ -12,8 +12,6 @@ const START: u64 = 1_800_000_000 * SECOND;
 const LOAD: std::ops::Range<u64> = START + 5 * SECOND..START + 15 * SECOND;
 const END: u64 = START + 25 * SECOND;
 const LARGE: usize = 200_000;
-/// The first bytes of a query in the released interface.
-const QUERY: &[u8] = b"\x00query\xff\x01";
 
 type Conn = u64;
 
@@ -29,6 +27,7 @@ enum In {
     Put(String),
     Claim,
     Release(u64),
+    Follow,
     Serve,
     Call(usize, u64),
 }
@@ -54,24 +53,45 @@ fn address(node: usize) -> SocketAddr {
     ([10, 0, 0, 1], 5000 + node as u16).into()
 }
 
+/// The names that differ between the trees.
+mod new_tree {
+    pub use new::internals::proto::machine::commands::PeerCommand as Command;
+    pub use new::internals::{net, proto};
+    pub use new::{Network, PeerConfig, SeedConfig};
+}
+
+mod old_tree {
+    pub use old::proto::machine::commands::ToPeerMachine as Command;
+    pub use old::{Network, PeerConfig, SeedConfig, net, proto};
+}
+
 /// Defines `start` for the machines of one tree. Any failure or suspicion panics.
+/// `put` makes the command for a request to the store.
+/// `sender` is a further argument of `decode_envelope`, which only 0.1.7 and 0.1.8 have.
 macro_rules! host {
-    ($module:ident, $tree:ident) => {
+    ($module:ident, $tree:ident, $put:expr $(, $sender:expr)?) => {
         mod $module {
             use std::time::Duration;
 
-            use $tree::net::codec::{self, HEADER, Version, Versions};
-            use $tree::proto::claims::ClaimRequest;
-            use $tree::proto::commands::{MemberEvent, PeerCommand, PeerReply};
-            use $tree::proto::kv::{request::Request, value::Value};
-            use $tree::proto::machine::{Effect, Input, Machine, OpenError};
-            use $tree::proto::{message::Answer, peer::PeerMachine, seed::SeedMachine, time::Time};
-            use $tree::{Network, PeerConfig, SeedConfig};
+            use crate::$tree::net::codec::{self, EncodeError, HEADER, ProtocolVersion, VersionRange};
+            use crate::$tree::proto::base::time::Time;
+            use crate::$tree::proto::kv::{request::Request, value::Value};
+            use crate::$tree::proto::machine::calls::{CallCommand, CallReply};
+            use crate::$tree::proto::machine::claims::{
+                ClaimCommand, ClaimReply, ClaimRequest, ClaimTerm, DataWait,
+            };
+            use crate::$tree::proto::machine::commands::{MemberEvent, PeerCommand, ToHost};
+            use crate::$tree::proto::machine::interface::{Effect, Input, OpenFailure, StateMachine};
+            use crate::$tree::proto::machine::{OpenError, RequestId};
+            use crate::$tree::proto::message::call::CallKind;
+            use crate::$tree::proto::message::{Envelope, claims::FencingToken};
+            use crate::$tree::proto::{peer::PeerMachine, seed::SeedMachine};
+            use crate::$tree::{Command, Network, PeerConfig, SeedConfig};
 
             use super::*;
 
             /// A machine, and the version of each connection. That of a call is unknown at first.
-            struct Host<M>(M, BTreeMap<Conn, Option<Version>>);
+            struct Host<M>(M, BTreeMap<Conn, Option<ProtocolVersion>>);
 
             pub fn start(node: usize, random: u64) -> Box<dyn Node> {
                 let network = Network::new("mixed", (0..SEEDS).map(|seed| address(seed).into()));
@@ -86,7 +106,7 @@ macro_rules! host {
                 Box::new(Host(PeerMachine::new(config, random), conns))
             }
 
-            impl<M: Machine> Host<M> {
+            impl<M: StateMachine> Host<M> {
                 fn decode(&mut self, input: In) -> Option<Input<M::Command>> {
                     Some(match input {
                         In::Start => Input::Start,
@@ -94,27 +114,31 @@ macro_rules! host {
                         In::Persisted(batch) => Input::Persisted { batch },
                         In::Hello(conn, bytes) => {
                             let opening = codec::decode_opening(&bytes[HEADER..]).unwrap();
-                            self.1.insert(conn, opening.speaks.common(Versions::ours()));
-                            Input::Incoming { conn, hello: opening.hello().unwrap() }
+                            let version = opening.speaks.common(VersionRange::ours()).unwrap();
+                            self.1.insert(conn, Some(version));
+                            Input::Incoming { conn, hello: opening.greeting().unwrap(), version }
                         }
                         In::Closed(conn) => match self.1.remove(&conn)? {
                             Some(_) => Input::Closed { conn },
-                            None => Input::OpenFailed { conn, error: OpenError::Unreachable },
+                            None => Input::OpenFailed { conn, error: OpenError::Unreachable.into() },
                         },
                         In::Frame(conn, bytes) => {
                             let frame = &bytes[HEADER..];
                             if let Some(version) = *self.1.get(&conn)? {
-                                let message = codec::decode(frame, version).unwrap();
+                                let message =
+                                    codec::decode_envelope(frame, version $(, $sender)?).unwrap();
                                 return Some(Input::Received { conn, message });
                             }
-                            match codec::decode_answer(frame, Versions::ours()).unwrap() {
-                                (version, Answer::Welcome(welcome)) => {
+                            let (version, response) =
+                                codec::decode_response(frame, VersionRange::ours()).unwrap();
+                            match OpenFailure::check(response) {
+                                Ok(welcome) => {
                                     self.1.insert(conn, Some(version));
-                                    Input::Opened { conn, welcome }
+                                    Input::Opened { conn, welcome, version }
                                 }
-                                (_, Answer::Refused(refusal)) => {
+                                Err(error) => {
                                     self.1.remove(&conn);
-                                    Input::OpenFailed { conn, error: OpenError::Refused(refusal) }
+                                    Input::OpenFailed { conn, error }
                                 }
                             }
                         }
@@ -135,12 +159,13 @@ macro_rules! host {
                         match effect {
                             Effect::Open { conn, to, hello, .. } => {
                                 self.1.insert(conn, None);
-                                codec::encode_hello(&hello, Versions::ours(), &mut bytes).unwrap();
+                                codec::encode_greeting(&hello, VersionRange::ours(), &mut bytes)
+                                    .unwrap();
                                 out.push(Out::Open(conn, usize::from(to.port() - 5000), bytes));
                             }
                             Effect::Answer { conn, answer } => {
                                 let Some(Some(version)) = self.1.get(&conn) else { continue };
-                                codec::encode_answer(&answer, *version, &mut bytes).unwrap();
+                                codec::encode_response(&answer, *version, &mut bytes).unwrap();
                                 out.push(Out::Frame(conn, bytes));
                             }
                             Effect::Send { conn, message } => {
@@ -166,13 +191,13 @@ macro_rules! host {
                     replies
                 }
 
-                fn encode(
-                    &self,
-                    conn: Conn,
-                    message: &$tree::proto::message::Message,
-                ) -> Option<Out> {
+                /// None if the connection has ended, or its version lacks the message.
+                fn encode(&self, conn: Conn, message: &Envelope) -> Option<Out> {
                     let mut bytes = Vec::new();
-                    codec::encode(message, (*self.1.get(&conn)?)?, &mut bytes).unwrap();
+                    match codec::encode_envelope(message, (*self.1.get(&conn)?)?, &mut bytes) {
+                        Err(EncodeError::Version(_)) => return None,
+                        result => result.unwrap(),
+                    }
                     Some(Out::Frame(conn, bytes))
                 }
             }
@@ -195,29 +220,36 @@ macro_rules! host {
                 }
             }
 
-            fn command(input: In) -> Result<PeerCommand, In> {
+            fn command(input: In) -> Result<Command, In> {
                 let (token, name) = (0, "job".into());
                 Ok(match input {
-                    In::Publish(payload) => PeerCommand::Publish { token, payload: payload.into() },
+                    In::Publish(payload) => {
+                        PeerCommand::Publish { token, payload: payload.into() }.into()
+                    }
                     In::Put(key) => {
                         let value = Value::new(&"v".repeat(key.len().pow(4)).into()).unwrap();
-                        PeerCommand::Store {
-                            token,
-                            request: Request::put(&*key, value),
-                            seen: None,
-                        }
+                        let request = Request::put(&*key, value);
+                        $put(token, request)
                     }
                     In::Claim => {
                         let (lease, wait) = (Duration::from_secs(5), Duration::from_secs(60));
-                        PeerCommand::Claim { token, request: ClaimRequest { name, lease, wait } }
+                        let claim = ClaimRequest { name, lease, wait };
+                        let (term, data) = (ClaimTerm::Program, Some(DataWait::default()));
+                        ClaimCommand::Claim { request: RequestId(token), claim, term, data }.into()
                     }
-                    In::Release(token) => PeerCommand::Release { name, token },
-                    In::Serve => PeerCommand::TakeCalls,
-                    In::Call(to, token) => PeerCommand::Call {
-                        token,
+                    In::Release(token) => {
+                        ClaimCommand::Release { name, token: FencingToken(token) }.into()
+                    }
+                    In::Follow => Command::FollowMembers,
+                    In::Serve => CallCommand::Serve.into(),
+                    In::Call(to, number) => Command::from(CallCommand::Call {
+                        request: RequestId(number),
                         to: address(to).into(),
-                        payload: question(token).into(),
-                    },
+                        kind: [CallKind::Query, CallKind::Program][number as usize % 2],
+                        payload: number.to_be_bytes().to_vec().into(),
+                        limit: std::time::Duration::from_secs(5),
+                        is_ordered: true,
+                    }),
                     other => return Err(other),
                 })
             }
@@ -230,26 +262,31 @@ macro_rules! host {
                     while let Some(input) = inputs.pop() {
                         for reply in self.turn(now, input, &mut out) {
                             match reply {
-                                PeerReply::Published { result, .. } => _ = result.unwrap(),
-                                PeerReply::Stored { reply, .. } => _ = reply.unwrap(),
-                                PeerReply::Claimed { result, .. } => {
-                                    out.push(Out::Granted(result.unwrap()))
+                                ToHost::Published { result, .. } => _ = result.unwrap(),
+                                ToHost::Stored { reply, .. } => _ = reply.unwrap(),
+                                ToHost::Claim(ClaimReply::Claimed { result, .. }) => {
+                                    out.push(Out::Granted(result.unwrap().0))
                                 }
-                                PeerReply::Deliver(it) => {
-                                    out.push(Out::Delivered(it.gossip.payload[..8].into()))
+                                ToHost::Claim(ClaimReply::Lost { token, .. }) => {
+                                    out.push(Out::Ended(token.0))
                                 }
-                                PeerReply::Called { reply_to: to, payload, .. } => {
-                                    inputs.push(Input::Command(PeerCommand::Reply { to, payload }));
+                                ToHost::Delivered(delivered) => {
+                                    let id = delivered.in_turn().map(|it| &it.gossip.payload[..8]);
+                                    out.extend(id.map(|id| Out::Delivered(id.into())));
                                 }
-                                PeerReply::Replied { token, result } => {
-                                    assert_eq!(result.unwrap(), question(token));
-                                    out.push(Out::Replied(token));
+                                ToHost::Call(CallReply::Called { reply_to, payload, .. }) => {
+                                    let reply = CallCommand::Reply { to: reply_to, payload };
+                                    inputs.push(Input::Command(reply.into()));
                                 }
-                                PeerReply::ClaimLost { token, .. } => out.push(Out::Ended(token)),
-                                PeerReply::Member(
-                                    MemberEvent::Suspected(_) | MemberEvent::Dead(_),
-                                ) => {
-                                    panic!("{reply:?}")
+                                ToHost::Call(CallReply::Ended { request, result, .. }) => {
+                                    assert_eq!(result.unwrap()[..], request.0.to_be_bytes());
+                                    out.push(Out::Replied(request.0));
+                                }
+                                ToHost::Member(diff) => {
+                                    for event in diff.events() {
+                                        use MemberEvent::{Dead, Suspected};
+                                        assert!(!matches!(event, Suspected(_) | Dead(_)), "{event:?}");
+                                    }
                                 }
                                 _ => {}
                             }
@@ -270,13 +307,13 @@ macro_rules! host {
     };
 }
 
-host!(of_new, new);
-host!(of_old, old);
-
-/// The payload of a request. Every second one is a query.
-fn question(number: u64) -> Vec<u8> {
-    [if number.is_multiple_of(2) { QUERY } else { &[] }, &number.to_be_bytes()].concat()
-}
+host!(of_new, new_tree, |token, request| PeerCommand::store(token, request, None));
+host!(
+    of_old,
+    old_tree,
+    |token, request| PeerCommand::Store { token, request, seen: None }.into(),
+    None
+);
 
 #[derive(Default)]
 struct World {
@@ -361,6 +398,7 @@ impl World {
             self.at(START, node, In::Start);
         }
         for peer in SEEDS..NODES {
+            self.at(START, peer, In::Follow);
             self.at(START, peer, In::Serve);
             self.at(LOAD.start, peer, In::Claim);
         }

@@ -48,12 +48,12 @@ write_and_publish() {
 work_under_lock() {
     local token
     for _ in 1 2 3 4 5; do
-        token=$(at "$1" '/claims/job?wait=60s' -X PUT | jq -e .token)
+        token=$(at "$1" '/claims/job?wait=60s&ttl=1m' -X PUT | jq -e .token)
         mkdir held
         echo "$token" >> tokens.txt
         sleep 0.05
         rmdir held
-        at "$1" /claims/job -X DELETE > /dev/null
+        at "$1" "/claims/job?token=$token" -X DELETE > /dev/null
     done
 }
 
@@ -85,7 +85,6 @@ is_answered() {
         jq -e "[.answers[] | select(.answer == \"hi\")] | length == ${#SERVING[@]}"
 }
 
-# A build of 0.1.0 prints nothing here.
 versions_of() { "$1/peer" --version | sed -n 's/^protocol versions //p'; }
 
 check_log() {

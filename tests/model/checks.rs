@@ -1,10 +1,10 @@
 //! The properties of every state: invariants 1 to 4 of docs/design/invariants.md.
 
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::machine::commands::SeedChange;
-use rumormill::proto::membership::registry::{Record, Status};
-use rumormill::proto::membership::seed_list::SeedList;
-use rumormill::proto::message::seed_lists::ListNews;
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::machine::commands::SeedChange;
+use rumormill::internals::proto::membership::registry::{Record, Status};
+use rumormill::internals::proto::membership::seed_list::SeedList;
+use rumormill::internals::proto::message::seed_lists::ListNews;
 
 use super::ledger::entry;
 use super::scenario::{Fault, PEERS, SEEDS, Scenario};

@@ -1,6 +1,6 @@
 //! Two peers that want the same name, while seeds crash and lose their disks.
 
-use rumormill::proto::base::planted::{ClaimFlaw, Flaw};
+use rumormill::internals::proto::base::planted::{ClaimFlaw, Flaw};
 
 use super::runner::{breaks, holds};
 use super::scenario::{

@@ -1,7 +1,7 @@
 //! Seeds that crash, with their disks or with one disk lost.
 
-use rumormill::proto::base::planted::Flaw;
-use rumormill::proto::membership::change::BootstrapStage;
+use rumormill::internals::proto::base::planted::Flaw;
+use rumormill::internals::proto::membership::change::BootstrapStage;
 
 use super::runner::{breaks, holds};
 use super::scenario::{Fault, SEEDS, Scenario, Step, faults, line, unregistered};

@@ -6,12 +6,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use rumormill::proto::base::address::{Addr, Incarnation};
-use rumormill::proto::base::sorted::SortedMap;
-use rumormill::proto::machine::claims::StoredClaim;
-use rumormill::proto::machine::commands::{KeptLists, SeedChange};
-use rumormill::proto::membership::change::BootstrapStage;
-use rumormill::proto::membership::registry::{Record, Registry, Status};
+use rumormill::internals::proto::base::address::{Addr, Incarnation};
+use rumormill::internals::proto::base::sorted::SortedMap;
+use rumormill::internals::proto::machine::claims::StoredClaim;
+use rumormill::internals::proto::machine::commands::{KeptLists, SeedChange};
+use rumormill::internals::proto::membership::change::BootstrapStage;
+use rumormill::internals::proto::membership::registry::{Record, Registry, Status};
 
 /// Changes that become durable together.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -54,6 +54,8 @@ impl Disk {
             SeedChange::SetAside(_)
             | SeedChange::Lists(_)
             | SeedChange::Vow(_)
+            | SeedChange::LastHolders(..)
+            | SeedChange::HoldersMissed(_)
             | SeedChange::Config(_)
             | SeedChange::ForgetClaim { .. } => {}
             SeedChange::Claim(claim) => {

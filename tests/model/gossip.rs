@@ -8,27 +8,27 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::planted::Flaw;
-use rumormill::proto::base::protocol_version::HIGHEST;
-use rumormill::proto::base::sorted::{SortedMap, SortedSet};
-use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::commands::{PeerCommand, ToPeerMachine};
-use rumormill::proto::machine::config::PeerConfig;
-use rumormill::proto::machine::interface::{EffectOf, OpenFailure, StateMachine};
-use rumormill::proto::machine::network::Network;
-use rumormill::proto::machine::{self, Conn};
-use rumormill::proto::membership::registry::{Record, Status};
-use rumormill::proto::message::id::{MessageId, message_id};
-use rumormill::proto::message::{
-    Broadcast, Envelope, Greeting, Message, Response, Role, ToPeer, ToSeed, Welcome,
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::base::planted::Flaw;
+use rumormill::internals::proto::base::protocol_version::HIGHEST;
+use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::machine::commands::PeerCommand;
+use rumormill::internals::proto::machine::config::PeerConfig;
+use rumormill::internals::proto::machine::interface::{EffectOf, OpenFailure, StateMachine};
+use rumormill::internals::proto::machine::network::Network;
+use rumormill::internals::proto::machine::{self, Conn};
+use rumormill::internals::proto::membership::registry::{Record, Status};
+use rumormill::internals::proto::message::id::{MessageId, message_id};
+use rumormill::internals::proto::message::{
+    Broadcast, Envelope, Hello, Message, Response, Role, ToPeer, ToSeed, Welcome,
 };
-use rumormill::proto::peer::PeerMachine;
+use rumormill::internals::proto::peer::PeerMachine;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 use super::scenario::{depth, is_exhaustive};
 
-type Input = machine::interface::Input<ToPeerMachine>;
+type Input = machine::interface::Input<PeerCommand>;
 type Effect = EffectOf<PeerMachine>;
 
 const NOW: Time = Time::from_millis(1_795_206_851_000);
@@ -200,7 +200,7 @@ impl GossipState {
 
     /// Opens a connection from a peer to the address `to`. Another peer gets the hello, and answers
     /// it itself.
-    fn open(&mut self, (peer, conn): End, to: Addr, hello: Greeting, pending: &mut Pending) {
+    fn open(&mut self, (peer, conn): End, to: Addr, hello: Hello, pending: &mut Pending) {
         // Any other address is that of the seed. The model plays it, and welcomes the peer at once.
         let Some(other) = (0..PEERS).find(|other| addr(*other) == to) else {
             self.to_seed.insert((peer, conn));
@@ -314,7 +314,7 @@ impl Model for Gossip {
                 state.published += 1;
                 let payload = Bytes::from_static(b"rumor");
                 let publish = PeerCommand::Publish { token: 0, payload };
-                self.give(&mut state, peer, Input::Command(publish.into()));
+                self.give(&mut state, peer, Input::Command(publish));
             }
             Action::Deliver { to } => self.deliver(&mut state, to),
             Action::Tick { peer } => {

@@ -1,6 +1,6 @@
 //! Tests the check of linearizability itself.
 
-use rumormill::proto::membership::registry::Status;
+use rumormill::internals::proto::membership::registry::Status;
 
 use crate::support::history::*;
 

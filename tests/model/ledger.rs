@@ -1,11 +1,11 @@
 //! The facts of a run by which the model judges it: results of probes, votes, and granted changes.
 
-use rumormill::proto::base::address::{Addr, Incarnation};
-use rumormill::proto::base::sorted::SortedSet;
-use rumormill::proto::machine::OpenError;
-use rumormill::proto::membership::change::ChangeKind;
-use rumormill::proto::membership::registry::{Record, Status};
-use rumormill::proto::message::Welcome;
+use rumormill::internals::proto::base::address::{Addr, Incarnation};
+use rumormill::internals::proto::base::sorted::SortedSet;
+use rumormill::internals::proto::machine::OpenError;
+use rumormill::internals::proto::membership::change::ChangeKind;
+use rumormill::internals::proto::membership::registry::{Record, Status};
+use rumormill::internals::proto::message::Welcome;
 
 use super::scenario::{PEERS, Scenario, Step};
 use crate::support::history::{Entry, History, Op, Ret};

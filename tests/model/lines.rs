@@ -1,8 +1,8 @@
 //! The tickets and turns of the model's peers, as far as the seeds' answers show them
 //! (docs/protocol.md, 2.12).
 
-use rumormill::proto::base::planted::ClaimFlaw;
-use rumormill::proto::message::claims::{LineState, ToClaimant, ToVoter};
+use rumormill::internals::proto::base::planted::ClaimFlaw;
+use rumormill::internals::proto::message::claims::{LineState, ToClaimant, ToVoter};
 
 use super::scenario::PEERS;
 use super::world::quorum;

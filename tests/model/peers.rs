@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rumormill::proto::base::protocol_version::HIGHEST;
-use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::Conn;
-use rumormill::proto::machine::commands::{ConfiguredSeeds, SeedCommand};
-use rumormill::proto::machine::interface::Input;
-use rumormill::proto::message::claims::{
+use rumormill::internals::proto::base::protocol_version::HIGHEST;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::machine::Conn;
+use rumormill::internals::proto::machine::commands::{AboutSeeds, ConfiguredSeeds, SeedCommand};
+use rumormill::internals::proto::machine::interface::Input;
+use rumormill::internals::proto::message::claims::{
     ClaimVote, FencingToken, ToClaimant, ToVoter, VoteRequest,
 };
-use rumormill::proto::message::seed_lists::ListNews;
-use rumormill::proto::message::{Envelope, Message, Purpose, Role, ToPeer, ToSeed};
+use rumormill::internals::proto::message::seed_lists::ListNews;
+use rumormill::internals::proto::message::{Envelope, Message, Purpose, Role, ToPeer, ToSeed};
 
 use super::ledger::{LISTS_FROM, entry, request_of};
 use super::scenario::{LISTS, SEEDS, Scenario, Step};
@@ -58,7 +58,7 @@ impl World {
     fn call(&mut self, scenario: &Scenario, seed: usize, peer: usize, conn: Conn) {
         let from = peer_addr(if scenario.same_address { 0 } else { peer });
         let hello = network(scenario.configs[0]).hello(Role::Peer, from, 1, Purpose::Membership);
-        self.give(scenario, seed, Input::Incoming { conn, hello: hello.into(), version: HIGHEST });
+        self.give(scenario, seed, Input::Incoming { conn, hello, version: HIGHEST });
     }
 
     /// Takes the step in this line of the script. Most steps send one message of a peer to a seed.
@@ -92,7 +92,14 @@ impl World {
                     seeds: seeds.iter().copied().map(seed_addr).collect(),
                     written: 1 + line as u64,
                 };
-                self.give(scenario, seed, Input::Command(SeedCommand::Configure(config).into()));
+                self.give(
+                    scenario,
+                    seed,
+                    Input::Command(SeedCommand::Seeds(AboutSeeds::Config {
+                        read: config,
+                        identities: None,
+                    })),
+                );
             }
             Step::Teach { peer, seed } => {
                 let message = ListNews::Forgotten(scenario.remembered_lists());

@@ -1,7 +1,7 @@
 //! Bugs that are planted on purpose. Each has a counterexample, and the same model has none without
 //! the bug.
 
-use rumormill::proto::base::planted::Flaw;
+use rumormill::internals::proto::base::planted::Flaw;
 
 use super::deaths::two_incarnations;
 use super::runner::{breaks, holds};

@@ -1,7 +1,7 @@
 //! Changes of the seed list while a peer registers and a seed crashes, and seeds that have
 //! forgotten one.
 
-use rumormill::proto::base::planted::Flaw;
+use rumormill::internals::proto::base::planted::Flaw;
 
 use super::runner::{breaks, holds};
 use super::scenario::{Fault, Scenario, Step, faults, line, registered, unregistered};

@@ -11,7 +11,7 @@ use super::scenario::{Scenario, has_depth, is_exhaustive};
 use super::seed_model::{Action, DECIDED, SeedModel};
 use super::world::World;
 
-use rumormill::proto::base::sorted::SortedMap;
+use rumormill::internals::proto::base::sorted::SortedMap;
 
 /// Threads of one checker. Several tests run at the same time.
 pub const THREADS: usize = 2;

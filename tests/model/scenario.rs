@@ -4,9 +4,9 @@
 //! accordingly. Each line of a script happens once, at any time after the lines that it waits for.
 //! So it may also happen after the end of the incarnation to which it belongs.
 
-use rumormill::proto::base::address::Incarnation;
-use rumormill::proto::base::planted::{ClaimFlaw, Flaw};
-use rumormill::proto::membership::seed_list::SeedList;
+use rumormill::internals::proto::base::address::Incarnation;
+use rumormill::internals::proto::base::planted::{ClaimFlaw, Flaw};
+use rumormill::internals::proto::membership::seed_list::SeedList;
 
 use super::seed_process::network;
 use super::world::World;

@@ -1,8 +1,8 @@
 //! The model for the checker: the possible next events of a state, and the properties of each
 //! state.
 
-use rumormill::proto::machine::interface::Input;
-use rumormill::proto::machine::{Conn, OpenError};
+use rumormill::internals::proto::machine::interface::Input;
+use rumormill::internals::proto::machine::{Conn, OpenError};
 use stateright::{Model, Property};
 
 use super::checks;

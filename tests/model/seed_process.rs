@@ -9,23 +9,23 @@ use std::hash::{BuildHasher, Hash, Hasher};
 use std::time::Duration;
 
 use ahash::RandomState;
-use rumormill::proto::base::address::{Addr, Incarnation};
-use rumormill::proto::base::planted::{ClaimFlaw, Flaw};
-use rumormill::proto::base::sorted::{SortedMap, SortedSet};
-use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::commands::{KeptLists, SeedChange, ToSeedMachine};
-use rumormill::proto::machine::config::SeedConfig;
-use rumormill::proto::machine::network::Network;
-use rumormill::proto::machine::{self, Conn};
-use rumormill::proto::membership::change::BootstrapStage;
-use rumormill::proto::membership::registry::{Facts, Registry, Status};
-use rumormill::proto::seed::SeedMachine;
+use rumormill::internals::proto::base::address::{Addr, Incarnation};
+use rumormill::internals::proto::base::planted::{ClaimFlaw, Flaw};
+use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::machine::commands::{KeptLists, SeedChange, SeedCommand};
+use rumormill::internals::proto::machine::config::SeedConfig;
+use rumormill::internals::proto::machine::network::Network;
+use rumormill::internals::proto::machine::{self, Conn};
+use rumormill::internals::proto::membership::change::BootstrapStage;
+use rumormill::internals::proto::membership::registry::{Facts, Registry, Status};
+use rumormill::internals::proto::seed::SeedMachine;
 
 use super::disk::Disk;
 use super::scenario::{PEERS, SEEDS};
 
 /// An input of a seed.
-pub type Input = machine::interface::Input<ToSeedMachine>;
+pub type Input = machine::interface::Input<SeedCommand>;
 
 /// Start of every model: some day in 2026.
 const BEGINNING: Time = Time::from_millis(1_795_206_851_000);

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::interface::Input;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::machine::interface::Input;
 
 use super::scenario::{SEEDS, Scenario};
 use super::seed_process::seed_addr;

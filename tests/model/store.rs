@@ -8,15 +8,15 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use rumormill::proto::base::planted::StoreFlaw;
-use rumormill::proto::base::replica_name::is_seal_name;
-use rumormill::proto::base::sorted::{SortedMap, SortedSet};
-use rumormill::proto::base::time::Time;
-use rumormill::proto::base::version_vector::{Dot, Seen, VersionVector};
-use rumormill::proto::kv::metadata::Bounds;
-use rumormill::proto::kv::store::{ReceiveResult, StoreState};
-use rumormill::proto::kv::value::Value;
-use rumormill::proto::kv::write::Write;
+use rumormill::internals::proto::base::planted::StoreFlaw;
+use rumormill::internals::proto::base::replica_name::is_seal_name;
+use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::base::version_vector::{Dot, Seen, VersionVector};
+use rumormill::internals::proto::kv::metadata::Bounds;
+use rumormill::internals::proto::kv::store::{ReceiveResult, StoreState};
+use rumormill::internals::proto::kv::value::Value;
+use rumormill::internals::proto::kv::write::Write;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 use self::Step::{Barrier, Delete, Get, OtherDelete, OtherPut, Put, Restart, Seal};

@@ -8,20 +8,20 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use rumormill::proto::base::address::Incarnation;
-use rumormill::proto::base::protocol_version::HIGHEST;
-use rumormill::proto::base::sorted::SortedMap;
-use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::commands::SeedWrite;
-use rumormill::proto::machine::event::Event;
-use rumormill::proto::machine::interface::{EffectOf, StateMachine};
-use rumormill::proto::machine::{Conn, OpenError};
-use rumormill::proto::membership::seed_list::SeedList;
-use rumormill::proto::message::ToPeer;
-use rumormill::proto::message::{
-    Answer, Envelope, Greeting, Message, Response, Role, ToSeed, Welcome,
+use rumormill::internals::proto::base::address::Incarnation;
+use rumormill::internals::proto::base::protocol_version::HIGHEST;
+use rumormill::internals::proto::base::sorted::SortedMap;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::machine::commands::SeedChange;
+use rumormill::internals::proto::machine::event::Event;
+use rumormill::internals::proto::machine::interface::{EffectOf, StateMachine};
+use rumormill::internals::proto::machine::{Conn, OpenError};
+use rumormill::internals::proto::membership::seed_list::SeedList;
+use rumormill::internals::proto::message::ToPeer;
+use rumormill::internals::proto::message::{
+    Answer, Envelope, Hello, Message, Response, Role, ToSeed, Welcome,
 };
-use rumormill::proto::seed::SeedMachine;
+use rumormill::internals::proto::seed::SeedMachine;
 
 use super::disk::Batch;
 use super::ledger::{Accept, Ledger, ProbeResult};
@@ -306,14 +306,13 @@ impl World {
     }
 
     /// Adds a batch to the pending writes of a seed's disk.
-    fn persist(&mut self, seed: usize, batch: u64, writes: Vec<SeedWrite>, pending: &mut Pending) {
+    fn persist(&mut self, seed: usize, batch: u64, writes: Vec<SeedChange>, pending: &mut Pending) {
         let unsynced = &mut self.process(seed).disk.unsynced;
         let has_nothing_to_write = writes.is_empty() && unsynced.is_empty();
 
         // The model has no store, so the pasts of holders do not matter.
-        let changes = writes.into_iter().filter_map(|write| match write {
-            SeedWrite::Base(change) => Some(change),
-            SeedWrite::LastHolders(..) | SeedWrite::HoldersMissed(_) => None,
+        let changes = writes.into_iter().filter(|write| {
+            !matches!(write, SeedChange::LastHolders(..) | SeedChange::HoldersMissed(_))
         });
         unsynced.push_back(Batch { number: batch, changes: changes.collect() });
 
@@ -385,7 +384,7 @@ impl World {
         &mut self,
         (opener, acceptor): LinkName,
         opener_conn: Conn,
-        hello: Greeting,
+        hello: Hello,
         pending: &mut Pending,
     ) -> bool {
         if !self.is_running(acceptor) {

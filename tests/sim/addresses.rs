@@ -3,22 +3,23 @@
 
 use std::time::Duration;
 
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::sorted::SortedSet;
-use rumormill::proto::kv::request::Request;
-use rumormill::proto::kv::value::Value;
-use rumormill::proto::machine::OpenError;
-use rumormill::proto::machine::commands::{PeerCommand, ToPeerMachine};
-use rumormill::proto::machine::config::Membership;
-use rumormill::proto::machine::network::Network;
-use rumormill::proto::machine::operator::OperatorCommand;
-use rumormill::proto::membership::registry::Status;
-use rumormill::proto::peer::PeerMachine;
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::base::sorted::SortedSet;
+use rumormill::internals::proto::kv::request::Request;
+use rumormill::internals::proto::kv::value::Value;
+use rumormill::internals::proto::machine::OpenError;
+use rumormill::internals::proto::machine::commands::PeerCommand;
+use rumormill::internals::proto::machine::config::Membership;
+use rumormill::internals::proto::machine::network::Network;
+use rumormill::internals::proto::machine::operator::OperatorCommand;
+use rumormill::internals::proto::membership::registry::Status;
+use rumormill::internals::proto::peer::PeerMachine;
 
 use super::chaos::{fast_config, for_all, numbers, peer_addr};
 use super::conditions::{Delay, Traffic, Unaccepting};
 use super::heal::bits;
 use super::node::{Kind, NodeId};
+use super::world::LEAVE;
 use super::world::World;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -72,7 +73,7 @@ impl Hosts {
 
     pub fn put(&mut self, id: NodeId, key: &str) {
         let request = Request::put(key, Value::new(&1.into()).unwrap());
-        self.world.command(id, PeerCommand::Store { token: 1, request, seen: None });
+        self.world.command(id, PeerCommand::store(1, request, None));
     }
 
     /// Sends `PUT /view` with this place to a peer.
@@ -432,7 +433,7 @@ fn stop_and_return(number: u64, peers: u8) {
     let (is_killed, pause) = (draw(2) == 0, [0, 5][draw(2)]);
     for id in &all {
         if !is_killed {
-            hosts.world.command(*id, PeerCommand::Leave);
+            hosts.world.command(*id, LEAVE);
             hosts.pass(2);
         }
         hosts.world.crash(*id);
@@ -566,7 +567,7 @@ fn peers_behind_one_name_become_one_network() {
             for (place, id) in (0..).zip(&all) {
                 let addresses =
                     (0..6).filter(|it| it / group == place / group).map(peer_addr).collect();
-                hosts.world.command(*id, ToPeerMachine::Resolved { name, addresses });
+                hosts.world.command(*id, PeerCommand::Resolved { name, addresses });
             }
             hosts.pass(5);
         }

@@ -12,10 +12,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bincode::enc::write::SizeWriter;
-use rumormill::net::codec;
-use rumormill::proto::base::sorted::SortedMap;
-use rumormill::proto::base::time::Time;
-use rumormill::proto::message::{Envelope, Message, StoreSync};
+use rumormill::internals::net::codec;
+use rumormill::internals::proto::base::sorted::SortedMap;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::message::{Envelope, Message, StoreSync};
 
 use super::node::{NodeId, State};
 use super::wire::Side;
@@ -104,12 +104,12 @@ struct Frame {
 /// One direction of a connection, for as long as it has bytes to send.
 ///
 /// A byte is first `queued` at the host, then `buffered` in the socket, and then sent. A frame
-/// waits in one of the two lanes until the socket takes its first byte.
+/// waits in one of the two bands until the socket takes its first byte.
 #[derive(Default)]
 struct Flow {
     from: NodeId,
     to: NodeId,
-    /// The two lanes of the host's queue.
+    /// The two bands of the host's queue.
     urgent: VecDeque<Frame>,
     data: VecDeque<Frame>,
     /// The frames whose first byte is in the socket or beyond. Their order is fixed.
@@ -345,8 +345,8 @@ impl World {
         let size = size as f64;
         flow.is_overfull |= flow.queued + size > MAX_QUEUE;
         if !flow.is_overfull {
-            let lane = if message.goes_ahead() { &mut flow.urgent } else { &mut flow.data };
-            lane.push_back(Frame { message, size });
+            let band = if message.goes_ahead() { &mut flow.urgent } else { &mut flow.data };
+            band.push_back(Frame { message, size });
             flow.queued += size;
         }
 
@@ -519,14 +519,14 @@ impl World {
 
 #[cfg(test)]
 mod tests {
-    use rumormill::proto::machine::commands::{ToHost, ToPeerMachine};
-    use rumormill::proto::message::Response;
+    use rumormill::internals::proto::machine::commands::{PeerCommand, ToHost};
+    use rumormill::internals::proto::message::Response;
     use std::cell::RefCell;
     use std::rc::Rc;
 
-    use rumormill::proto::machine::interface::StateMachine;
-    use rumormill::proto::machine::network::Network;
-    use rumormill::proto::message::{Answer, Gossip, Purpose, Role, Welcome};
+    use rumormill::internals::proto::machine::interface::StateMachine;
+    use rumormill::internals::proto::machine::network::Network;
+    use rumormill::internals::proto::message::{Answer, Gossip, Purpose, Role, Welcome};
 
     use super::super::chaos::peer_addr;
     use super::super::node::{Change, Effect, Input};
@@ -543,7 +543,7 @@ mod tests {
     struct Recorder(NodeId, Inputs);
 
     impl StateMachine for Recorder {
-        type Command = ToPeerMachine;
+        type Command = PeerCommand;
         type Reply = ToHost;
         type Change = Change;
 
@@ -585,8 +585,8 @@ mod tests {
         }
         let hello = Network::without_seeds("a").hello(Role::Peer, peer_addr(0), 0, Purpose::Link);
         let within = Duration::from_secs(1);
-        world.dial(0, 2, peer_addr(1), hello.clone().into(), within, Duration::ZERO);
-        world.dial(0, 4, peer_addr(2), hello.into(), within, Duration::ZERO);
+        world.dial(0, 2, peer_addr(1), hello.clone(), within, Duration::ZERO);
+        world.dial(0, 4, peer_addr(2), hello, within, Duration::ZERO);
         world.run_for(Duration::ZERO);
         (world, inputs)
     }
@@ -595,7 +595,7 @@ mod tests {
         let (origin, payload) = (peer_addr(0), vec![0; bytes].into());
         let gossip =
             Gossip { origin, life: 1, number: 1, offset: 0, age: 0, payload, signature: None };
-        rumormill::proto::message::Broadcast::Gossip(gossip).into()
+        rumormill::internals::proto::message::Broadcast::Gossip(gossip).into()
     }
 
     /// The milliseconds after the start at which a node got such an input.

@@ -3,7 +3,7 @@
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::base::bound::{Bound, Drawn};
+use rumormill::internals::proto::base::bound::{Bound, Drawn};
 
 use super::tally::Tally;
 

@@ -10,16 +10,16 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::base::planted::{ClaimFlaw, OrderFlaw};
-use rumormill::proto::base::sorted::SortedMap;
-use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::RequestId;
-use rumormill::proto::machine::claims::{
+use rumormill::internals::proto::base::planted::{ClaimFlaw, OrderFlaw};
+use rumormill::internals::proto::base::sorted::SortedMap;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::machine::RequestId;
+use rumormill::internals::proto::machine::claims::{
     ClaimCommand, ClaimReply, ClaimRequest, ClaimTerm, DataWait, HeldName, LastHolder,
 };
-use rumormill::proto::machine::commands::{PeerCommand, ToHost, ToPeerMachine};
-use rumormill::proto::machine::config::PeerConfig;
-use rumormill::proto::machine::delivery::Incomplete;
+use rumormill::internals::proto::machine::commands::{PeerCommand, ToHost};
+use rumormill::internals::proto::machine::config::PeerConfig;
+use rumormill::internals::proto::machine::delivery::Incomplete;
 
 use super::bandwidth::Rates;
 use super::chaos::{for_all, numbers};
@@ -249,8 +249,8 @@ impl Run {
             let tags = [("step".into(), step.to_string().into())].into();
             let (token, payload) = (FIRST_TOKEN + u64::from(step), step.to_string().into());
             if bystander.is_unordered {
-                world.command(id, ToPeerMachine::TagUnordered(tags));
-                world.command(id, ToPeerMachine::PublishUnordered { token, payload });
+                world.command(id, PeerCommand::TagUnordered(tags));
+                world.command(id, PeerCommand::PublishUnordered { token, payload });
             } else {
                 world.command(id, PeerCommand::Tag(tags));
                 world.command(id, PeerCommand::Publish { token, payload });
@@ -291,9 +291,10 @@ impl Run {
                     continue;
                 }
                 ToHost::Delivered(delivered) => {
-                    self.record
-                        .tally
-                        .add("needless marks", (delivered.mark == Some(Incomplete::Writes)).into());
+                    self.record.tally.add(
+                        "needless marks",
+                        (delivered.message.incomplete == Some(Incomplete::Writes)).into(),
+                    );
                     let gossip = delivered.message.gossip;
                     (
                         "message",

@@ -9,21 +9,21 @@ use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::time::Duration;
 
-use rumormill::proto::base::address::{Addr, Incarnation};
-use rumormill::proto::base::limits::Limit;
-use rumormill::proto::base::sorted::{SortedMap, SortedSet};
-use rumormill::proto::base::time::Time;
-use rumormill::proto::base::version_vector::VersionVector;
-use rumormill::proto::kv::request::{Reply, StoreChange};
-use rumormill::proto::machine::commands::{Delivery, ToHost};
-use rumormill::proto::machine::event::Event;
-use rumormill::proto::machine::interface::OpenFailure;
-use rumormill::proto::machine::{Conn, OpenError};
-use rumormill::proto::membership::change::{BootstrapStage, ChangeKind};
-use rumormill::proto::membership::registry::Status;
-use rumormill::proto::membership::seed_list::SeedList;
-use rumormill::proto::message::id::{MessageId, message_id};
-use rumormill::proto::message::{Envelope, Gossip};
+use rumormill::internals::proto::base::address::{Addr, Incarnation};
+use rumormill::internals::proto::base::limits::Limit;
+use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::base::version_vector::VersionVector;
+use rumormill::internals::proto::kv::request::{Reply, StoreChange, StoreError};
+use rumormill::internals::proto::machine::commands::{Delivery, ToHost};
+use rumormill::internals::proto::machine::event::Event;
+use rumormill::internals::proto::machine::interface::OpenFailure;
+use rumormill::internals::proto::machine::{Conn, OpenError};
+use rumormill::internals::proto::membership::change::{BootstrapStage, ChangeKind};
+use rumormill::internals::proto::membership::registry::Status;
+use rumormill::internals::proto::membership::seed_list::SeedList;
+use rumormill::internals::proto::message::id::{MessageId, message_id};
+use rumormill::internals::proto::message::{Envelope, Gossip};
 
 use super::disk::{Disk, SeedState};
 use super::node::{Change, Effect, Input, Node, NodeId, seed_addr};
@@ -288,6 +288,10 @@ impl Checks {
             self.violate(7, node.addr, what);
         }
 
+        if let Some(disk) = disk {
+            self.stores.note_disk(node.addr, disk);
+        }
+
         for effect in effects {
             match effect {
                 Effect::Open { conn, to, .. } if node.is_seed() => {
@@ -320,6 +324,9 @@ impl Checks {
                 Effect::Reply(ToHost::Stored { token, reply }) => {
                     if let Some(disk) = disk {
                         self.check_store_answer(node, *token, reply, disk);
+                    }
+                    if let Some(what) = self.stores.check_copies(reply) {
+                        self.violate(11, node.addr, what);
                     }
                 }
                 _ => {}
@@ -363,6 +370,11 @@ impl Checks {
     /// (invariant 7).
     fn check_store_answer(&mut self, node: &Node, token: u64, reply: &Reply, disk: &VersionVector) {
         let Some(peer) = node.peer() else { return };
+        let is_absent = matches!(reply, Err(StoreError::NotFound(_)));
+        if is_absent && peer.has_seeds() && !peer.was_ever_synced() {
+            self.violate(11, node.addr, "a key is absent at a replica without the data".to_owned());
+        }
+
         let store = peer.replica().store();
         let wrong_answer = self.stores.check_answer(token, reply, store, disk);
         if let Some(what) = wrong_answer.or_else(|| self.stores.judge(store)) {

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::base::planted::{ClaimFlaw, Flaw};
-use rumormill::proto::base::sorted::SortedSet;
-use rumormill::proto::machine::RequestId;
-use rumormill::proto::machine::claims::{ClaimCommand, ClaimRequest, ClaimTerm};
-use rumormill::proto::machine::commands::PeerCommand;
+use rumormill::internals::proto::base::planted::{ClaimFlaw, Flaw};
+use rumormill::internals::proto::base::sorted::SortedSet;
+use rumormill::internals::proto::machine::RequestId;
+use rumormill::internals::proto::machine::claims::{
+    ClaimCommand, ClaimRequest, ClaimTerm, DataWait,
+};
+use rumormill::internals::proto::message::claims::FencingToken;
 
 use super::chaos::{fast_config, for_all, inject_until, numbers, peer_addr, with_seeds};
 use super::conditions::Traffic;
@@ -170,11 +172,16 @@ fn network_of(number: u64, seeds: u8, peers: usize) -> (World, Vec<NodeId>, Vec<
     (world, seeds, peers)
 }
 
+fn claim_command(number: u64, claim: ClaimRequest) -> ClaimCommand {
+    let (term, data) = (ClaimTerm::Program, Some(DataWait::default()));
+    ClaimCommand::Claim { request: RequestId(number), claim, term, data }
+}
+
 /// Lets these peers claim the same name at the same moment.
 fn compete(world: &mut World, peers: &[NodeId]) {
     for id in peers {
         let request = ClaimRequest { name: "job".into(), lease: LEASE, wait: LEASE * 100 };
-        world.command(*id, PeerCommand::Claim { token: 1, request });
+        world.command(*id, claim_command(1, request));
     }
 }
 
@@ -289,7 +296,7 @@ fn the_tags_of_a_restarted_peer_arrive_with_its_join() {
 /// Lets a peer take the name with a lease that outlasts the test. Returns the token.
 fn take(world: &mut World, peer: NodeId) -> u64 {
     let request = ClaimRequest { name: "job".into(), lease: LEASE * 100, wait: LEASE };
-    world.command(peer, PeerCommand::Claim { token: 1, request });
+    world.command(peer, claim_command(1, request));
     token_after(world, LEASE).expect("the name is free")
 }
 
@@ -333,7 +340,10 @@ fn a_seed_that_has_missed_a_release_does_not_revive_the_claim() {
     let (mut world, seeds, peers) = calm_network(0, 2);
     let token = take(&mut world, peers[0]);
     world.crash(seeds[0]);
-    world.command(peers[0], PeerCommand::Release { name: "job".into(), token });
+    world.command(
+        peers[0],
+        ClaimCommand::Release { name: "job".into(), token: FencingToken(token) },
+    );
     world.run_for(LEASE);
     world.start(seeds[0]);
     world.run_for(LEASE);
@@ -527,7 +537,10 @@ fn a_lookup_never_names_a_candidate_that_has_the_vote_of_one_seed() {
             if round == 10 {
                 world.crash(seeds[2]);
             }
-            world.command(peers[1], PeerCommand::Claims { token: 1 });
+            world.command(
+                peers[1],
+                ClaimCommand::Look { request: RequestId(1), name: None, watches: false },
+            );
             world.command(
                 peers[1],
                 ClaimCommand::Look {
@@ -549,7 +562,7 @@ fn released_names_cost_nothing_and_a_full_table_is_reported() {
     let claim = |world: &mut World, number| {
         let request =
             ClaimRequest { name: format!("job-{number}").into(), lease: MINUTE, wait: MINUTE };
-        world.command(peers[0], PeerCommand::Claim { token: number, request });
+        world.command(peers[0], claim_command(number, request));
     };
     (0..4_096).for_each(|number| claim(&mut world, number));
     world.run_for(LEASE);
@@ -558,7 +571,9 @@ fn released_names_cost_nothing_and_a_full_table_is_reported() {
     claim(&mut world, 4_096);
     world.run_for(Duration::from_millis(20));
     assert!(world.trace.words().contains("result: Err(Full)"));
-    (0..4_096).for_each(|token| world.command(peers[0], PeerCommand::CancelClaim { token }));
+    (0..4_096).for_each(|token| {
+        world.command(peers[0], ClaimCommand::Cancel { request: RequestId(token) })
+    });
     world.run_for(SECOND);
     world.start(seeds[0]);
     world.run_for(LEASE);

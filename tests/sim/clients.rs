@@ -16,21 +16,21 @@ use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::base::address::{Addr, Incarnation};
-use rumormill::proto::base::sorted::{SortedMap, SortedSet};
-use rumormill::proto::base::time::Time;
-use rumormill::proto::kv::request::{Reply, Request, StoreError};
-use rumormill::proto::kv::value::Value;
-use rumormill::proto::machine::RequestId;
-use rumormill::proto::machine::calls::{CallCommand, CallReply, ReplyTo};
-use rumormill::proto::machine::claims::{
+use rumormill::internals::proto::base::address::{Addr, Incarnation};
+use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::kv::request::{ClientRequest, Reply, Request, StoreError};
+use rumormill::internals::proto::kv::value::Value;
+use rumormill::internals::proto::machine::RequestId;
+use rumormill::internals::proto::machine::calls::{CallCommand, CallReply, ReplyTo};
+use rumormill::internals::proto::machine::claims::{
     ClaimCommand, ClaimReply, ClaimRequest, ClaimTerm, DataWait, HeldName, LastHolder, Work,
 };
-use rumormill::proto::machine::commands::{PeerCommand, ToHost, ToPeerMachine};
-use rumormill::proto::machine::delivery::{Audience, Delivered, Delivery, Incomplete};
-use rumormill::proto::membership::tags::TagMap;
-use rumormill::proto::message::Gossip;
-use rumormill::proto::message::call::CallKind;
+use rumormill::internals::proto::machine::commands::{PeerCommand, ToHost};
+use rumormill::internals::proto::machine::delivery::{Audience, Delivered, Delivery, Incomplete};
+use rumormill::internals::proto::membership::tags::TagMap;
+use rumormill::internals::proto::message::Gossip;
+use rumormill::internals::proto::message::call::CallKind;
 
 use super::check::ProcessId;
 use super::node::{Node, NodeId, State};
@@ -118,15 +118,13 @@ struct Job {
 
 impl Job {
     /// The command for a request to the store.
-    fn store_command(&self, token: u64, request: Request) -> ToPeerMachine {
+    fn store_command(&self, token: u64, request: Request) -> PeerCommand {
         match &self.held {
-            Some(held) if self.is_fenced => ToPeerMachine::StoreAsHolder {
-                held: vec![held.clone()],
-                token,
-                request,
-                seen: None,
-            },
-            _ => PeerCommand::Store { token, request, seen: None }.into(),
+            Some(held) if self.is_fenced => {
+                let fences = vec![held.clone().into()];
+                ClientRequest { fences, ..ClientRequest::plain(token, request, None) }.into()
+            }
+            _ => PeerCommand::store(token, request, None),
         }
     }
 
@@ -372,7 +370,7 @@ impl Clients {
 
     /// Makes the command for a step of a job. A step that calls another program calls the one at
     /// `callee`.
-    fn command_for(&mut self, job: &mut Job, step: Step, callee: Addr, now: Time) -> ToPeerMachine {
+    fn command_for(&mut self, job: &mut Job, step: Step, callee: Addr, now: Time) -> PeerCommand {
         // If the step has an answer, the job will wait under this token.
         let token = self.tokens + 1;
         let report_key = Bytes::from(job.report.to_string());
@@ -404,11 +402,11 @@ impl Clients {
             Step::Publish => {
                 let padding = " ".repeat(self.draw_size() / 4);
                 let payload = format!("{}.{padding}", job.report).into();
-                PeerCommand::Publish { token, payload }.into()
+                PeerCommand::Publish { token, payload }
             }
-            Step::Alarm => ToPeerMachine::PublishUnordered { token, payload: ALARM.into() },
-            Step::Tag => PeerCommand::Tag(self.set_tag(job, TAG)).into(),
-            Step::State => ToPeerMachine::TagUnordered(self.set_tag(job, STATE_TAG)),
+            Step::Alarm => PeerCommand::PublishUnordered { token, payload: ALARM.into() },
+            Step::Tag => PeerCommand::Tag(self.set_tag(job, TAG)),
+            Step::State => PeerCommand::TagUnordered(self.set_tag(job, STATE_TAG)),
             Step::Call => {
                 let call = CallCommand::Call {
                     request: RequestId(token),
@@ -515,7 +513,7 @@ impl World {
             if !self.clients().processes.contains_key(&process) {
                 self.clients().processes.insert(process, now);
                 self.command(id, CallCommand::Serve);
-                self.command(id, ToPeerMachine::NewSince(self.nodes[id].clock(now)));
+                self.command(id, PeerCommand::NewSince(self.nodes[id].clock(now)));
             }
         }
     }
@@ -661,10 +659,7 @@ impl World {
 impl World {
     /// Reports a violation of invariant 12 at a process.
     fn break_order(&mut self, process: ProcessId, what: String) {
-        // Links of earlier versions carry no pasts.
-        if let Some(checks) = &mut self.checks
-            && !checks.stores.has_earlier_releases
-        {
+        if let Some(checks) = &mut self.checks {
             checks.violate(12, self.nodes[process.node].addr, what);
         }
     }
@@ -690,10 +685,7 @@ impl World {
         let key: Arc<str> = String::from_utf8_lossy(key).into();
         let read = Awaited::Report { process, key: Arc::clone(&key), why: why.to_owned() };
         let token = self.clients().wait_for_answer(read);
-        self.command(
-            process.node,
-            PeerCommand::Store { token, request: Request::Get(key), seen: None },
-        );
+        self.command(process.node, PeerCommand::store(token, Request::Get(key), None));
     }
 
     /// Checks a change of a member's tags that a process was given. If they name a new report, the
@@ -726,10 +718,10 @@ impl World {
     /// find the report that it names, and it has to follow the last message of its publisher.
     fn check_message(&mut self, process: ProcessId, delivered: &Delivered) {
         let Delivery { id, gossip, .. } = &delivered.message;
-        let is_marked = delivered.mark.is_some();
+        let is_marked = delivered.message.incomplete.is_some();
 
         // A message that is only out of turn has its writes.
-        let lacks_writes = delivered.mark == Some(Incomplete::Writes);
+        let lacks_writes = delivered.message.incomplete == Some(Incomplete::Writes);
         self.expect_report(process, &gossip.payload, lacks_writes, "a message");
 
         // An alarm has no order. But after a link of an earlier version it is ordered like any

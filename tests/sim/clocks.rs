@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rand::RngExt;
-use rumormill::proto::base::planted::Flaw;
-use rumormill::proto::base::sorted::SortedMap;
-use rumormill::proto::machine::commands::PeerCommand;
-use rumormill::proto::machine::config::Membership;
-use rumormill::proto::machine::network::Network;
+use rumormill::internals::proto::base::planted::Flaw;
+use rumormill::internals::proto::base::sorted::SortedMap;
+use rumormill::internals::proto::machine::commands::PeerCommand;
+use rumormill::internals::proto::machine::config::Membership;
+use rumormill::internals::proto::machine::network::Network;
 
 use super::chaos::{fast_config, for_all, numbers, peer_addr, with_seeds};
 use super::node::{Kind, NodeId};

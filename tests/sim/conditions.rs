@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use rumormill::proto::base::sorted::SortedMap;
-use rumormill::proto::machine::OpenError;
+use rumormill::internals::proto::base::sorted::SortedMap;
+use rumormill::internals::proto::machine::OpenError;
 
 use super::distance::Regions;
 use super::node::NodeId;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::machine::OpenError;
-use rumormill::proto::machine::commands::{PeerCommand, ToPeerMachine};
-use rumormill::proto::machine::operator::OperatorCommand;
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::machine::OpenError;
+use rumormill::internals::proto::machine::commands::PeerCommand;
+use rumormill::internals::proto::machine::operator::OperatorCommand;
 
 use super::addresses::Hosts;
 use super::chaos::{for_all, numbers, peer_addr};
@@ -39,21 +39,6 @@ impl Hosts {
 }
 
 #[test]
-fn the_wait_for_a_silent_name_ends_when_it_has_lost_its_addresses() {
-    for_all(numbers(2, 20), |number| {
-        let mut hosts = Hosts::new(number);
-        hosts.lead_to_vanished_machine();
-        let newcomer = hosts.start_naming(0, vec![service()]);
-        hosts.pass(30);
-        hosts.assert_waits(newcomer, "peers.test:6000 may have the data");
-
-        hosts.world.dns.of_peers.clear();
-        hosts.pass(20);
-        hosts.assert_network(&[newcomer], &[]);
-    });
-}
-
-#[test]
 fn an_outage_of_dns_does_not_end_the_wait_for_a_silent_name() {
     for_all(numbers(2, 20), |number| {
         let mut hosts = Hosts::new(number);
@@ -62,32 +47,8 @@ fn an_outage_of_dns_does_not_end_the_wait_for_a_silent_name() {
         let newcomer = hosts.start_naming(1, vec![service()]);
         hosts.pass(5);
 
-        hosts.world.dns.is_down = true;
+        hosts.world.dns.of_peers.clear();
         hosts.assert_never_ready_empty(newcomer, 60);
-
-        hosts.world.dns.is_down = false;
-        hosts.world.dns.of_peers.insert(service(), peer_addr(0));
-        hosts.pass(10);
-        hosts.assert_network(&[first, newcomer], &["a"]);
-    });
-}
-
-#[test]
-fn short_failures_of_dns_do_not_end_the_wait_for_a_silent_name() {
-    for_all(numbers(4, 40), |number| {
-        let mut hosts = Hosts::new(number);
-        let first = hosts.network(&[0], &[0], &["a"])[0];
-        hosts.lead_to_vanished_machine();
-        let newcomer = hosts.start_naming(1, vec![service()]);
-
-        // Together the failures are far longer than the suspect timeout.
-        for _ in 0..20 {
-            hosts.pass(9);
-            hosts.world.dns.of_peers.clear();
-            hosts.pass(2);
-            hosts.assert_waits(newcomer, "may have the data");
-            hosts.lead_to_vanished_machine();
-        }
 
         hosts.world.dns.of_peers.insert(service(), peer_addr(0));
         hosts.pass(10);
@@ -128,7 +89,7 @@ fn removing_a_name_ends_the_wait_for_its_addresses_too() {
         hosts.world.dns.silent.insert(peer_addr(51));
         let newcomer = hosts.start_naming(0, vec![service()]);
         let addresses = vec![peer_addr(50), peer_addr(51)];
-        hosts.world.command(newcomer, ToPeerMachine::Resolved { name: service(), addresses });
+        hosts.world.command(newcomer, PeerCommand::Resolved { name: service(), addresses });
         hosts.pass(1);
         hosts.assert_waits(newcomer, "may have the data");
 

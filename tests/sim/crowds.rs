@@ -4,14 +4,14 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use rumormill::proto::base::address::{Addr, Incarnation};
-use rumormill::proto::base::sorted::SortedSet;
-use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::Conn;
-use rumormill::proto::machine::commands::{PeerCommand, ToHost, ToPeerMachine};
-use rumormill::proto::machine::interface::{DialLimits, StateMachine};
-use rumormill::proto::machine::network::Network;
-use rumormill::proto::message::{
+use rumormill::internals::proto::base::address::{Addr, Incarnation};
+use rumormill::internals::proto::base::sorted::SortedSet;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::machine::Conn;
+use rumormill::internals::proto::machine::commands::{PeerCommand, ToHost};
+use rumormill::internals::proto::machine::interface::{DialLimits, StateMachine};
+use rumormill::internals::proto::machine::network::Network;
+use rumormill::internals::proto::message::{
     Answer, Envelope, Message, Purpose, Response, Role, ToPeer, ToSeed, Welcome,
 };
 
@@ -38,7 +38,7 @@ struct StubPeer {
 }
 
 impl StateMachine for StubPeer {
-    type Command = ToPeerMachine;
+    type Command = PeerCommand;
     type Reply = ToHost;
     type Change = Change;
 
@@ -53,7 +53,7 @@ impl StateMachine for StubPeer {
                 effects.push(Effect::Open {
                     conn: LINE,
                     to: self.seed,
-                    hello: hello.into(),
+                    hello,
                     limits: DialLimits::within(within),
                 });
             }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rumormill::proto::peer::PeerMachine;
+use rumormill::internals::proto::peer::PeerMachine;
 
 use super::bandwidth::Rates;
 use super::chaos::{for_all, peer_addr};

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::machine::config::PeerConfig;
-use rumormill::proto::machine::network::Network;
+use rumormill::internals::proto::machine::config::PeerConfig;
+use rumormill::internals::proto::machine::network::Network;
 
 use super::chaos::for_all;
 use super::fit::{Comparison, PowerLaw, compare, fit};

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::machine::config::{Membership, PeerConfig, SeedConfig};
-use rumormill::proto::machine::network::Network;
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::machine::config::{Membership, PeerConfig, SeedConfig};
+use rumormill::internals::proto::machine::network::Network;
 
 use super::chaos::peer_addr;
 use super::conditions::{PacketLoss, Traffic};

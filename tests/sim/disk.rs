@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
-use rumormill::proto::base::address::{Addr, Incarnation};
-use rumormill::proto::base::sorted::SortedMap;
-use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::claims::{MissedHolders, StoredClaim, forgotten_claims};
-use rumormill::proto::machine::commands::{KeptLists, SeedChange, SeedWrite};
-use rumormill::proto::membership::change::BootstrapStage;
-use rumormill::proto::membership::registry::{Record, Registry, Status};
-use rumormill::proto::message::last_holders::LastHolders;
+use rumormill::internals::proto::base::address::{Addr, Incarnation};
+use rumormill::internals::proto::base::sorted::SortedMap;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::machine::claims::{MissedHolders, StoredClaim, forgotten_claims};
+use rumormill::internals::proto::machine::commands::{KeptLists, SeedChange};
+use rumormill::internals::proto::membership::change::BootstrapStage;
+use rumormill::internals::proto::membership::registry::{Record, Registry, Status};
+use rumormill::internals::proto::message::last_holders::LastHolders;
 
 /// The content of a disk and how a change applies to it.
 pub trait Content: Default {
@@ -98,25 +98,10 @@ pub struct SeedState {
 }
 
 impl Content for SeedState {
-    type Change = SeedWrite;
+    type Change = SeedChange;
 
-    fn keep(&mut self, write: SeedWrite) {
-        match write {
-            SeedWrite::Base(change) => self.keep_change(change),
-            SeedWrite::LastHolders(name, Some(holders)) => {
-                self.last_holders.insert(name, holders);
-            }
-            SeedWrite::LastHolders(name, None) => {
-                self.last_holders.remove(&name);
-            }
-            SeedWrite::HoldersMissed(missed) => self.missed_holders = missed,
-        }
-    }
-}
-
-impl SeedState {
     /// Applies a change that has become durable to the data that the seed reads at its next start.
-    fn keep_change(&mut self, change: SeedChange) {
+    fn keep(&mut self, change: SeedChange) {
         // `lists` takes the changes that concern the seed lists, so the match skips those.
         self.lists.keep(&change);
 
@@ -147,10 +132,19 @@ impl SeedState {
             SeedChange::Record(peer, record) => {
                 self.registry.merge(peer, record);
             }
+            SeedChange::LastHolders(name, Some(holders)) => {
+                self.last_holders.insert(name, holders);
+            }
+            SeedChange::LastHolders(name, None) => {
+                self.last_holders.remove(&name);
+            }
+            SeedChange::HoldersMissed(missed) => self.missed_holders = missed,
             SeedChange::Forget(peer, incarnation) => self.forget_record(peer, incarnation),
         }
     }
+}
 
+impl SeedState {
     /// Removes the record of a peer, if it says that this incarnation has left or died.
     fn forget_record(&mut self, peer: Addr, incarnation: Incarnation) {
         let records: Vec<(Addr, Record)> =

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::sorted::{SortedMap, SortedSet};
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
 
 use super::node::{NodeId, State};
 use super::world::World;
@@ -19,8 +19,6 @@ pub struct Dns {
     pub of_peers: SortedMap<Addr, Addr>,
     /// Addresses whose machines are gone, as those of deleted pods. A dial there gets no answer.
     pub silent: SortedSet<Addr>,
-    /// Whether the name servers fail, so that no lookup gets an answer.
-    pub is_down: bool,
 }
 
 /// The end of the search for an address.
@@ -43,7 +41,7 @@ impl World {
     pub(super) fn look_up(&self, caller: NodeId, name: Addr) -> Option<Addr> {
         let answers =
             if self.nodes[caller].is_seed() { &self.dns.of_seeds } else { &self.dns.of_peers };
-        answers.get(&name).copied().filter(|_| !self.dns.is_down)
+        answers.get(&name).copied()
     }
 
     /// Finds the address at which a dial of `to` ends. Returns `None` if there is no address to

@@ -6,16 +6,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use rumormill::proto::base::sorted::SortedMap;
-use rumormill::proto::kv::request::Request;
-use rumormill::proto::kv::write::Edit;
-use rumormill::proto::machine::claims::{ClaimRequest, ClaimTerm};
-use rumormill::proto::machine::commands::{PeerCommand, ToHost};
+use rumormill::internals::proto::base::sorted::SortedMap;
+use rumormill::internals::proto::kv::request::Request;
+use rumormill::internals::proto::kv::write::Edit;
+use rumormill::internals::proto::machine::claims::{ClaimRequest, ClaimTerm};
+use rumormill::internals::proto::machine::commands::{PeerCommand, ToHost};
 
 use super::chaos::{for_all, must_cover, numbers};
 use super::node::NodeId;
 use super::tally::Tally;
 use super::workload::{Job, Workload, missed, value};
+use super::world::LEAVE;
 use super::world::Replied;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -52,7 +53,7 @@ impl Run {
         let edits = (0..keys).map(|key| Edit { key: key.to_string().into(), value: value.clone() });
         (self.tokens, self.requests) = (self.tokens + 1, self.requests + 1);
         let (token, request) = (self.tokens, Request::All(edits.collect()));
-        self.load.world.command(id, PeerCommand::Store { token, request, seen: None });
+        self.load.world.command(id, PeerCommand::store(token, request, None));
     }
 
     /// Reads at one peer what the last answer has shown at another.
@@ -60,7 +61,7 @@ impl Run {
         let seen = self.load.world.sessions.values().next_back().cloned();
         (self.tokens, self.requests) = (self.tokens + 1, self.requests + 1);
         let (id, token, request) = (self.a_peer(), self.tokens, Request::Get("0".into()));
-        self.load.world.command(id, PeerCommand::Store { token, request, seen });
+        self.load.world.command(id, PeerCommand::store(token, request, seen));
     }
 
     fn publish(&mut self, id: NodeId) {
@@ -89,7 +90,7 @@ impl Run {
         self.pause(&[0, 2, 10, 500]);
         self.publish(id);
         self.pause(&[0, 0, 2]);
-        self.load.world.command(id, PeerCommand::Leave);
+        self.load.world.command(id, LEAVE);
         self.load.world.run_for(SECOND * 2);
         assert!(self.load.world.nodes[id].left, "a leave takes at most 2 s");
     }

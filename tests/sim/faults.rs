@@ -10,19 +10,20 @@ use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::sorted::{SortedMap, SortedSet};
-use rumormill::proto::base::time::Time;
-use rumormill::proto::kv::request::Request;
-use rumormill::proto::kv::value::Value;
-use rumormill::proto::kv::write::Edit;
-use rumormill::proto::machine::commands::PeerCommand;
-use rumormill::proto::membership::change::BootstrapStage;
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::kv::request::Request;
+use rumormill::internals::proto::kv::value::Value;
+use rumormill::internals::proto::kv::write::Edit;
+use rumormill::internals::proto::machine::commands::PeerCommand;
+use rumormill::internals::proto::membership::change::BootstrapStage;
 
 use super::conditions::{Conditions, Delay};
 use super::harmless::draw_vacancy;
 use super::node::{Kind, NodeId, State};
 use super::stores::ReplicaDisk;
+use super::world::LEAVE;
 use super::world::World;
 
 /// The fewest peers that run at any time.
@@ -354,7 +355,7 @@ impl FaultInjector {
         let Some(id) = self.a_spare_peer(world) else { return };
         self.leaving.insert(id);
         world.tally.one("leaves asked for");
-        world.command(id, PeerCommand::Leave);
+        world.command(id, LEAVE);
 
         if self.rng.random_bool(0.4) {
             self.later(world, 3_000..9_000, Undo::Start(id));
@@ -425,7 +426,7 @@ impl FaultInjector {
         if let Some(checks) = &mut world.checks {
             checks.stores.asks(token, keys, seen.is_some().then_some(last_token));
         }
-        world.command(id, PeerCommand::Store { token, request, seen });
+        world.command(id, PeerCommand::store(token, request, seen));
     }
 
     /// Draws a request to the store, and returns it with its keys. A write has the token as its

@@ -5,7 +5,7 @@
 //! for discrete data, the start of the tail where the Kolmogorov-Smirnov
 //! distance is least, and the comparison by Vuong's likelihood-ratio test.
 
-use rumormill::proto::base::sorted::SortedMap;
+use rumormill::internals::proto::base::sorted::SortedMap;
 
 /// The fewest values in a tail. The best fit of a shorter tail is chance.
 const SHORTEST_TAIL: usize = 50;

@@ -9,10 +9,10 @@
 use std::time::Duration;
 
 use rand::RngExt;
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::planted::Flaw;
-use rumormill::proto::machine::config::SeedConfig;
-use rumormill::proto::machine::network::Network;
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::base::planted::Flaw;
+use rumormill::internals::proto::machine::config::SeedConfig;
+use rumormill::internals::proto::machine::network::Network;
 
 use super::chaos::{fast_config, for_all, must_cover, numbers, peer_addr, with_seeds};
 use super::conditions::{Conditions, Delay, Traffic};

@@ -3,17 +3,17 @@
 
 use std::time::Duration;
 
-use rumormill::proto::base::address::{Addr, Incarnation};
-use rumormill::proto::base::planted::Flaw;
-use rumormill::proto::base::sorted::SortedMap;
-use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::Conn;
-use rumormill::proto::machine::commands::{ToHost, ToPeerMachine};
-use rumormill::proto::machine::interface::{DialLimits, StateMachine};
-use rumormill::proto::machine::network::Network;
-use rumormill::proto::membership::change::ChangeKind;
-use rumormill::proto::membership::registry::{Record, Status};
-use rumormill::proto::message::{
+use rumormill::internals::proto::base::address::{Addr, Incarnation};
+use rumormill::internals::proto::base::planted::Flaw;
+use rumormill::internals::proto::base::sorted::SortedMap;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::machine::Conn;
+use rumormill::internals::proto::machine::commands::{PeerCommand, ToHost};
+use rumormill::internals::proto::machine::interface::{DialLimits, StateMachine};
+use rumormill::internals::proto::machine::network::Network;
+use rumormill::internals::proto::membership::change::ChangeKind;
+use rumormill::internals::proto::membership::registry::{Record, Status};
+use rumormill::internals::proto::message::{
     Answer, Detection, Envelope, Message, Parting, Purpose, Refusal, Refused, Role, ToPeer, ToSeed,
     Welcome,
 };
@@ -88,7 +88,7 @@ impl Liar {
         effects.push(Effect::Open {
             conn: self.used,
             to,
-            hello: hello.into(),
+            hello,
             limits: DialLimits::within(Duration::from_secs(1)),
         });
     }
@@ -161,7 +161,7 @@ impl Liar {
 }
 
 impl StateMachine for Liar {
-    type Command = ToPeerMachine;
+    type Command = PeerCommand;
     type Reply = ToHost;
     type Change = Change;
 

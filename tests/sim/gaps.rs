@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::machine::commands::ToHost;
+use rumormill::internals::proto::machine::commands::ToHost;
 
 use super::bandwidth::Rates;
 use super::node::NodeId;
@@ -23,7 +23,9 @@ fn unflagged_overtakers(load: &Workload, id: NodeId) -> usize {
     let replies = load.other_replies.iter().flatten().filter(|(at, _)| *at == id);
     let deliveries: Vec<_> = replies
         .filter_map(|(_, reply)| match reply {
-            ToHost::Delivered(it) => Some((it.message.gossip.number, it.mark.is_some())),
+            ToHost::Delivered(it) => {
+                Some((it.message.gossip.number, it.message.incomplete.is_some()))
+            }
             _ => None,
         })
         .collect();

@@ -8,20 +8,20 @@ use std::time::Duration;
 
 use rand::RngExt;
 use rand::seq::SliceRandom;
-use rumormill::net::codec::VERSION_12;
-use rumormill::proto::kv::request::Request;
-use rumormill::proto::kv::value::Value;
-use rumormill::proto::machine::OpenError;
-use rumormill::proto::machine::commands::{PeerCommand, ToPeerMachine};
-use rumormill::proto::machine::config::{Membership, PeerConfig};
-use rumormill::proto::machine::network::Network;
-use rumormill::proto::membership::registry::Status;
+use rumormill::internals::proto::kv::request::Request;
+use rumormill::internals::proto::kv::value::Value;
+use rumormill::internals::proto::machine::OpenError;
+use rumormill::internals::proto::machine::commands::PeerCommand;
+use rumormill::internals::proto::machine::config::{Membership, PeerConfig};
+use rumormill::internals::proto::machine::network::Network;
+use rumormill::internals::proto::membership::registry::Status;
 
 use super::chaos::{for_all, numbers, peer_addr};
 use super::check::Checks;
 use super::conditions::{Delay, Vacancy};
 use super::node::{Kind, NodeId};
 use super::settle::unsettled;
+use super::world::LEAVE;
 use super::world::World;
 
 const fn ms(millis: u64) -> Duration {
@@ -53,10 +53,8 @@ pub fn draw_events(world: &mut World) {
         settle(world);
     }
 
-    // Before version 12 a peer does not report its stop, so the others rely on it.
-    let do_all_report = world.old_nodes == 0 || world.old_version >= VERSION_12;
     let mut peers = world.peers_up();
-    if do_all_report && peers.len() > 1 {
+    if peers.len() > 1 {
         peers.shuffle(&mut world.rng);
         peers.truncate(world.rng.random_range(1..peers.len()));
         peers.iter().for_each(|id| draw_vacancy(world, *id));
@@ -84,7 +82,7 @@ fn settle(world: &mut World) {
 fn stop_together(world: &mut World, group: &[NodeId], longest_pause: Duration) {
     world.tally.one("groups stopped");
     for id in group {
-        world.command(*id, PeerCommand::Leave);
+        world.command(*id, LEAVE);
         let pause = world.rng.random_range(Duration::ZERO..=longest_pause);
         world.run_for(pause);
     }
@@ -132,7 +130,7 @@ fn calm_network_in(mut world: World, peers: u8, suspect_timeout: Duration) -> (W
 
 fn write(world: &mut World, id: NodeId) {
     let request = Request::put("key", Value::new(&1.into()).unwrap());
-    world.command(id, PeerCommand::Store { token: 1, request, seen: None });
+    world.command(id, PeerCommand::store(1, request, None));
     world.run_for(ms(20));
 }
 
@@ -201,7 +199,7 @@ fn a_peer_that_stops_suspects_no_member() {
         // No other member confirms its write, so its hand-over takes a while.
         write(&mut world, ids[0]);
         ids[1..].iter().for_each(|id| world.hang(*id));
-        world.command(ids[0], PeerCommand::Leave);
+        world.command(ids[0], LEAVE);
         world.watch = Some(Box::default());
         world.crash(ids[3]);
         world.run_for(ms(100));
@@ -218,7 +216,7 @@ fn a_group_stop_does_not_delay_the_removal_of_a_killed_member() {
         let (mut world, ids) = calm_network(number, if number % 2 == 0 { 6 } else { 20 });
         world.checks = None;
         let (group, killed) = (&ids[..2], ids[2 + number as usize % 4]);
-        group.iter().for_each(|id| world.command(*id, PeerCommand::Leave));
+        group.iter().for_each(|id| world.command(*id, LEAVE));
         world.run_for(ms(300));
         world.crash(killed);
         world.run_for(ms(100));
@@ -240,9 +238,9 @@ fn a_witness_still_counts_after_its_leave() {
     world.run_for(ms(20));
     world.hang(ids[0]);
     world.run_for(ms(14_500));
-    ids[1..3].iter().for_each(|id| world.command(*id, PeerCommand::Leave));
+    ids[1..3].iter().for_each(|id| world.command(*id, LEAVE));
     world.run_for(ms(800));
-    world.command(ids[3], PeerCommand::Leave);
+    world.command(ids[3], LEAVE);
 
     world.run_for(ms(5_000));
     assert_eq!(world.nodes[ids[4]].peer().unwrap().members().size(), 1);
@@ -270,7 +268,7 @@ fn peers_that_pass_their_leaves_on_leave_the_survivors_links_to_those_with_data(
 
         // The hung member keeps the leave of the group from ending.
         world.hang(ids[2]);
-        ids[..2].iter().for_each(|id| world.command(*id, PeerCommand::Leave));
+        ids[..2].iter().for_each(|id| world.command(*id, LEAVE));
         world.run_for(ms(100));
 
         let neighbours = world.nodes[ids[3]].peer().unwrap().neighbours();
@@ -283,25 +281,25 @@ fn a_stop_waits_for_its_leave_only_as_long_as_a_member_may_take_it() {
     let has_ended = |world: &World| world.peers_up().is_empty();
     for_all(numbers(3, 30), |number| {
         let (mut world, ids) = calm_network(number, 20);
-        world.command(ids[0], PeerCommand::Leave);
+        world.command(ids[0], LEAVE);
         world.run_for(ms(10));
         assert!(!world.nodes[ids[0]].is_up(), "number {number}: a single stop takes a round trip");
 
-        ids[1..].iter().for_each(|id| world.command(*id, PeerCommand::Leave));
+        ids[1..].iter().for_each(|id| world.command(*id, LEAVE));
         world.run_for(ms(300));
         assert!(has_ended(&world), "number {number}: all stop, and know that of each other");
 
         let (mut world, ids) = calm_network(number, 3);
         world.cut(1 << ids[0]);
-        world.command(ids[0], PeerCommand::Leave);
+        world.command(ids[0], LEAVE);
         world.run_for(ms(1_050));
         assert!(!world.nodes[ids[0]].is_up(), "number {number}: no member answers");
 
         world.hang(ids[2]);
-        world.command(ids[1], PeerCommand::Leave);
+        world.command(ids[1], LEAVE);
         world.run_for(ms(100));
         assert!(world.nodes[ids[1]].is_up(), "number {number}: it waits for the hung member");
-        world.command(ids[1], ToPeerMachine::LeaveNow);
+        world.command(ids[1], PeerCommand::LeaveNow);
         assert!(!world.nodes[ids[1]].is_up(), "number {number}: a second signal ends it at once");
     });
 }

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::planted::Flaw;
-use rumormill::proto::base::sorted::SortedSet;
-use rumormill::proto::machine::commands::PeerCommand;
-use rumormill::proto::machine::config::PeerConfig;
-use rumormill::proto::message::id::MessageId;
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::base::planted::Flaw;
+use rumormill::internals::proto::base::sorted::SortedSet;
+use rumormill::internals::proto::machine::commands::PeerCommand;
+use rumormill::internals::proto::machine::config::PeerConfig;
+use rumormill::internals::proto::message::id::MessageId;
 
 use super::chaos::{for_all, numbers, with_seeds};
 use super::conditions::{Conditions, Delay};

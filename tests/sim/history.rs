@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rumormill::proto::machine::commands::ToHost;
+use rumormill::internals::proto::machine::commands::ToHost;
 
 use super::bandwidth::Rates;
 use super::chaos::for_all;
@@ -37,7 +37,11 @@ fn counts(load: &Workload, id: NodeId) -> (usize, usize, usize) {
 
 fn flagged(load: &Workload) -> usize {
     let replies = load.other_replies.iter().flatten();
-    replies.filter(|(_, reply)| matches!(reply, ToHost::Delivered(it) if it.mark.is_some())).count()
+    replies
+        .filter(
+            |(_, reply)| matches!(reply, ToHost::Delivered(it) if it.message.incomplete.is_some()),
+        )
+        .count()
 }
 
 #[test]

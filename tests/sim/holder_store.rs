@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use rumormill::proto::base::version_vector::VersionVector;
-use rumormill::proto::kv::request::{Request, StoreError};
-use rumormill::proto::machine::claims::{
-    ClaimCommand, ClaimReply, DataWait, HeldName, LastHolder, Work,
+use rumormill::internals::proto::base::version_vector::VersionVector;
+use rumormill::internals::proto::kv::request::{Request, StoreError};
+use rumormill::internals::proto::machine::claims::{
+    ClaimCommand, DataWait, HeldName, LastHolder, Work,
 };
-use rumormill::proto::machine::commands::{PeerCommand, ToHost, ToPeerMachine};
+use rumormill::internals::proto::machine::commands::{PeerCommand, ToHost};
 
 use super::bandwidth::Rates;
 use super::node::{Input, NodeId};
@@ -29,7 +29,7 @@ fn delay_disk(load: &mut Workload, id: NodeId, time: Duration) {
 }
 
 fn begin_write(load: &mut Workload, id: NodeId) {
-    load.world.command(id, PeerCommand::Store { token: UNHEARD, request: write(), seen: None });
+    load.world.command(id, PeerCommand::store(UNHEARD, write(), None));
 }
 
 /// Ends a peer that is cut off, and then the cut. Its kernel sends nothing more.
@@ -43,7 +43,7 @@ fn are_writes_lost(load: &Workload, id: NodeId, held: &HeldName) -> Option<bool>
     Some(load.world.nodes[id].peer()?.missing_for_holder(held)?.are_lost)
 }
 
-fn succeed(load: &mut Workload, id: NodeId, command: ToPeerMachine) {
+fn succeed(load: &mut Workload, id: NodeId, command: PeerCommand) {
     load.world.command(id, command);
     reply(load, id, |reply| matches!(reply, ToHost::Stored { reply: Ok(_), .. }).then_some(()));
 }
@@ -267,7 +267,7 @@ fn the_store_says_that_a_write_is_lost_and_serves_once_it_is_given_up() {
     succeed(
         &mut load,
         second,
-        ToPeerMachine::GiveUpLostWrites { held: held.clone(), token: UNHEARD },
+        PeerCommand::GiveUpLostWrites { held: held.clone(), token: UNHEARD },
     );
     assert_eq!(as_holder(&mut load, second, &held, write()), Ok(0));
     release(&mut load, second, held);
@@ -297,7 +297,7 @@ fn one_step_after_a_restore_frees_all_names_and_a_later_loss_is_still_refused() 
         held
     });
 
-    succeed(&mut load, second, ToPeerMachine::GiveUpAllLostWrites { token: UNHEARD });
+    succeed(&mut load, second, PeerCommand::GiveUpAllLostWrites { token: UNHEARD });
     load.run_for(SECOND);
     assert_eq!(as_holder(&mut load, third, &held, write()), Ok(0));
     release(&mut load, third, released);
@@ -315,24 +315,6 @@ fn one_step_after_a_restore_frees_all_names_and_a_later_loss_is_still_refused() 
 }
 
 #[test]
-fn copies_count_neither_after_a_release_nor_after_the_loss_of_the_name() {
-    let mut load = network(0, 3, None);
-    let writer = load.peers[0];
-    let is_in_time =
-        |load: &Workload, held| load.world.nodes[writer].peer().unwrap().are_copies_in_time(held);
-    let (released, ..) = take(&mut load, writer, "job");
-    assert!(is_in_time(&load, &released));
-    release(&mut load, writer, released.clone());
-    assert!(!is_in_time(&load, &released));
-
-    let (lost, ..) = take(&mut load, writer, "job");
-    load.world.cut(1 << writer);
-    let is_loss = |reply: &ToHost| matches!(reply, ToHost::Claim(ClaimReply::Lost { .. }));
-    reply(&mut load, writer, |reply| is_loss(reply).then_some(()));
-    assert!(!is_in_time(&load, &lost));
-}
-
-#[test]
 fn a_release_with_too_many_writers_still_names_the_holders_last_write() {
     let mut load = network(0, 2, None);
     load.world.checks = None;
@@ -345,7 +327,7 @@ fn a_release_with_too_many_writers_still_names_the_holders_last_write() {
         let clock: VersionVector =
             [(format!("10.9.0.{number}:1@1").into(), 1)].into_iter().collect();
         let request = Request::Relayed(format!("k{number}").into(), Some(value(1)), clock);
-        load.world.command(writer, PeerCommand::Store { token: UNHEARD, request, seen: None });
+        load.world.command(writer, PeerCommand::store(UNHEARD, request, None));
     }
     release(&mut load, writer, held);
     load.run_for(SECOND);
@@ -363,7 +345,7 @@ fn giving_up_fails_while_it_would_change_nothing() {
     load.world.crash(dying);
     load.world.hang(frozen);
     let (held, ..) = take(&mut load, next, "job");
-    let give_up = ToPeerMachine::GiveUpLostWrites { held: held.clone(), token: 1 };
+    let give_up = PeerCommand::GiveUpLostWrites { held: held.clone(), token: 1 };
     load.world.command(next, give_up.clone());
     reply(&mut load, next, |reply| {
         matches!(reply, ToHost::Stored { reply: Err(StoreError::Behind), .. }).then_some(())

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::identity::Identity;
-use rumormill::proto::base::signature::{SIGNATURE, Signature, Signer, Statement};
-use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::commands::{AboutSeeds, ConfiguredSeeds};
-use rumormill::proto::machine::network::Network;
-use rumormill::proto::machine::network::notes::SeedNotes;
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::base::identity::Identity;
+use rumormill::internals::proto::base::signature::{SIGNATURE, Signature, Signer, Statement};
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::machine::commands::{AboutSeeds, ConfiguredSeeds};
+use rumormill::internals::proto::machine::network::Network;
+use rumormill::internals::proto::machine::network::notes::SeedNotes;
 use sha2::{Digest, Sha256};
 
 use super::node::{Kind, Node, NodeId};

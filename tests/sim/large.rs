@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::machine::commands::PeerCommand;
-use rumormill::proto::machine::config::{PeerConfig, SeedConfig};
-use rumormill::proto::machine::network::Network;
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::machine::commands::PeerCommand;
+use rumormill::internals::proto::machine::config::{PeerConfig, SeedConfig};
+use rumormill::internals::proto::machine::network::Network;
 #[cfg(test)]
-use rumormill::proto::peer::SharedMembers;
+use rumormill::internals::proto::peer::SharedMembers;
 
 use super::conditions::{Conditions, Delay};
 use super::node::{Kind, NodeId, seed_addr};

@@ -4,18 +4,19 @@
 use std::time::Duration;
 
 use rand::RngExt;
-use rumormill::proto::base::planted::Flaw;
-use rumormill::proto::kv::request::Request;
-use rumormill::proto::kv::store::StoreState;
-use rumormill::proto::kv::value::Value;
-use rumormill::proto::machine::commands::PeerCommand;
-use rumormill::proto::machine::config::Membership;
-use rumormill::proto::machine::network::Network;
-use rumormill::proto::membership::registry::Status;
+use rumormill::internals::proto::base::planted::Flaw;
+use rumormill::internals::proto::kv::request::Request;
+use rumormill::internals::proto::kv::store::StoreState;
+use rumormill::internals::proto::kv::value::Value;
+use rumormill::internals::proto::machine::commands::PeerCommand;
+use rumormill::internals::proto::machine::config::Membership;
+use rumormill::internals::proto::machine::network::Network;
+use rumormill::internals::proto::membership::registry::Status;
 
 use super::chaos::{fast_config, for_all, must_cover, numbers, peer_addr, with_seeds};
 use super::conditions::{Conditions, Delay};
 use super::node::{Kind, NodeId};
+use super::world::LEAVE;
 use super::world::World;
 
 const fn ms(millis: u64) -> Duration {
@@ -41,7 +42,7 @@ fn stop_after_start(number: u64) -> Option<Status> {
     world.start(ids[4]);
     let young = world.rng.random_range(0..200);
     world.run_for(ms(young));
-    world.command(ids[4], PeerCommand::Leave);
+    world.command(ids[4], LEAVE);
     world.run_for(ms(2_000));
     assert!(!world.nodes[ids[4]].is_up(), "number {number}: it still runs after 2 s");
     seeds.iter().for_each(|seed| world.resume(*seed));
@@ -123,13 +124,13 @@ fn writes_and_leaves(number: u64) {
         }
         if step % 75 == 0 {
             let request = Request::put("last", Value::new(&number.into()).unwrap());
-            world.command(goes, PeerCommand::Store { token: 1 + step, request, seen: None });
+            world.command(goes, PeerCommand::store(1 + step, request, None));
         }
         world.run_for(ms(20));
     }
     world.run_for(ms(20));
     assert_eq!(store(&world, goes).get("last").len(), 1, "number {number}: it was written");
-    world.command(goes, PeerCommand::Leave);
+    world.command(goes, LEAVE);
     world.run_for(ms(3_000));
     assert!(!world.nodes[goes].is_up(), "number {number}");
     world.run_for(ms(5_000));

@@ -9,7 +9,8 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::machine::OpenError;
+use rumormill::internals::proto::kv::request::Copies;
+use rumormill::internals::proto::machine::OpenError;
 
 use super::bandwidth::Rates;
 use super::chaos::{for_all, numbers};
@@ -61,6 +62,7 @@ struct Case {
     seeds: u8,
     peers: usize,
     posting: Posting,
+    copies: Copies,
     limp: Limp,
     /// The places of the limping peers. The oldest member has place 0.
     limping: Vec<usize>,
@@ -99,13 +101,20 @@ impl Case {
             padding: *[0, 0, 2_000, 10_000].choose(rng).unwrap(),
         };
         let seeds = *[0, 3, 3].choose(rng).unwrap();
-        Self { seeds, peers, posting, limp, limping }
+        Self { seeds, peers, posting, copies: Copies::Default, limp, limping }
     }
 
     /// Five peers, each of which writes 4 kB and publishes a note every 0.7 s.
     fn of_five(limp: Limp, limping: &[usize]) -> Self {
         let posting = Posting { interval: 14 * STEP, value_bytes: 4_000, padding: 0 };
-        Self { seeds: 3, peers: 5, posting, limp, limping: limping.to_vec() }
+        Self {
+            seeds: 3,
+            peers: 5,
+            posting,
+            copies: Copies::Default,
+            limp,
+            limping: limping.to_vec(),
+        }
     }
 }
 
@@ -128,6 +137,7 @@ impl<'a> Run<'a> {
     fn new(number: u64, case: &'a Case) -> Self {
         let mut net = Deployment::new(number, case.seeds, Listing::Addresses, case.peers);
         net.services.posting = case.posting;
+        net.services.copies = case.copies;
 
         // All peers post. Only the healthy ones have to get the posts, and two of them take turns
         // at a lock if there are seeds.
@@ -360,8 +370,9 @@ fn rare_troubles_harm_no_healthy_member() {
         1033, // Each neighbour pushes its queue of the same messages into a thin downlink.
     ];
     assert_unharmed(for_all(0..numbers.len() as u64, |place| {
+        // These numbers lead to their troubles only with the traffic of writes that have one copy.
         let number = numbers[place as usize];
-        run(number, &Case::draw(number))
+        run(number, &Case { copies: Copies::One, ..Case::draw(number) })
     }));
 }
 

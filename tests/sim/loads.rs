@@ -7,12 +7,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use rumormill::proto::base::time::Time;
-use rumormill::proto::kv::request::Request;
-use rumormill::proto::machine::RequestId;
-use rumormill::proto::machine::claims::{ClaimRequest, ClaimTerm, DEFAULT_LEASE};
-use rumormill::proto::machine::commands::{PeerCommand, ToHost, ToPeerMachine};
-use rumormill::proto::machine::delivery::{Audience, Delivered};
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::kv::request::Request;
+use rumormill::internals::proto::machine::RequestId;
+use rumormill::internals::proto::machine::claims::{ClaimRequest, ClaimTerm, DEFAULT_LEASE};
+use rumormill::internals::proto::machine::commands::{PeerCommand, ToHost};
+use rumormill::internals::proto::machine::delivery::{Audience, Delivered};
 
 use super::bandwidth::Rates;
 use super::chaos::{for_all, must_cover, numbers};
@@ -183,7 +183,7 @@ impl<'a> Run<'a> {
 
         programs.next_list = None;
         let payloads = due.map(|index| self.zeros.slice(..publisher.size_of(index))).collect();
-        let list = ToPeerMachine::PublishAll { request: RequestId(0), payloads, is_ordered: true };
+        let list = PeerCommand::PublishAll { request: RequestId(0), payloads, is_ordered: true };
         self.world.command(self.peers[publisher.peer], list);
     }
 
@@ -200,7 +200,7 @@ impl<'a> Run<'a> {
         self.next_write = None;
         self.writes += 1;
         let request = Request::put((self.writes % writer.keys).to_string(), value(writer.bytes));
-        let write = PeerCommand::Store { token: self.writes, request, seen: None };
+        let write = PeerCommand::store(self.writes, request, None);
         self.world.command(self.peers[writer.peer], write);
     }
 
@@ -215,7 +215,7 @@ impl<'a> Run<'a> {
             subscriptions.push(Subscription::new(self.world.now));
             self.world.now
         };
-        self.world.command(self.peers[place], ToPeerMachine::NewSince(since));
+        self.world.command(self.peers[place], PeerCommand::NewSince(since));
     }
 
     /// Lets the clients act, runs the world for one [`STEP`], and passes the replies to the
@@ -267,7 +267,7 @@ impl<'a> Run<'a> {
 
         for Subscription { since, subscriber } in &mut self.programs[place].subscriptions {
             if delivered.audience.has(*since) && *since < published {
-                subscriber.receive(from, gossip.number, delivered.mark.is_some());
+                subscriber.receive(from, gossip.number, delivered.message.incomplete.is_some());
             }
         }
 

@@ -6,17 +6,17 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::base::bound::Bound;
-use rumormill::proto::base::planted::{ClaimFlaw, Flaw};
-use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::claims::{ClaimRequest, ClaimTerm};
-use rumormill::proto::machine::commands::PeerCommand;
+use rumormill::internals::proto::base::bound::Bound;
+use rumormill::internals::proto::base::planted::{ClaimFlaw, Flaw};
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::machine::claims::{ClaimRequest, ClaimTerm};
 
 use super::chaos::{fast_config, for_all, numbers, peer_addr, with_seeds};
 use super::claims::{assert_clean, keep_log, write_log};
 use super::conditions::Traffic;
 use super::node::{Kind, NodeId, State};
 use super::programs::{Programs, Stage};
+use super::world::LEAVE;
 use super::world::World;
 
 const STEP: Duration = Duration::from_millis(50);
@@ -104,7 +104,7 @@ impl Run {
                 self.after(3..3_000, PendingStep::Start(peer));
             }
             8 => {
-                self.world.command(peer, PeerCommand::Leave);
+                self.world.command(peer, LEAVE);
                 self.after(2_000..4_000, PendingStep::Start(peer));
             }
             _ if self.world.nodes[peer].is_up() => {

@@ -45,6 +45,7 @@
 //!   their peers name each other by host names and by second addresses.
 //! - [`recovery`] moves, wipes and restores seeds, and edits CONFIG.
 //! - [`turnover`] replaces all peers several times. In [`writers`] every member writes.
+//! - [`copies`] has writes that wait for a second disk. In [`absent_data`] new peers lack the data.
 //! - [`sizes`] crosses the usual bounds.
 //! - [`data_state`] has crashes and power cuts, after which peers have to be ready.
 //! - [`planted`] shows that the checkers find planted bugs.
@@ -64,6 +65,8 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 #[cfg(test)]
+mod absent_data;
+#[cfg(test)]
 mod addresses;
 pub(crate) mod bandwidth;
 #[cfg(test)]
@@ -81,6 +84,8 @@ mod clocks;
 pub(crate) mod conditions;
 #[cfg(test)]
 mod contacts;
+#[cfg(test)]
+mod copies;
 #[cfg(test)]
 mod crowds;
 #[cfg(test)]

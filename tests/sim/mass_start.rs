@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use rumormill::proto::kv::request::Request;
-use rumormill::proto::machine::OpenError;
-use rumormill::proto::machine::commands::PeerCommand;
-use rumormill::proto::machine::network::Network;
+use rumormill::internals::proto::kv::request::Request;
+use rumormill::internals::proto::machine::OpenError;
+use rumormill::internals::proto::machine::commands::PeerCommand;
+use rumormill::internals::proto::machine::network::Network;
 
 use super::chaos::for_all;
 use super::conditions::{Delay, Unaccepting};
@@ -69,7 +69,7 @@ impl Fleet {
             fleet.start(Machine::Fast, Watch::default());
             for (token, id) in (0..WRITERS).zip(&fleet.peers) {
                 let request = Request::put(format!("key {token}"), value(100));
-                fleet.world.command(*id, PeerCommand::Store { token, request, seen: None });
+                fleet.world.command(*id, PeerCommand::store(token, request, None));
             }
             fleet.world.run_for(SECOND);
             (0..fleet.world.nodes.len()).for_each(|id| fleet.world.crash(id));

@@ -3,23 +3,24 @@
 use std::time::Duration;
 
 use rand::RngExt;
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::planted::Flaw;
-use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::Conn;
-use rumormill::proto::machine::commands::{PeerCommand, ToHost, ToPeerMachine};
-use rumormill::proto::machine::interface::StateMachine;
-use rumormill::proto::membership::registry::{Record, Status};
-use rumormill::proto::message::{
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::base::planted::Flaw;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::machine::Conn;
+use rumormill::internals::proto::machine::commands::{PeerCommand, ToHost};
+use rumormill::internals::proto::machine::interface::StateMachine;
+use rumormill::internals::proto::membership::registry::{Record, Status};
+use rumormill::internals::proto::message::{
     Answer, Envelope, Message, Purpose, Response, Role, ToPeer, ToSeed, Welcome,
 };
-use rumormill::proto::peer::PeerMachine;
+use rumormill::internals::proto::peer::PeerMachine;
 
 use super::chaos::{fast_config, for_all, numbers, peer_addr, with_seeds};
 use super::conditions::Traffic;
 use super::heal::bits;
 use super::node::{Change, Effect, Input, Kind, NodeId, seed_addr};
 use super::settle::lists;
+use super::world::LEAVE;
 use super::world::World;
 
 const fn secs(seconds: u64) -> Duration {
@@ -67,7 +68,7 @@ fn agrees_after(number: u64) -> Duration {
             match world.rng.random_range(0..3) {
                 0 if world.peers_up().len() > 2 => world.crash(id),
                 1 if world.peers_up().len() > 2 && world.nodes[id].is_up() => {
-                    world.command(id, PeerCommand::Leave);
+                    world.command(id, LEAVE);
                 }
                 _ => world.start(id),
             }
@@ -117,7 +118,7 @@ fn ghost(place: u8, status: Status, now: Time) -> (Addr, Record) {
 }
 
 impl StateMachine for Impostor {
-    type Command = ToPeerMachine;
+    type Command = PeerCommand;
     type Reply = ToHost;
     type Change = Change;
 

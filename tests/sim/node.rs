@@ -3,19 +3,19 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use rumormill::proto::base::address::{Addr, Incarnation};
-use rumormill::proto::base::sorted::SortedMap;
-use rumormill::proto::base::time::Time;
-use rumormill::proto::kv::request::StoreChange;
-use rumormill::proto::machine::Conn;
-use rumormill::proto::machine::commands::{
-    PeerCommand, SeedCommand, SeedWrite, ToHost, ToPeerMachine, ToSeedMachine,
+use rumormill::internals::proto::base::address::{Addr, Incarnation};
+use rumormill::internals::proto::base::sorted::SortedMap;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::kv::request::StoreChange;
+use rumormill::internals::proto::machine::Conn;
+use rumormill::internals::proto::machine::commands::{
+    PeerCommand, SeedChange, SeedCommand, ToHost,
 };
-use rumormill::proto::machine::config::{PeerConfig, SeedConfig};
-use rumormill::proto::machine::interface::{self, StateMachine};
-use rumormill::proto::machine::network::Network;
-use rumormill::proto::peer::PeerMachine;
-use rumormill::proto::seed::SeedMachine;
+use rumormill::internals::proto::machine::config::{PeerConfig, SeedConfig};
+use rumormill::internals::proto::machine::interface::{self, StateMachine};
+use rumormill::internals::proto::machine::network::Network;
+use rumormill::internals::proto::peer::PeerMachine;
+use rumormill::internals::proto::seed::SeedMachine;
 
 use super::wire::Side;
 use super::world::START;
@@ -29,7 +29,7 @@ pub fn seed_addr(place: u8) -> Addr {
 }
 
 /// An input of any node. Seeds accept only the command to stop.
-pub type Input = interface::Input<ToPeerMachine>;
+pub type Input = interface::Input<PeerCommand>;
 
 /// An effect of any node. Seeds send no replies to commands.
 pub type Effect = interface::Effect<ToHost, Change>;
@@ -37,12 +37,12 @@ pub type Effect = interface::Effect<ToHost, Change>;
 /// A change on the disk of any node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Change {
-    Registry(SeedWrite),
+    Registry(SeedChange),
     Store(StoreChange),
 }
 
 /// A process written for one test, such as a malicious peer.
-pub type Script = dyn StateMachine<Command = ToPeerMachine, Reply = ToHost, Change = Change>;
+pub type Script = dyn StateMachine<Command = PeerCommand, Reply = ToHost, Change = Change>;
 
 /// The machine that runs on a node.
 pub enum Body {
@@ -54,14 +54,11 @@ pub enum Body {
 /// Converts an input of any node into one of a seed. The commands to leave, to read CONFIG and
 /// about the seeds become the seed's own commands. Returns `None` for all other commands, which
 /// only peers have.
-fn to_seed(input: Input) -> Option<interface::Input<ToSeedMachine>> {
+fn to_seed(input: Input) -> Option<interface::Input<SeedCommand>> {
     use interface::Input as ToSeed;
     Some(match input {
-        Input::Command(ToPeerMachine::Leave { .. }) => ToSeed::Command(SeedCommand::Stop.into()),
-        Input::Command(ToPeerMachine::Base(PeerCommand::Configure(read))) => {
-            ToSeed::Command(SeedCommand::Configure(read).into())
-        }
-        Input::Command(ToPeerMachine::Seeds(news)) => ToSeed::Command(news.into()),
+        Input::Command(PeerCommand::Leave { .. }) => ToSeed::Command(SeedCommand::Stop),
+        Input::Command(PeerCommand::Seeds(news)) => ToSeed::Command(news.into()),
         Input::Command(_) => return None,
         Input::Start => ToSeed::Start,
         Input::Incoming { conn, hello, version } => ToSeed::Incoming { conn, hello, version },
@@ -113,7 +110,7 @@ fn of_peer(effect: interface::EffectOf<PeerMachine>) -> Effect {
 }
 
 impl StateMachine for Body {
-    type Command = ToPeerMachine;
+    type Command = PeerCommand;
     type Reply = ToHost;
     type Change = Change;
 

@@ -10,17 +10,16 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::base::planted::{ClaimFlaw, Flaw};
-use rumormill::proto::base::sorted::SortedMap;
-use rumormill::proto::base::time::Time;
-use rumormill::proto::kv::request::{Reply, Request, StoreError};
-use rumormill::proto::kv::value::Value;
-use rumormill::proto::kv::write::Edited;
-use rumormill::proto::machine::RequestId;
-use rumormill::proto::machine::claims::{
+use rumormill::internals::proto::base::planted::{ClaimFlaw, Flaw};
+use rumormill::internals::proto::base::sorted::SortedMap;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::kv::request::{ClientRequest, Copies, Reply, Request, StoreError};
+use rumormill::internals::proto::kv::value::Value;
+use rumormill::internals::proto::machine::RequestId;
+use rumormill::internals::proto::machine::claims::{
     ClaimCommand, ClaimReply, ClaimRequest, ClaimTerm, DataWait, HeldName, LastHolder,
 };
-use rumormill::proto::machine::commands::{ToHost, ToPeerMachine};
+use rumormill::internals::proto::machine::commands::{PeerCommand, ToHost};
 
 use super::chaos::{fast_config, for_all, must_cover, numbers, peer_addr, with_seeds};
 use super::conditions::Delay;
@@ -55,9 +54,11 @@ const DISKS: [Delay; 6] = [
 /// The three forms of the promise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Promise {
+    /// The writes ask for one copy.
     NoPeerFails,
+    /// The writes have the default copies.
     TwoCopies,
-    /// Peers also lose their disks.
+    /// The writes ask for one copy, and peers also lose their disks.
     OneCopy,
 }
 
@@ -235,10 +236,9 @@ impl Run {
         if writes && self.strikes(0.03, "syncs that outlast a lease") {
             self.world.replica_disks.entry(peer).or_default().busy_until = self.after(3 * TTL);
         }
-        self.world.command(
-            peer,
-            ToPeerMachine::StoreAsHolder { held: vec![held.clone()], token, request, seen: None },
-        );
+        let copies = if self.promise == Promise::TwoCopies { Copies::Default } else { Copies::One };
+        let fences = vec![held.clone().into()];
+        self.world.command(peer, ClientRequest { token, request, seen: None, copies, fences });
         if self.strikes(0.02, "deaths with a request under way") {
             return self.rest(index);
         }
@@ -294,17 +294,6 @@ impl Run {
                 self.go_on(index);
             }
             ToHost::Stored { token, reply } => self.stored(token, &reply),
-            // The host asks this after the copies, as `Store` does.
-            ToHost::Copied { request, copies } => {
-                let Some(OpenRequest { held, .. }) = self.open.get(&request.0) else { return };
-                let is_in_time =
-                    self.world.nodes[peer].peer().is_some_and(|peer| peer.are_copies_in_time(held));
-                self.world.tally.add("late copies", (copies > 1 && !is_in_time).into());
-                self.answered(
-                    request.0,
-                    (copies > 1 && is_in_time).then_some(Answer::Written { copies }),
-                );
-            }
             _ => {}
         }
     }
@@ -313,16 +302,7 @@ impl Run {
         let Some(OpenRequest { peer, held, writes, .. }) = self.open.get(&token) else { return };
         let (peer, held) = (*peer, held.clone());
         let answer = match reply {
-            Ok(done) if *writes && self.promise == Promise::TwoCopies => {
-                let dots = done.edited.iter().filter_map(Edited::dot);
-                let writes = dots.map(|dot| (dot.replica.clone(), dot.count)).collect();
-                let (request, within) = (RequestId(token), ms(15_000));
-                return self.world.command(
-                    peer,
-                    ToPeerMachine::AwaitCopies { request, writes, copies: 2, within },
-                );
-            }
-            Ok(_) if *writes => Some(Answer::Written { copies: 1 }),
+            Ok(done) if *writes => Some(Answer::Written { copies: done.copies }),
             Ok(done) => Some(Answer::Read(done.versions[0].value.json().as_u64())),
             Err(StoreError::NotFound(_)) => Some(Answer::Read(None)),
             Err(error) => (!error.may_have_taken_effect()).then_some(Answer::Refused),
@@ -331,8 +311,9 @@ impl Run {
         if missing.is_some_and(|missing| missing.are_lost) {
             self.world.tally.one("lost writes given up");
             let token = self.token();
-            self.world.command(peer, ToPeerMachine::GiveUpLostWrites { held, token });
+            self.world.command(peer, PeerCommand::GiveUpLostWrites { held, token });
         }
+        self.world.tally.add("late copies", (reply == &Err(StoreError::CopiedLate)).into());
         if reply == &Err(StoreError::ClaimLost) {
             self.world.tally.one("requests of former holders");
             if let Some(index) = self.worker_of(token) {

@@ -3,17 +3,17 @@
 
 use std::time::Duration;
 
-use rumormill::proto::base::address::{Addr, Incarnation};
-use rumormill::proto::base::sorted::SortedSet;
-use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::Conn;
-use rumormill::proto::machine::commands::{PeerCommand, ToHost, ToPeerMachine};
-use rumormill::proto::machine::config::Membership;
-use rumormill::proto::machine::interface::{DialLimits, StateMachine};
-use rumormill::proto::machine::network::Network;
-use rumormill::proto::machine::operator::OperatorCommand;
-use rumormill::proto::membership::registry::{Record, Status};
-use rumormill::proto::message::{
+use rumormill::internals::proto::base::address::{Addr, Incarnation};
+use rumormill::internals::proto::base::sorted::SortedSet;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::machine::Conn;
+use rumormill::internals::proto::machine::commands::{PeerCommand, ToHost};
+use rumormill::internals::proto::machine::config::Membership;
+use rumormill::internals::proto::machine::interface::{DialLimits, StateMachine};
+use rumormill::internals::proto::machine::network::Network;
+use rumormill::internals::proto::machine::operator::OperatorCommand;
+use rumormill::internals::proto::membership::registry::{Record, Status};
+use rumormill::internals::proto::message::{
     Answer, Detection, Envelope, Members, Message, Purpose, Response, Role, Welcome,
 };
 
@@ -122,7 +122,7 @@ impl Slanderer {
             effects.push(Effect::Open {
                 conn: self.used,
                 to,
-                hello: hello.into(),
+                hello,
                 limits: DialLimits::within(secs(1)),
             });
         }
@@ -132,7 +132,7 @@ impl Slanderer {
 }
 
 impl StateMachine for Slanderer {
-    type Command = ToPeerMachine;
+    type Command = PeerCommand;
     type Reply = ToHost;
     type Change = Change;
 
@@ -167,10 +167,7 @@ impl StateMachine for Slanderer {
                 };
                 let (Members::Handshake(records)
                 | Members::Changed(records)
-                | Members::Peers { records, .. }) = message
-                else {
-                    return;
-                };
+                | Members::Peers { records, .. }) = message;
                 let of_victim = records.iter().filter(|(peer, _)| *peer == self.victim);
                 let lives = of_victim.map(|(_, record)| record.incarnation);
                 self.victims_life = lives.fold(self.victims_life, u64::max);

@@ -8,12 +8,12 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::planted::Flaw;
-use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::commands::{ConfiguredSeeds, PeerCommand};
-use rumormill::proto::machine::config::SeedConfig;
-use rumormill::proto::machine::network::Network;
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::base::planted::Flaw;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::machine::commands::{AboutSeeds, ConfiguredSeeds, PeerCommand};
+use rumormill::internals::proto::machine::config::SeedConfig;
+use rumormill::internals::proto::machine::network::Network;
 
 use super::faults::FaultInjector;
 use super::node::{Kind, NodeId, State, seed_addr};
@@ -100,7 +100,7 @@ impl Operator {
             config.written = written;
         }
         let read = ConfiguredSeeds { seeds: seeds.to_vec(), written };
-        world.command(id, PeerCommand::Configure(read));
+        world.command(id, PeerCommand::Seeds(AboutSeeds::Config { read, identities: None }));
     }
 
     /// Writes a CONFIG for all seeds or for most, and lets most of them read it.
@@ -123,7 +123,8 @@ impl Operator {
             }
             if world.nodes[id].is_up() && (all || self.rng.random_bool(0.5)) {
                 let read = ConfiguredSeeds { seeds: seeds.to_vec(), written };
-                world.command(id, PeerCommand::Configure(read));
+                world
+                    .command(id, PeerCommand::Seeds(AboutSeeds::Config { read, identities: None }));
             }
             self.start_if_new(world, id, is_new);
         }

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use rumormill::proto::base::bound::{Bound, Drawn};
-use rumormill::proto::base::planted::{ClaimFlaw, OrderFlaw};
-use rumormill::proto::base::time::Time;
-use rumormill::proto::kv::request::{Request, StoreError};
-use rumormill::proto::kv::value::Value;
-use rumormill::proto::machine::RequestId;
-use rumormill::proto::machine::claims::{
+use rumormill::internals::proto::base::bound::{Bound, Drawn};
+use rumormill::internals::proto::base::planted::{ClaimFlaw, OrderFlaw};
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::kv::request::{ClientRequest, Copies, Request, StoreError};
+use rumormill::internals::proto::kv::value::Value;
+use rumormill::internals::proto::machine::RequestId;
+use rumormill::internals::proto::machine::claims::{
     ClaimCommand, ClaimError, ClaimReply, ClaimRequest, ClaimTerm, DataWait, HeldName, LastHolder,
     Work,
 };
-use rumormill::proto::machine::commands::{PeerCommand, ToHost, ToPeerMachine};
-use rumormill::proto::machine::delivery::{Audience, Delivered, Incomplete};
+use rumormill::internals::proto::machine::commands::{PeerCommand, ToHost};
+use rumormill::internals::proto::machine::delivery::{Audience, Delivered, Incomplete};
 
 use super::bandwidth::Rates;
 use super::chaos::{for_all, numbers};
@@ -193,22 +193,18 @@ pub fn release(load: &mut Workload, id: NodeId, HeldName { name, token }: HeldNa
     load.world.command(id, ClaimCommand::Release { name, token });
 }
 
-/// Uses the store through a claim, and returns the number of versions in the answer.
+/// Uses the store through a claim, and returns the number of versions in the answer. A write asks
+/// for one copy, so that a test can lose it.
 pub fn as_holder(
     load: &mut Workload,
     id: NodeId,
     held: &HeldName,
     request: Request,
 ) -> Result<usize, StoreError> {
-    load.world.command(
-        id,
-        ToPeerMachine::StoreAsHolder {
-            held: vec![held.clone()],
-            token: u64::MAX,
-            request,
-            seen: None,
-        },
-    );
+    let fences = vec![held.clone().into()];
+    let request =
+        ClientRequest { token: u64::MAX, request, seen: None, copies: Copies::One, fences };
+    load.world.command(id, request);
     reply(load, id, |reply| match reply {
         ToHost::Stored { reply, .. } => Some(reply.clone().map(|done| done.versions.len())),
         _ => None,
@@ -530,7 +526,7 @@ fn time_behind_a_history(
     let newcomer = load.add_peer();
     load.world.set_rates(newcomer, Rates::mbit(2.0));
     let began = load.world.now;
-    load.world.command(newcomer, ToPeerMachine::NewSince(began));
+    load.world.command(newcomer, PeerCommand::NewSince(began));
     load.run_for(3 * SECOND);
     load.offer(publisher, &Job::Publish(new_bytes), 3, Duration::ZERO);
     let (published, mut new) = (load.world.now, Vec::new());
@@ -539,7 +535,7 @@ fn time_behind_a_history(
         load.run_for(SECOND / 10);
         let all = deliveries(&mut load, newcomer, began).into_iter();
         new.extend(
-            all.map(|it| (it.message.gossip.number, it.mark))
+            all.map(|it| (it.message.gossip.number, it.message.incomplete))
                 .filter(|(number, _)| *number > old.into()),
         );
     }
@@ -582,16 +578,16 @@ fn a_stream_that_resumes_after_another_has_begun_gets_each_new_message() {
         let newcomer = load.add_peer();
         load.world.set_rates(newcomer, Rates::mbit(1.0));
         if has_begun_here {
-            load.world.command(newcomer, ToPeerMachine::NewSince(began));
+            load.world.command(newcomer, PeerCommand::NewSince(began));
             load.run_for(3 * SECOND);
         }
-        load.world.command(newcomer, ToPeerMachine::NewSince(load.world.now));
+        load.world.command(newcomer, PeerCommand::NewSince(load.world.now));
         load.run_for(3 * SECOND);
-        load.world.command(newcomer, ToPeerMachine::NewSince(began));
+        load.world.command(newcomer, PeerCommand::NewSince(began));
         load.run_for(if has_begun_here { 20 } else { 60 } * SECOND);
         let all = deliveries(&mut load, newcomer, began).into_iter();
         let new = all
-            .map(|got| (got.message.gossip.number, got.mark))
+            .map(|got| (got.message.gossip.number, got.message.incomplete))
             .filter(|(number, _)| *number > 1_000);
         assert_eq!(
             new.collect::<Vec<_>>(),
@@ -608,7 +604,7 @@ fn an_unordered_alarm_passes_the_small_messages_that_a_thin_link_owes() {
     load.offer(publisher, &Job::Publish(1_000), 8_000, Duration::ZERO);
     load.run_for(5 * SECOND);
     for _ in 0..8 {
-        let alarm = ToPeerMachine::PublishUnordered { token: u64::MAX, payload: "alarm".into() };
+        let alarm = PeerCommand::PublishUnordered { token: u64::MAX, payload: "alarm".into() };
         load.world.command(publisher, alarm);
         load.run_for(5 * SECOND);
         let is_alarm = |(_, reply): &(NodeId, ToHost)| matches!(reply, ToHost::Delivered(got) if got.message.gossip.payload == "alarm");
@@ -627,7 +623,7 @@ fn an_unordered_alarm_waits_for_no_full_window_of_a_burst() {
     load.set_all_rates(Rates::mbit(0.128));
     load.offer(publisher, &Job::Publish(1_000), 900, Duration::ZERO);
     load.run_for(SECOND);
-    let alarm = ToPeerMachine::PublishUnordered { token: u64::MAX, payload: "alarm".into() };
+    let alarm = PeerCommand::PublishUnordered { token: u64::MAX, payload: "alarm".into() };
     load.world.command(publisher, alarm);
     load.run_for(8 * SECOND);
     let receiver = load.peers[0];
@@ -655,7 +651,7 @@ fn a_waiting_message_is_delivered_before_the_list_drops_it() {
             new.iter().all(|it| list.list().find(&it.message.id).is_some()),
             "the list has dropped it"
         );
-        marks.extend(new.iter().map(|it| it.mark));
+        marks.extend(new.iter().map(|it| it.message.incomplete));
     }
     assert!(marks.contains(&Some(Incomplete::Writes)), "no message had to pass the store");
 }
@@ -669,11 +665,11 @@ fn an_unordered_tag_and_message_pass_an_upload_and_let_no_ordered_one_pass() {
     load.run_until(60 * SECOND, |load| load.unaccepted() == 0).unwrap();
     let tags = |names: &[&str]| names.iter().map(|name| ((*name).into(), "".into())).collect();
     load.world.command(sender, PeerCommand::Tag(tags(&["ready"])));
-    load.world.command(sender, ToPeerMachine::TagUnordered(tags(&["ready", "drained"])));
+    load.world.command(sender, PeerCommand::TagUnordered(tags(&["ready", "drained"])));
     load.world.command(sender, PeerCommand::Publish { token: u64::MAX, payload: "report".into() });
     load.world.command(
         sender,
-        ToPeerMachine::PublishUnordered { token: u64::MAX, payload: "alarm".into() },
+        PeerCommand::PublishUnordered { token: u64::MAX, payload: "alarm".into() },
     );
     for (pause, names, payload) in
         [(2, &["drained"][..], "alarm"), (30, &["ready", "drained"], "report")]
@@ -684,7 +680,7 @@ fn an_unordered_tag_and_message_pass_an_upload_and_let_no_ordered_one_pass() {
         let got = deliveries(&mut load, receiver, Audience::WITH_HISTORY);
         assert!(
             got.into_iter()
-                .map(|it| (it.message.gossip.payload, it.mark))
+                .map(|it| (it.message.gossip.payload, it.message.incomplete))
                 .eq([(payload.into(), None)])
         );
     }
@@ -723,7 +719,7 @@ fn of_two_writes_in_a_partition_the_later_one_wins_everywhere() {
         for (id, text) in [(early, "early"), (late, "late")] {
             load.run_for(2 * SECOND);
             let request = Request::put("k", Value::new(&text.into()).unwrap());
-            load.world.command(id, PeerCommand::Store { token: u64::MAX, request, seen: None });
+            load.world.command(id, PeerCommand::store(u64::MAX, request, None));
         }
         load.world.heal();
         load.run_for(20 * SECOND);

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use rumormill::proto::kv::request::Request;
-use rumormill::proto::machine::commands::PeerCommand;
+use rumormill::internals::proto::kv::request::Request;
+use rumormill::internals::proto::machine::commands::PeerCommand;
 
 use super::chaos::for_all;
 use super::conditions::Traffic;
@@ -66,7 +66,7 @@ fn until_served(net: &mut Deployment) -> Option<Duration> {
 
 fn write(net: &mut Deployment, id: NodeId) {
     let request = Request::put("key", value(10_000));
-    net.world.command(id, PeerCommand::Store { token: 0, request, seen: None });
+    net.world.command(id, PeerCommand::store(0, request, None));
 }
 
 /// A seed freezes, and its name leads to a successor. Another seed stops, so a lock needs that

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use rumormill::proto::base::address::Addr;
+use rumormill::internals::proto::base::address::Addr;
 
 use super::node::NodeId;
 use super::world::World;

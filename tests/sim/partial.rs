@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use rand::RngExt;
-use rumormill::proto::base::address::Incarnation;
-use rumormill::proto::machine::OpenError;
+use rumormill::internals::proto::base::address::Incarnation;
+use rumormill::internals::proto::machine::OpenError;
 
 use super::chaos::{for_all, numbers};
 use super::conditions::{Delay, Traffic, Unaccepting};

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::base::planted::Flaw;
-use rumormill::proto::machine::network::Network;
+use rumormill::internals::proto::base::planted::Flaw;
+use rumormill::internals::proto::machine::network::Network;
 
 use super::chaos::{
     Outcome, Rule, fast_config, finish, for_all, peer_addr, run_checked, with_seeds,

@@ -9,9 +9,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use rand::RngExt;
-use rumormill::proto::base::work::take_visits;
-use rumormill::proto::machine::commands::ToHost;
-use rumormill::proto::message::{Envelope, Message, ToPeer};
+use rumormill::internals::proto::base::work::take_visits;
+use rumormill::internals::proto::machine::commands::ToHost;
+use rumormill::internals::proto::message::{Envelope, Message, ToPeer};
 
 use super::node::{Effect, Input, NodeId};
 use super::world::{Action, World};

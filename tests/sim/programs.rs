@@ -6,15 +6,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rumormill::proto::base::sorted::SortedMap;
-use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::RequestId;
-use rumormill::proto::machine::claims::{
+use rumormill::internals::proto::base::sorted::SortedMap;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::machine::RequestId;
+use rumormill::internals::proto::machine::claims::{
     ClaimCommand, ClaimReply, ClaimRequest, ClaimTerm, DataWait,
 };
-use rumormill::proto::machine::commands::ToHost;
-use rumormill::proto::message::Envelope;
-use rumormill::proto::message::claims::{FencingToken, ToVoter, VoteRequest};
+use rumormill::internals::proto::machine::commands::ToHost;
+use rumormill::internals::proto::message::Envelope;
+use rumormill::internals::proto::message::claims::{FencingToken, ToVoter, VoteRequest};
 
 use super::node::{Effect, Input, Node, NodeId};
 use super::world::World;

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use rumormill::proto::base::time::Time;
+use rumormill::internals::proto::base::time::Time;
 
 use super::world::Action;
 

@@ -10,11 +10,11 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::sorted::{SortedMap, SortedSet};
-use rumormill::proto::machine::claims::{ClaimRequest, ClaimTerm};
-use rumormill::proto::machine::config::{PeerConfig, SeedConfig};
-use rumormill::proto::machine::network::Network;
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
+use rumormill::internals::proto::machine::claims::{ClaimRequest, ClaimTerm};
+use rumormill::internals::proto::machine::config::{PeerConfig, SeedConfig};
+use rumormill::internals::proto::machine::network::Network;
 
 use super::chaos::{fast_config, for_all, must_cover, numbers, peer_addr};
 use super::claims::{keep_log, write_log};

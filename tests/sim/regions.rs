@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use rumormill::proto::machine::claims::{ClaimRequest, ClaimTerm, DEFAULT_LEASE};
+use rumormill::internals::proto::machine::claims::{ClaimRequest, ClaimTerm, DEFAULT_LEASE};
 
 use super::bandwidth::{CROSSINGS, Rates};
 use super::distance::Regions;

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
-use rumormill::proto::base::sorted::SortedSet;
-use rumormill::proto::base::version_vector::VersionVector;
-use rumormill::proto::kv::request::Request;
-use rumormill::proto::kv::store::StoreState;
-use rumormill::proto::kv::value::Value;
-use rumormill::proto::machine::commands::PeerCommand;
-use rumormill::proto::machine::config::Membership;
-use rumormill::proto::machine::network::Network;
+use rumormill::internals::proto::base::sorted::SortedSet;
+use rumormill::internals::proto::base::version_vector::VersionVector;
+use rumormill::internals::proto::kv::request::Request;
+use rumormill::internals::proto::kv::store::StoreState;
+use rumormill::internals::proto::kv::value::Value;
+use rumormill::internals::proto::machine::commands::PeerCommand;
+use rumormill::internals::proto::machine::config::Membership;
+use rumormill::internals::proto::machine::network::Network;
 
 use super::chaos::{fast_config, for_all, numbers, peer_addr};
 use super::check::Checks;
@@ -70,7 +70,7 @@ fn next_life(world: &mut World, id: NodeId, life: u64) {
     if let Some(checks) = &mut world.checks {
         checks.stores.asks(life, vec![key], None);
     }
-    world.command(id, PeerCommand::Store { token: life, request, seen: None });
+    world.command(id, PeerCommand::store(life, request, None));
 }
 
 /// Runs that many processes. The last peer with a disk is away for a third of them. Returns the
@@ -158,7 +158,7 @@ fn the_metadata_of_a_client_stays_bounded_while_replicas_restart() {
         let Workload { mut world, peers, .. } = Workload::new(number, 0, 2);
         world.checks = None;
         let ask = |world: &mut World, id, request, seen| {
-            world.command(id, PeerCommand::Store { token: 1, request, seen });
+            world.command(id, PeerCommand::store(1, request, seen));
             world.run_for(ms(1_200));
             world.sessions.remove(&1).expect("the request is served")
         };

@@ -8,17 +8,19 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::replica_name::run_of;
-use rumormill::proto::base::sorted::{SortedMap, SortedSet};
-use rumormill::proto::base::time::Time;
-use rumormill::proto::base::version_vector::VersionVector;
-use rumormill::proto::kv::request::{Reply, Request, StoreError, seen_of};
-use rumormill::proto::machine::RequestId;
-use rumormill::proto::machine::claims::{
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::base::replica_name::run_of;
+use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::base::version_vector::VersionVector;
+use rumormill::internals::proto::kv::request::{
+    ClientRequest, Copies, Reply, Request, StoreError, seen_of,
+};
+use rumormill::internals::proto::machine::RequestId;
+use rumormill::internals::proto::machine::claims::{
     ClaimCommand, ClaimReply, ClaimRequest, ClaimTerm, DEFAULT_LEASE, DataWait, HeldName,
 };
-use rumormill::proto::machine::commands::{PeerCommand, ToHost, ToPeerMachine};
+use rumormill::internals::proto::machine::commands::{PeerCommand, ToHost};
 
 use super::node::NodeId;
 use super::workload::value;
@@ -91,6 +93,8 @@ impl Default for Posting {
 #[derive(Default)]
 pub struct Services {
     pub posting: Posting,
+    /// The copies of the posters' writes.
+    pub copies: Copies,
     /// The peers with a poster, each with the run of that peer which it watches.
     posters: SortedMap<NodeId, u32>,
     next_posts: Time,
@@ -175,7 +179,7 @@ impl Services {
             let node = &world.nodes[*peer];
             if node.is_up() && *watched_life != node.life {
                 *watched_life = node.life;
-                world.command(*peer, PeerCommand::Follow);
+                world.command(*peer, PeerCommand::follow());
             }
         }
 
@@ -220,7 +224,8 @@ impl Services {
         }
 
         let request = Request::put(write_token.to_string(), value(self.posting.value_bytes));
-        world.command(origin, PeerCommand::Store { token: write_token, request, seen: None });
+        let write = ClientRequest::plain(write_token, request, None);
+        world.command(origin, ClientRequest { copies: self.copies, ..write });
 
         let payload = Bytes::from(message_token.to_string() + &" ".repeat(self.posting.padding));
         world.command(origin, PeerCommand::Publish { token: message_token, payload });
@@ -377,10 +382,8 @@ impl Locker {
         let Some(held) = self.held.clone() else { return };
 
         self.doing = doing;
-        world.command(
-            self.peer,
-            ToPeerMachine::StoreAsHolder { held: vec![held], token, request, seen: None },
-        );
+        let plain = ClientRequest::plain(token, request, None);
+        world.command(self.peer, ClientRequest { fences: vec![held.into()], ..plain });
     }
 
     /// Ends one round of work. A worker releases its lock. `failure` is reported if no further

@@ -1,10 +1,10 @@
 //! Checks of a network that had time to heal: invariants 3, 4, 5, 7 and 11
 //! (docs/design/invariants.md), and a connected overlay.
 
-use rumormill::proto::base::address::{Addr, Incarnation};
-use rumormill::proto::base::sorted::{SortedMap, SortedSet};
-use rumormill::proto::kv::store::StoreState;
-use rumormill::proto::seed::SeedMachine;
+use rumormill::internals::proto::base::address::{Addr, Incarnation};
+use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
+use rumormill::internals::proto::kv::store::StoreState;
+use rumormill::internals::proto::seed::SeedMachine;
 
 use super::check::{ProcessId, Violation};
 use super::node::{Kind, NodeId};
@@ -137,8 +137,21 @@ fn expected_members(world: &World) -> SortedMap<Addr, Incarnation> {
     expected
 }
 
+/// Whether no running peer is synced, and a peer that stays down has keys on its disk. With seeds the
+/// others then have to wait for it.
+fn is_data_absent(world: &World) -> bool {
+    let mut running = world.nodes.iter().filter_map(|node| node.peer());
+    let mut disks = world.replica_disks.iter();
+    running.all(|peer| peer.has_seeds() && !peer.was_ever_synced())
+        && disks.any(|(id, disk)| world.nodes[*id].peer().is_none() && disk.kept.bytes() > 0)
+}
+
 /// Checks that each peer is ready.
 fn readiness(world: &World, found: &mut Vec<Violation>) {
+    if is_data_absent(world) {
+        return;
+    }
+
     for node in &world.nodes {
         if let Some(peer) = node.peer().filter(|peer| !peer.is_ready()) {
             let what = format!("is not ready: {}", peer.readiness().reason);
@@ -192,11 +205,7 @@ fn messages(world: &World, excused: &SortedSet<NodeId>, found: &mut Vec<Violatio
                 continue;
             }
 
-            // Version 10 has no notice of evicted messages.
             let is_excused = excused.contains(&process.node);
-            if is_excused && world.old_nodes != 0 {
-                continue;
-            }
 
             // If the publisher lost its identity since, a peer may be unable to check the message.
             let may_miss =

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rumormill::proto::base::version_vector::Seen;
-use rumormill::proto::kv::metadata::Packed;
-use rumormill::proto::kv::request::{Done, Reply, Request};
-use rumormill::proto::kv::store::StoreState;
-use rumormill::proto::machine::commands::{PeerCommand, ToHost};
-use rumormill::proto::machine::config::{Membership, PeerConfig};
-use rumormill::proto::machine::network::Network;
+use rumormill::internals::proto::base::version_vector::Seen;
+use rumormill::internals::proto::kv::metadata::Packed;
+use rumormill::internals::proto::kv::request::{Done, Reply, Request};
+use rumormill::internals::proto::kv::store::StoreState;
+use rumormill::internals::proto::machine::commands::{PeerCommand, ToHost};
+use rumormill::internals::proto::machine::config::{Membership, PeerConfig};
+use rumormill::internals::proto::machine::network::Network;
 
 use super::chaos::for_all;
 use super::large::{join, peer_addr};
@@ -55,7 +55,7 @@ fn store(world: &World, id: NodeId) -> &StoreState {
 fn ask(world: &mut World, id: NodeId, request: Request, seen: Option<Seen>) -> Reply {
     const TOKEN: u64 = 1 << 50;
     world.replies = Some(Vec::new());
-    world.command(id, PeerCommand::Store { token: TOKEN, request, seen });
+    world.command(id, PeerCommand::store(TOKEN, request, seen));
     loop {
         for Replied { reply, .. } in world.take_replies() {
             if let ToHost::Stored { token: TOKEN, reply } = reply {
@@ -66,13 +66,13 @@ fn ask(world: &mut World, id: NodeId, request: Request, seen: Option<Seen>) -> R
     }
 }
 
-/// Passes metadata through its JSON, as over HTTP. A peer of release 0.1.1 ignores the packed list.
-fn as_read_by(store: &StoreState, seen: &Seen, reads_packed: bool) -> Seen {
+/// Passes metadata through its JSON, as over HTTP.
+fn as_read_by(store: &StoreState, seen: &Seen) -> Seen {
     let mut json = seen.to_metadata();
-    assert!(!reads_packed || json.to_string().len() <= 3_000);
+    assert!(json.to_string().len() <= 3_000);
     let packed = json.as_object_mut().unwrap().remove("null");
     let mut seen = Seen::from_json(&json, |_| true).unwrap().unwrap();
-    if let Some(packed) = packed.filter(|_| reads_packed) {
+    if let Some(packed) = packed {
         store.unpack(&Packed::read(&packed).unwrap(), &mut seen);
     }
     seen
@@ -90,7 +90,7 @@ impl Client<'_> {
         self.next += 1;
         let id = self.peers[self.next % self.peers.len()];
         world.run_for(Duration::from_millis(30));
-        let seen = self.seen.as_ref().map(|seen| as_read_by(store(world, id), seen, true));
+        let seen = self.seen.as_ref().map(|seen| as_read_by(store(world, id), seen));
         let done = ask(world, id, request, seen).unwrap();
         self.seen = Some(done.seen.clone());
         done
@@ -164,7 +164,7 @@ fn the_metadata_of_a_read_replaces_all_siblings_that_it_has_shown() {
         for (id, round) in peers.iter().flat_map(|id| (0..each).map(move |round| (*id, round))) {
             for key in ["k".to_owned(), format!("{id}/{round}")] {
                 let (request, seen) = (Request::put(key, value(1)), Some(Seen::default()));
-                world.command(id, PeerCommand::Store { token: 0, request, seen });
+                world.command(id, PeerCommand::store(0, request, seen));
             }
         }
         world.run_for(5 * SECOND);
@@ -190,55 +190,6 @@ fn the_metadata_of_a_read_replaces_all_siblings_that_it_has_shown() {
             );
         }
     });
-}
-
-#[test]
-fn metadata_keeps_its_earlier_form_until_the_last_member_is_upgraded() {
-    let mut load = Workload::new(2, 3, 9);
-    let (peers, old) = (load.peers.clone(), load.peers[8]);
-    let restart_as = |load: &mut Workload, old_nodes| {
-        load.world.crash(old);
-        load.world.old_nodes = old_nodes;
-        load.run_for(SECOND);
-        load.world.start(old);
-        load.run_for(10 * SECOND);
-    };
-    load.world.old_version = rumormill::net::codec::VERSION_11;
-    restart_as(&mut load, 1 << old);
-    for id in &peers {
-        load.offer(*id, &Job::Write(value(1)), 1, Duration::ZERO);
-    }
-    load.run_for(SECOND);
-    // Values that pass no past on, with others between them.
-    for number in 0..200 {
-        ask(
-            &mut load.world,
-            peers[number % 2],
-            Request::put(format!("k{number}"), value(1)),
-            Some(Seen::default()),
-        )
-        .unwrap();
-    }
-    load.run_for(SECOND);
-    let read_at = |world: &mut World, id| {
-        let keys = (0..200).step_by(3).map(|number| Request::Get(format!("k{number}").into()));
-        keys.fold(None, |seen, request| Some(ask(world, id, request, seen).unwrap().seen)).unwrap()
-    };
-    for id in &peers[..8] {
-        let seen = read_at(&mut load.world, *id);
-        let store = store(&load.world, old);
-        let seen = as_read_by(store, &seen, false);
-        assert!(
-            (0..200)
-                .step_by(3)
-                .all(|number| seen.contains(&store.get(&format!("k{number}"))[0].dot))
-        );
-    }
-    load.world.replies = Some(Vec::new());
-    restart_as(&mut load, 0);
-    for id in &peers {
-        assert!(read_at(&mut load.world, *id).to_metadata().get("null").is_some());
-    }
 }
 
 #[test]

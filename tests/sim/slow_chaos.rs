@@ -9,9 +9,9 @@ use super::clients::Clients;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::base::bound::Bound;
-use rumormill::proto::base::sorted::SortedSet;
-use rumormill::proto::gossip::MAX_PAYLOAD;
+use rumormill::internals::proto::base::bound::Bound;
+use rumormill::internals::proto::base::sorted::SortedSet;
+use rumormill::internals::proto::gossip::MAX_PAYLOAD;
 
 use super::bandwidth::{FULL_QUEUES_OF_READERS, Rates};
 use super::bounds;

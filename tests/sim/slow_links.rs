@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use rumormill::proto::base::time::Time;
+use rumormill::internals::proto::base::time::Time;
 
 use super::bandwidth::{FULL_QUEUES, PAYLOAD_COPIES, Rates};
 use super::chaos::{for_all, numbers};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use rumormill::proto::kv::request::Request;
-use rumormill::proto::machine::commands::PeerCommand;
-use rumormill::proto::peer::PeerMachine;
+use rumormill::internals::proto::kv::request::Request;
+use rumormill::internals::proto::machine::commands::PeerCommand;
+use rumormill::internals::proto::peer::PeerMachine;
 
 use super::chaos::for_all;
 use super::node::NodeId;
@@ -119,9 +119,7 @@ fn a_peer_without_room_is_ready_soon_after_keys_are_deleted() {
     with_small_volumes(|run| {
         for (place, key) in run.load.written.clone().into_iter().enumerate().skip(1) {
             let (token, request) = (u64::MAX - place as u64, Request::delete(key));
-            run.load
-                .world
-                .command(run.load.peers[0], PeerCommand::Store { token, request, seen: None });
+            run.load.world.command(run.load.peers[0], PeerCommand::store(token, request, None));
         }
         run.is_ready_within(3 * SECOND, 1)
     });

@@ -17,13 +17,14 @@
 
 use std::sync::Arc;
 
-use rumormill::proto::base::bound::Bound;
-use rumormill::proto::base::replica_name::{Replica, is_anchor_name, run_of};
-use rumormill::proto::base::sorted::{SortedMap, SortedSet};
-use rumormill::proto::base::version_vector::{Dot, Seen, VersionVector};
-use rumormill::proto::kv::request::{Done, Reply, StoreChange, StoreError, seen_of};
-use rumormill::proto::kv::store::StoreState;
-use rumormill::proto::kv::write::{Edited, Version, Write};
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::base::bound::Bound;
+use rumormill::internals::proto::base::replica_name::{Replica, is_anchor_name, run_of};
+use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
+use rumormill::internals::proto::base::version_vector::{Dot, Seen, VersionVector};
+use rumormill::internals::proto::kv::request::{Done, Reply, StoreChange, StoreError, seen_of};
+use rumormill::internals::proto::kv::store::StoreState;
+use rumormill::internals::proto::kv::write::{Edited, Version, Write};
 
 use super::disk::Content;
 use super::volume::bytes_of;
@@ -168,9 +169,8 @@ pub struct Stores {
     gone_for_writer: SortedMap<Dot, Dots>,
     /// The context of each write's replica right before it.
     context_before: SortedMap<Dot, VersionVector>,
-    /// Whether some nodes speak a protocol version before 13, so that metadata may have an earlier
-    /// form.
-    pub has_earlier_releases: bool,
+    /// For each peer, all writes that its disks have ever had.
+    ever_on_disk: SortedMap<Addr, VersionVector>,
     /// Whether a replica has served a client without remembering all its anchors.
     has_lacked_anchors: bool,
 }
@@ -228,6 +228,21 @@ impl Stores {
                 store.anchor_chains().iter().filter(|chain| chain.maker == dot.replica);
             chains.any(|chain| chain.anchors.iter().any(|(number, _)| *number == dot.count))
         })
+    }
+
+    pub fn note_disk(&mut self, peer: Addr, disk: &VersionVector) {
+        self.ever_on_disk.entry(peer).or_default().merge(disk);
+    }
+
+    /// Checks that a confirmed write has been on as many disks as its answer says. Returns the
+    /// violation if it has not.
+    pub fn check_copies(&self, reply: &Reply) -> Option<String> {
+        let done = reply.as_ref().ok().filter(|done| done.copies > 1)?;
+        let write = done.edited.last()?.dot()?;
+        let disks = self.ever_on_disk.values().filter(|disk| self.unsealed(disk).contains(write));
+        let copies = disks.count();
+        (copies < done.copies)
+            .then(|| format!("confirms {} copies of {write:?}, which has {copies}", done.copies))
     }
 
     /// Forgets the writes that were lost with the process of a replica. `on_disk` is the version
@@ -509,9 +524,8 @@ impl Stores {
         // Full metadata still has the values of the last read. That may take a note, and room for
         // its floor.
         if has_metadata && Bound::MetadataWrites.was_reached() {
-            let has_notes = has_anchors && !self.has_earlier_releases;
             return client.last_shown.contains(dot)
-                && has_notes
+                && has_anchors
                 && !Bound::MetadataFloor.was_reached();
         }
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use rumormill::proto::base::sorted::SortedMap;
+use rumormill::internals::proto::base::sorted::SortedMap;
 
 /// How often each kind of event occurred, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 use std::fmt::{self, Write as _};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::time::Time;
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::base::time::Time;
 
 /// The trace of a run.
 pub struct Trace {

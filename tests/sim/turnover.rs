@@ -10,13 +10,12 @@ use super::clients::Clients;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::base::sorted::SortedMap;
-use rumormill::proto::kv::request::Request;
-use rumormill::proto::kv::write::Version;
-use rumormill::proto::machine::RequestId;
-use rumormill::proto::machine::commands::{LeaveReport, PeerCommand, ToHost, ToPeerMachine};
-use rumormill::proto::membership::registry::Status;
-use rumormill::proto::peer::PeerMachine;
+use rumormill::internals::proto::base::sorted::SortedMap;
+use rumormill::internals::proto::kv::request::{ClientRequest, Copies, Request};
+use rumormill::internals::proto::kv::write::Version;
+use rumormill::internals::proto::machine::commands::{LeaveReport, PeerCommand, ToHost};
+use rumormill::internals::proto::membership::registry::Status;
+use rumormill::internals::proto::peer::PeerMachine;
 
 use super::bandwidth::Rates;
 use super::bounds;
@@ -112,7 +111,7 @@ impl Fleet {
     }
 
     fn watch(&mut self, id: NodeId) {
-        self.load.world.command(id, PeerCommand::Follow);
+        self.load.world.command(id, PeerCommand::follow());
         let store = peer(&self.load, id).replica().store();
         self.mirror =
             store.iter().map(|(key, versions)| (key.clone(), versions.to_vec())).collect();
@@ -151,11 +150,15 @@ impl Fleet {
 
     /// Sends a request of the roaming client. The checker of the store judges the answer.
     fn ask(&mut self, id: NodeId, key: &str, request: Request) {
+        self.ask_with(id, key, request, Copies::Default);
+    }
+
+    fn ask_with(&mut self, id: NodeId, key: &str, request: Request, copies: Copies) {
         self.token += 1;
         let (token, world) = (self.token, &mut self.load.world);
         let seen = self.session.map(|before| world.sessions[&before].clone());
         world.checks.as_mut().unwrap().stores.asks(token, vec![key.into()], self.session);
-        world.command(id, PeerCommand::Store { token, request, seen });
+        world.command(id, ClientRequest { copies, ..ClientRequest::plain(token, request, seen) });
     }
 
     /// Lets the clients make some requests at the peers that serve.
@@ -249,15 +252,12 @@ impl Fleet {
     fn crash_after_copy(&mut self, id: NodeId) {
         self.settle();
         let key = format!("copied {id}");
-        self.ask(id, &key, Request::put(key.clone(), value(50_000)));
-        let write = peer(&self.load, id).replica().store().get(&key)[0].dot.clone();
-        let writes = [(write.replica, write.count)].into_iter().collect();
-        let (request, within) = (RequestId(1), LIMIT);
-        self.load
-            .world
-            .command(id, ToPeerMachine::AwaitCopies { request, writes, copies: 2, within });
-        let is_copied =
-            |(_, it): &(NodeId, ToHost)| matches!(it, ToHost::Copied { copies: 2.., .. });
+        self.ask_with(id, &key, Request::put(key.clone(), value(50_000)), Copies::Default);
+        let asked = self.token;
+        let is_copied = |(_, reply): &(NodeId, ToHost)| match reply {
+            ToHost::Stored { token, reply: Ok(done) } => *token == asked && done.copies > 1,
+            _ => false,
+        };
         self.wait("no copy", |load| load.other_replies.iter().flatten().any(is_copied));
         self.load.world.tally.one("crashes after a copy");
         self.load.written.push(key);
@@ -339,12 +339,10 @@ fn run(number: u64) -> (Tally, Vec<String>) {
     fleet.load.world.clients = Clients::draw(number);
     fleet.work();
     while fleet.load.peers.len() < (GENERATIONS + 1) * size && fleet.broken.is_empty() {
-        // An earlier release shows neither that it stops, nor that it lacks data.
-        let has_old = fleet.serving.iter().any(|id| (fleet.load.world.old_nodes >> id) & 1 == 1);
-        let stops = if has_old || rng.random() { 1 } else { rng.random_range(1..=size) };
+        let stops = if rng.random() { 1 } else { rng.random_range(1..=size) };
         // Up to two thirds of a fleet stop at once.
         let starts = if fleet.serving.len() > size { stops.div_ceil(2) } else { stops };
-        let has_hole = !has_old && rng.random_bool(0.1);
+        let has_hole = rng.random_bool(0.1);
         fleet.load.world.tally.add("black holes", has_hole.into());
         fleet.add(
             starts + usize::from(rng.random_bool(0.2)),

@@ -4,10 +4,10 @@
 //! abandoned: one in the journal, and one that is promised to the database
 //! (`src/storage/volume.rs`). A peer without a volume has endless room.
 
-use rumormill::proto::base::version_vector::VersionVector;
-use rumormill::proto::kv::request::StoreChange;
-use rumormill::proto::kv::write::Version;
-use rumormill::proto::machine::DiskRoom;
+use rumormill::internals::proto::base::version_vector::VersionVector;
+use rumormill::internals::proto::kv::request::StoreChange;
+use rumormill::internals::proto::kv::write::Version;
+use rumormill::internals::proto::machine::DiskRoom;
 
 use super::node::{Input, NodeId};
 use super::world::World;

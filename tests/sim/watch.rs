@@ -3,12 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rumormill::net::codec;
-use rumormill::proto::base::sorted::SortedMap;
-use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::event::{Event, Severity};
-use rumormill::proto::message::id::MessageId;
-use rumormill::proto::message::{Envelope, Inspection, Message, Purpose, Records, Role, ToPeer};
+use rumormill::internals::net::codec;
+use rumormill::internals::proto::base::sorted::SortedMap;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::machine::event::{Event, Severity};
+use rumormill::internals::proto::message::id::MessageId;
+use rumormill::internals::proto::message::{
+    Envelope, Inspection, Message, Purpose, Records, Role, ToPeer,
+};
 
 /// The peers that a message has reached.
 #[derive(Clone, Debug)]

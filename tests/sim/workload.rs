@@ -5,23 +5,24 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::sorted::SortedMap;
-use rumormill::proto::base::time::Time;
-use rumormill::proto::gossip::MAX_PAYLOAD;
-use rumormill::proto::kv::request::{Request, StoreError};
-use rumormill::proto::kv::value::Value;
-use rumormill::proto::machine::commands::{PeerCommand, PublishError, ToHost};
-use rumormill::proto::machine::config::{Membership, PeerConfig, SeedConfig};
-use rumormill::proto::machine::network::Network;
-use rumormill::proto::message::id::MessageId;
-use rumormill::proto::peer::PeerMachine;
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::base::sorted::SortedMap;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::gossip::MAX_PAYLOAD;
+use rumormill::internals::proto::kv::request::{ClientRequest, Copies, Request, StoreError};
+use rumormill::internals::proto::kv::value::Value;
+use rumormill::internals::proto::machine::commands::{PeerCommand, PublishError, ToHost};
+use rumormill::internals::proto::machine::config::{Membership, PeerConfig, SeedConfig};
+use rumormill::internals::proto::machine::network::Network;
+use rumormill::internals::proto::message::id::MessageId;
+use rumormill::internals::proto::peer::PeerMachine;
 
 use super::bandwidth::Rates;
 use super::chaos::peer_addr;
 use super::check::Checks;
 use super::distance::Regions;
 use super::node::{Kind, NodeId, seed_addr};
+use super::world::LEAVE;
 use super::world::{Replied, World};
 
 /// Time after which a client repeats a refused request.
@@ -95,6 +96,8 @@ pub struct Workload {
     pub other_replies: Option<Vec<(NodeId, ToHost)>>,
     /// Changes the configuration of each further peer, which it gets with the peer's place.
     pub configure: Box<dyn Fn(usize, PeerConfig) -> PeerConfig>,
+    /// The copies of the clients' writes. At first they are bulk writers, which can outrun a link.
+    pub copies: Copies,
     network: Network,
     clients: SortedMap<NodeId, Client>,
     /// The token of the last request. A greater one belongs to another client.
@@ -135,6 +138,7 @@ impl Workload {
             written: Vec::new(),
             other_replies: None,
             configure: Box::new(|_, config| config),
+            copies: Copies::One,
             network,
             clients: SortedMap::new(),
             tokens: 0,
@@ -209,7 +213,7 @@ impl Workload {
         if let Some(client) = self.clients.get_mut(&id) {
             client.jobs.truncate(usize::from(client.waiting.is_some()));
         }
-        self.world.command(id, PeerCommand::Leave);
+        self.world.command(id, LEAVE);
     }
 
     /// The number of accepted messages that these peers have not delivered, summed over the peers.
@@ -261,13 +265,14 @@ impl Workload {
             let token = self.tokens;
             client.waiting = Some(token);
 
-            let command = match &client.jobs[0].job {
+            let command: PeerCommand = match &client.jobs[0].job {
                 Job::Publish(bytes) => {
                     PeerCommand::Publish { token, payload: ZEROS.slice(..*bytes) }
                 }
                 Job::Write(value) => {
                     let request = Request::put(format!("key {token}"), value.clone());
-                    PeerCommand::Store { token, request, seen: None }
+                    let plain = ClientRequest::plain(token, request, None);
+                    ClientRequest { copies: self.copies, ..plain }.into()
                 }
             };
             self.world.command(*id, command);

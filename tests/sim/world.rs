@@ -13,22 +13,21 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use rumormill::net::codec::{ProtocolVersion, VERSION_13};
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::identity::Identity;
-use rumormill::proto::base::planted::{ClaimFlaw, OrderFlaw};
-use rumormill::proto::base::sorted::SortedMap;
-use rumormill::proto::base::time::Time;
-use rumormill::proto::base::version_vector::Seen;
-use rumormill::proto::kv::request::seen_of;
-use rumormill::proto::machine::commands::{ToHost, ToPeerMachine};
-use rumormill::proto::machine::config::{PeerConfig, SeedConfig};
-use rumormill::proto::machine::interface::{OpenFailure, StateMachine};
-use rumormill::proto::machine::{Conn, OpenError};
-use rumormill::proto::membership::seed_list::SeedList;
-use rumormill::proto::message::{Envelope, Greeting, Response};
-use rumormill::proto::peer::{PeerMachine, SharedMembers};
-use rumormill::proto::seed::SeedMachine;
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::base::identity::Identity;
+use rumormill::internals::proto::base::planted::{ClaimFlaw, OrderFlaw};
+use rumormill::internals::proto::base::sorted::SortedMap;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::base::version_vector::Seen;
+use rumormill::internals::proto::kv::request::seen_of;
+use rumormill::internals::proto::machine::commands::{PeerCommand, ToHost};
+use rumormill::internals::proto::machine::config::{PeerConfig, SeedConfig};
+use rumormill::internals::proto::machine::interface::{OpenFailure, StateMachine};
+use rumormill::internals::proto::machine::{Conn, OpenError};
+use rumormill::internals::proto::membership::seed_list::SeedList;
+use rumormill::internals::proto::message::{Envelope, Hello, Response};
+use rumormill::internals::proto::peer::{PeerMachine, SharedMembers};
+use rumormill::internals::proto::seed::SeedMachine;
 
 use super::bandwidth::Bandwidth;
 use super::check::{Checks, ProcessId, Turn};
@@ -44,10 +43,13 @@ use super::queue::Queue;
 use super::stores::ReplicaDisk;
 use super::tally::Tally;
 use super::trace::{Trace, shortened};
-use super::versions::{old_nodes, old_version};
+use super::versions::old_nodes;
 use super::volume::Volume;
 use super::watch::Watch;
 use super::wire::{Link, Side};
+
+/// The command for an orderly stop of a peer.
+pub const LEAVE: PeerCommand = PeerCommand::Leave { posted: 0 };
 
 /// The start time of every simulation, a day in 2026.
 pub const START: Time = Time::from_millis(1_795_206_851_000);
@@ -63,7 +65,7 @@ pub enum Action {
     /// A machine's timer is due.
     Wake { node: NodeId, life: u32, due: Time },
     /// A hello reaches the called host.
-    Knock { link: usize, hello: Greeting },
+    Knock { link: usize, hello: Hello },
     /// An answer reaches the caller.
     Answered { link: usize, answer: Response },
     /// A reset reaches the caller, because no process listens there.
@@ -159,7 +161,6 @@ pub struct World {
     pub processors: Option<Box<Processors>>,
     /// The nodes that speak only an earlier protocol version, as bits, and that version.
     pub old_nodes: u64,
-    pub old_version: ProtocolVersion,
     pub rng: SmallRng,
     /// The checker of every step, or `None` where only the shape of the network matters.
     pub checks: Option<Box<Checks>>,
@@ -212,7 +213,6 @@ impl World {
             bandwidth: None,
             processors: None,
             old_nodes: old_nodes(number),
-            old_version: old_version(number),
             rng: SmallRng::seed_from_u64(number),
             checks: None,
             trace: Trace::new(START),
@@ -424,10 +424,6 @@ impl World {
             body: Some(body),
             ..Node::new(node.addr, node.kind.clone())
         };
-        if let Some(checks) = &mut self.checks {
-            checks.stores.has_earlier_releases |=
-                self.old_nodes != 0 && self.old_version < VERSION_13;
-        }
 
         self.note(id, || format!("== starts, life {life}"));
         self.mount_volume(id);
@@ -437,7 +433,7 @@ impl World {
         // and save the memory.
         let has_programs = self.checks.is_some() || self.replies.is_some();
         if has_programs && !self.nodes[id].is_seed() {
-            self.command(id, ToPeerMachine::FollowMembers);
+            self.command(id, PeerCommand::FollowMembers);
         }
     }
 
@@ -583,7 +579,7 @@ impl World {
 /// The turns of the machines.
 impl World {
     /// Gives a machine the command of a program or an operator.
-    pub fn command(&mut self, id: NodeId, command: impl Into<ToPeerMachine>) {
+    pub fn command(&mut self, id: NodeId, command: impl Into<PeerCommand>) {
         self.give(id, Input::Command(command.into()));
     }
 

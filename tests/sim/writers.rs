@@ -6,17 +6,18 @@
 
 use std::time::{Duration, Instant};
 
-use rumormill::proto::base::version_vector::Seen;
-use rumormill::proto::kv::request::Request;
-use rumormill::proto::kv::store::StoreState;
-use rumormill::proto::machine::commands::PeerCommand;
-use rumormill::proto::machine::config::PeerConfig;
-use rumormill::proto::machine::network::Network;
-use rumormill::proto::membership::tags::TagMap;
+use rumormill::internals::proto::base::version_vector::Seen;
+use rumormill::internals::proto::kv::request::Request;
+use rumormill::internals::proto::kv::store::StoreState;
+use rumormill::internals::proto::machine::commands::PeerCommand;
+use rumormill::internals::proto::machine::config::PeerConfig;
+use rumormill::internals::proto::machine::network::Network;
+use rumormill::internals::proto::membership::tags::TagMap;
 
 use super::large::{join, peer_addr};
 use super::node::{Kind, NodeId, seed_addr};
 use super::workload::value;
+use super::world::LEAVE;
 use super::world::World;
 use crate::support::depth::{from_env, quick_or_deep};
 
@@ -61,7 +62,7 @@ impl Fleet {
     fn ask(&mut self, place: usize, request: Request, has_metadata: bool) {
         let token = self.peers[place] as u64;
         let seen = has_metadata.then(|| self.world.sessions.get(&token).cloned()).flatten();
-        self.world.command(self.peers[place], PeerCommand::Store { token, request, seen });
+        self.world.command(self.peers[place], PeerCommand::store(token, request, seen));
     }
 
     fn write(&mut self, place: usize, has_metadata: bool, has_ttl: bool) {
@@ -128,7 +129,7 @@ impl Fleet {
             self.world.run_for(Duration::from_secs(3));
             (size..self.peers.len()).for_each(|place| self.write(place, true, false));
             for old in self.peers.drain(..size / 10) {
-                self.world.command(old, PeerCommand::Leave);
+                self.world.command(old, LEAVE);
             }
             self.world.run_for(Duration::from_secs(2));
         }
@@ -171,7 +172,7 @@ impl Fleet {
         let (keys, mut lengths): (Vec<_>, _) = (store.keys().cloned().collect(), Vec::new());
         for (place, key) in keys.into_iter().enumerate().take(1_200) {
             let (id, request) = (self.peers[place % size], Request::Get(key));
-            self.world.command(id, PeerCommand::Store { token: 0, request, seen: client });
+            self.world.command(id, PeerCommand::store(0, request, client));
             self.world.run_for(Duration::from_millis(50));
             client = self.world.sessions.remove(&0);
             lengths.push(client.as_ref().unwrap().to_metadata().to_string().len());

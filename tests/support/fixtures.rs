@@ -1,30 +1,20 @@
 //! Recorded messages of each protocol version that is still supported, byte by byte.
 //!
 //! A line of such a file has a name and a frame in hexadecimal digits; `_` only separates parts for
-//! readers. The names are those of [`Message`](rumormill::proto::message::Message), and some of the
+//! readers. The names are those of [`Message`](rumormill::internals::proto::message::Message), and some of the
 //! opening. A file is not edited once its version is released, because running processes use that
 //! version.
 
-/// The files in `tests/fixtures`. `version` has the released messages, and `envelopes` the others.
-const FILES: [(&str, &str); 15] = [
-    ("version-9.txt", include_str!("../fixtures/version-9.txt")),
-    ("version-10.txt", include_str!("../fixtures/version-10.txt")),
-    ("version-11.txt", include_str!("../fixtures/version-11.txt")),
-    ("version-12.txt", include_str!("../fixtures/version-12.txt")),
-    ("version-13.txt", include_str!("../fixtures/version-13.txt")),
-    ("version-14.txt", include_str!("../fixtures/version-14.txt")),
-    ("version-15.txt", include_str!("../fixtures/version-15.txt")),
+/// The files in `tests/fixtures`. `version` has the basic messages, and `envelopes` the others.
+const FILES: [(&str, &str); 5] = [
+    ("greetings-0.1.8.txt", include_str!("../fixtures/greetings-0.1.8.txt")),
     ("version-16.txt", include_str!("../fixtures/version-16.txt")),
-    ("envelopes-10.txt", include_str!("../fixtures/envelopes-10.txt")),
-    ("envelopes-11.txt", include_str!("../fixtures/envelopes-11.txt")),
-    ("envelopes-12.txt", include_str!("../fixtures/envelopes-12.txt")),
-    ("envelopes-13.txt", include_str!("../fixtures/envelopes-13.txt")),
-    ("envelopes-14.txt", include_str!("../fixtures/envelopes-14.txt")),
-    ("envelopes-15.txt", include_str!("../fixtures/envelopes-15.txt")),
+    ("version-17.txt", include_str!("../fixtures/version-17.txt")),
     ("envelopes-16.txt", include_str!("../fixtures/envelopes-16.txt")),
+    ("envelopes-17.txt", include_str!("../fixtures/envelopes-17.txt")),
 ];
 
-/// The recorded opening and released messages of this version.
+/// The recorded opening and basic messages of this version.
 pub fn recorded(version: u8) -> Vec<(&'static str, Vec<u8>)> {
     frames(&format!("version-{version}.txt"))
 }

@@ -5,9 +5,9 @@
 //! it was denied or never answered, because it may have taken effect. The request for a death
 //! begins when a seed first proposes it, and has no answer. Only a list shows that it happened.
 
-use rumormill::proto::base::address::Incarnation;
-use rumormill::proto::base::sorted::SortedSet;
-use rumormill::proto::membership::registry::Status;
+use rumormill::internals::proto::base::address::Incarnation;
+use rumormill::internals::proto::base::sorted::SortedSet;
+use rumormill::internals::proto::membership::registry::Status;
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
 /// The state of one peer in a registry. A later state is greater.

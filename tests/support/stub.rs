@@ -8,15 +8,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::BytesMut;
-use rumormill::net::codec::{self, ProtocolVersion};
-use rumormill::net::handshake::{self, Opened};
-use rumormill::net::secure::{KnownSeeds, MAX_RECORD, NetworkKeys, Secret, Security, Session};
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::machine::OpenError;
-use rumormill::proto::machine::network::Network;
-use rumormill::proto::membership::registry::Record;
-use rumormill::proto::message::{
-    Answer, Hello, Message, Purpose, Refusal, Refused, Role, ToPeer, ToSeed, Welcome,
+use rumormill::internals::net::codec::{self, ProtocolVersion};
+use rumormill::internals::net::handshake;
+use rumormill::internals::net::handshake::over_tcp::{self, Opened};
+use rumormill::internals::net::secure::{
+    KnownSeeds, MAX_RECORD, NetworkKeys, Secret, Security, Session,
+};
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::machine::OpenError;
+use rumormill::internals::proto::machine::network::Network;
+use rumormill::internals::proto::membership::registry::Record;
+use rumormill::internals::proto::message::{
+    Answer, Envelope, Hello, Message, Purpose, Refusal, Refused, Role, ToPeer, ToSeed, Welcome,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -70,7 +73,7 @@ impl Stub {
         // As with a real peer, the incarnation is the start time in milliseconds.
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
         let incarnation = u64::try_from(now.as_millis()).unwrap();
-        let listener = rumormill::node::bind(addr).await.unwrap();
+        let listener = rumormill::bind(addr).await.unwrap();
         let addr = Addr::from(listener.local_addr().unwrap());
 
         // The task and the stub share this flag, so `leave` changes the answer to later probes.
@@ -124,7 +127,7 @@ impl Stub {
     /// Opens a connection of any kind.
     pub async fn dial(&self, to: impl Into<Addr>, purpose: Purpose) -> Result<Line, OpenError> {
         let hello = self.network.hello(Role::Peer, self.addr, self.incarnation, purpose);
-        let opened = handshake::open(to.into(), &hello, OPENING, self.security.as_ref()).await;
+        let opened = over_tcp::open(to.into(), &hello, OPENING, self.security.as_ref()).await;
         opened.map(|(opened, _)| Line::of(opened))
     }
 
@@ -199,12 +202,14 @@ async fn answer(
     welcome: Welcome,
     behaviour: Arc<Behaviour>,
 ) {
-    let accepted = handshake::accept(stream, &network, security.as_ref()).await;
+    let accepted = over_tcp::accept(stream, &network, security.as_ref()).await;
     let Ok((mut opened, hello)) = accepted else { return };
 
     let identity = security.as_ref().map(Security::identity);
     let answer = (behaviour.answer)(&hello, welcome);
-    let bytes = handshake::answer_bytes(identity.as_ref(), &answer, opened.version).unwrap();
+    let bytes =
+        handshake::response_bytes(identity.as_ref(), &answer.clone().into(), opened.version)
+            .unwrap();
     let bytes = sealed(&mut opened.session, bytes);
     let written = opened.stream.write_all(&bytes).await;
 
@@ -250,21 +255,20 @@ impl Line {
     pub async fn say_all(&mut self, messages: &[Message]) -> Result<(), Failure> {
         let mut bytes = Vec::new();
         for message in messages {
-            codec::encode(message, self.version, &mut bytes).unwrap();
+            codec::encode_envelope(&message.clone().into(), self.version, &mut bytes).unwrap();
         }
         let bytes = sealed(&mut self.session, bytes);
         self.stream.write_all(&bytes).await.map_err(|_| Failure::Gone)
     }
 
-    /// Receives the next message that is not an update of members. Fails when the connection ends.
+    /// Receives the next basic message that is no update of members. Fails when the connection ends.
     pub async fn hear(&mut self) -> Result<Message, Failure> {
         let mut frames = codec::frames();
         loop {
             while let Some(frame) = codec::next_frame(&mut frames, &mut self.rest).unwrap() {
-                let message = match codec::decode(&frame, self.version) {
-                    // The released `Message` has no form for this frame.
-                    Err(codec::DecodeError::Version(codec::VERSION_10)) => continue,
-                    result => result.unwrap(),
+                let Envelope::Base(message) = codec::decode_envelope(&frame, self.version).unwrap()
+                else {
+                    continue;
                 };
                 let is_update = matches!(
                     message,

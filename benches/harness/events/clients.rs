@@ -213,13 +213,16 @@ impl Caller {
 
     /// Holds one lock all the time, whose loss the log shows. Takes and releases a second one.
     async fn lock(mut self) {
+        // A first claim shows that the peer is ready for the one whose connection holds the lock.
         let held = format!("/claims/held-by-{}?wait=1m", self.peer);
-        self.insist("PUT", &held, "", Figure::RefusedLocks).await;
+        self.insist("PUT", &format!("{held}&ttl=500ms"), "", Figure::RefusedLocks).await;
+        let holder = Client::connect(HTTP).await;
+        let _held = holder.into_stream_of("PUT", &format!("{held}&hold=connection")).await;
 
         // The others take turns with one lock. If the member did too, their delay would depend on
         // whether it holds the lock at the moment of the event.
         let name = if self.peer == MEMBER { "of-member" } else { "of-others" };
-        let take = format!("/claims/{name}?wait=1m");
+        let take = format!("/claims/{name}?wait=1m&ttl=5s");
         let mut ticks = ticks(PROBE_INTERVAL);
         while !self.shared.is_over() {
             ticks.tick().await;
@@ -246,7 +249,6 @@ impl Caller {
             }
             was_ready = is_ready == Some(true);
 
-            // A release before 0.1.7 lacks this route, and so names no member.
             let Some(slow) = self.ask("GET", "/slow-members", "").await else { continue };
             for member in slow.body["members"].as_array().into_iter().flatten() {
                 let peer = member["address"].as_str().and_then(peer_at).expect("a peer's address");

@@ -32,9 +32,9 @@ const LOADS: [Load; 9] = [
     ("publish-many", Kind::PublishMany, 4, 1),
     ("lock", Kind::Lock, 16, 1),
     ("lock-alone", Kind::Lock, 1, 1),
-    ("put", Kind::Put(1), 32, 1),
-    ("put-everywhere", Kind::Put(1), 32, PEERS),
-    ("put-alone", Kind::Put(1), 1, 1),
+    ("put", Kind::Put(None), 32, 1),
+    ("put-everywhere", Kind::Put(None), 32, PEERS),
+    ("put-alone", Kind::Put(None), 1, 1),
     ("get", Kind::Get, 32, 1),
 ];
 
@@ -106,7 +106,8 @@ async fn compare(builds: &[&Path], rounds: usize, is_wanted: impl Fn(&str) -> bo
     if Command::new("valgrind").arg("--version").output().is_err() {
         return println!("instructions: not counted, because valgrind is not installed");
     }
-    for (name, kind) in [("publish", Kind::Publish), ("lock", Kind::Lock), ("put", Kind::Put(1))] {
+    for (name, kind) in [("publish", Kind::Publish), ("lock", Kind::Lock), ("put", Kind::Put(None))]
+    {
         let mut counts = Vec::new();
         for programs in builds {
             counts.push(instructions(programs, kind).await);

@@ -77,8 +77,13 @@ impl Client {
     }
 
     /// Requests a stream, and returns the connection once its answer has begun.
-    pub async fn into_stream(mut self, path: &str) -> TcpStream {
-        let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
+    pub async fn into_stream(self, path: &str) -> TcpStream {
+        self.into_stream_of("GET", path).await
+    }
+
+    /// As [`Client::into_stream`], with any method.
+    pub async fn into_stream_of(mut self, method: &str, path: &str) -> TcpStream {
+        let request = format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
         self.stream.write_all(request.as_bytes()).await.unwrap();
         self.stream.read_buf(&mut self.buffer).await.unwrap();
         assert!(self.buffer.starts_with(b"HTTP/1.1 200"));

@@ -21,8 +21,8 @@ pub enum Kind {
     PublishMany,
     /// Takes a name that no other client wants, and releases it.
     Lock,
-    /// A value of 100 bytes, which this many replicas confirm.
-    Put(usize),
+    /// A value of 100 bytes, which this many replicas confirm. None asks for the default.
+    Put(Option<usize>),
     /// Reads such a value.
     Get,
 }
@@ -57,13 +57,14 @@ impl Worker {
         let (status, answer) = match self.kind {
             Kind::Publish | Kind::PublishMany => client.ask("POST", "/gossip", body).await,
             Kind::Lock => {
-                let (status, grant) = client.ask("PUT", &format!("/claims/{number}"), "").await;
+                let (status, grant) =
+                    client.ask("PUT", &format!("/claims/{number}?ttl=5s"), "").await;
                 assert_eq!(status, 200, "{}", String::from_utf8_lossy(&grant));
                 let token = serde_json::from_slice::<Value>(&grant).unwrap()["token"].take();
                 client.ask("DELETE", &format!("/claims/{number}?token={token}"), "").await
             }
             Kind::Put(copies) => {
-                let query = if copies > 1 { format!("?copies={copies}") } else { String::new() };
+                let query = copies.map(|count| format!("?copies={count}")).unwrap_or_default();
                 client.ask("PUT", &format!("/kvs/{number}-{}{query}", *steps % KEYS), body).await
             }
             Kind::Get => client.ask("GET", "/kvs/read", "").await,
@@ -73,8 +74,7 @@ impl Worker {
                 let answer: Value = serde_json::from_slice(&answer).unwrap();
                 answer["accepted"].as_u64().unwrap_or(0)
             }
-            // A release before 0.1.4 takes no list.
-            (Kind::Publish, 503) | (Kind::PublishMany, 400) => 0,
+            (Kind::Publish, 503) => 0,
             (_, 200..300) => 1,
             _ => panic!("{status}: {}", String::from_utf8_lossy(&answer)),
         }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use rumormill::net::secure::{KnownSeeds, NetworkKey, NetworkKeys, Secret, Security};
+use rumormill::internals::net::secure::{KnownSeeds, NetworkKey, NetworkKeys, Secret, Security};
 use rumormill::{Network, Peer, PeerConfig, Port, Received, Seed, SeedConfig, bind};
 use tokio::net::TcpListener;
 

@@ -45,14 +45,14 @@ def items(ask: Ask, prefix: str) -> Steps[dict[str, Any]]:
     return values
 
 
-def put(ask: Ask, key: str, value: Any, ttl: float | None, copies: int) -> Steps[bool]:
+def put(ask: Ask, key: str, value: Any, ttl: float | None, copies: int | None) -> Steps[bool]:
     if value is None:
         raise ValueError("None is no value; use delete to remove a key")
     body = {"value": value} if ttl is None else {"value": value, "ttl": ttl_text(ttl)}
     return "siblings" not in (yield from ask("PUT", key_path(key), {"copies": copies}, body))
 
 
-def delete(ask: Ask, key: str, copies: int) -> Steps[bool]:
+def delete(ask: Ask, key: str, copies: int | None) -> Steps[bool]:
     answer = yield from _ask_key(ask, "DELETE", key, {"copies": copies})
     if answer is not None and "siblings" in answer:
         text = "the deleted key %r keeps values that this session has not seen; get the key first, or %s"

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any, Literal, overload
 
-from . import _calls
+from . import _calls, _fence
 from ._connection import Limit
 from ._data import Gap, Member, Message
 from ._errors import Error
@@ -38,8 +38,6 @@ class Client(Store):
 
     # Released programs may read the values of a closed watch.
     _KEEPS_LAST_VALUES = True
-    # Released programs may expect that the lock is no longer `incomplete` after one block.
-    _KEEPS_REFUSAL = False
 
     def __init__(self, address: str, *, token: str | None = None, retry_for: float = 10) -> None:
         self._peer, self._retry_for, self._turns = Peer(address, token), retry_for, Turns()
@@ -47,8 +45,15 @@ class Client(Store):
         self._hubs = PerProcess(partial(Hubs, self._peer))
 
     def _ask(self, method: str, path: str, query: Query, body: Mapping[str, Any]) -> Steps[Any]:
+        return _fence.ask(self._peer, self._ask_unfenced, self._send, method, path, query, body)
+
+    def _ask_unfenced(self, method: str, path: str, query: Query, body: Mapping[str, Any]) -> Steps[Any]:
+        return retry(lambda: self._send(method, path, query, body), self._retry_for)
+
+    def _send(self, method: str, path: str, query: Query, body: Any, _: Limit | None = None) -> Steps[Any]:
+        """Sends a request once. Its limit is that of its turn, which includes the wait for other threads."""
         # Each request needs the metadata of the last answer. Between two attempts, other threads have their turn.
-        return retry(lambda: self._turns.run(partial(self._ask_in_turn, method, path, query, body)), self._retry_for)
+        return self._turns.run(partial(self._ask_in_turn, method, path, query, body or {}))
 
     def _ask_in_turn(self, method: str, path: str, query: Query, body: Mapping[str, Any], limit: Limit) -> Steps[Any]:
         if method == "GET":
@@ -130,11 +135,14 @@ class Client(Store):
 
         Waits in line for `wait`, and by default for ever, also while the peer or the seeds are down. The end of the
         block raises `LockLost` if the lock was lost before.
+
+        Inside the block, the lock fences this client's reads and writes, as it does those of `Held.store`. That covers
+        tasks that are created there, but no other thread.
         """
         grant = run(take(self._peer, name, ttl, wait))
         try:
-            run(grant.begin(self._KEEPS_REFUSAL))
-            with grant.block():
+            grant.start_renewals()
+            with _fence.fenced_block(self._peer, grant):
                 yield Held(grant)
         finally:
             # As in `register`, no call comes first.
@@ -144,10 +152,9 @@ class Client(Store):
 
 class _Sessionless(Client):
     _KEEPS_LAST_VALUES = False
-    _KEEPS_REFUSAL = True
 
     def _ask(self, method: str, path: str, query: Query, body: Mapping[str, Any]) -> Steps[Any]:
-        return self._ask_plainly(method, path, query, body)
+        return _fence.ask(self._peer, self._ask_plainly, self._peer.ask, method, path, query, body)
 
     @property
     def metadata(self) -> Any:

@@ -12,8 +12,6 @@ log = logging.getLogger("rumormill")
 
 WITHOUT_SESSION = "use rumormill.connect(), which has no session"
 _UNKNOWN_PARAMETER = "unknown query parameter"
-_SEVERAL_TOPICS = 'query parameter "topic'
-_WRITERS_BACK = "although the writer runs again"
 
 
 class Error(Exception):
@@ -66,29 +64,20 @@ class WrongProcess(Refused):
     """A forked child has used a lock or a stream of its parent. It has to make its own."""
 
 
-def is_from_earlier_release(error: Error) -> bool:
-    return str(error).startswith((_UNKNOWN_PARAMETER, _SEVERAL_TOPICS))
-
-
-def error_of(answer: Answer, path: str, is_write: bool, has_session: bool) -> Error:
+def error_of(answer: Answer, is_write: bool, has_session: bool) -> Error:
     """The exception for an answer that is no success. No other place maps answers to exceptions."""
     status = answer.status
     body = answer.json() if answer.headers.get("content-type") == "application/json" else {}
     text = ": ".join(str(body[part]) for part in ("error", "reason") if part in body) or f"the answer is {status}"
-    if text.startswith("no such path") and path == "/lost-writes":
-        text = "giving up lost writes needs a peer of release 0.1.5 or later"
-    elif text.startswith("no such path") or text.endswith("ask a peer"):
-        text = "this address is that of a seed or of another program; use the --http of a peer"
+    if text.startswith("no such path") or text.endswith("ask a peer"):
+        text = "this address is that of a seed or of another program; use the --http of a peer of 0.1.8 or later"
     elif text.startswith(_UNKNOWN_PARAMETER):
-        text += "; this client needs a peer of release 0.1.4 or later"
+        text += "; this client needs a peer of release 0.1.8 or later"
     kind: type[Error] = Refused
     if body.get("lost_writes"):
         kind = WritesLost
-        restart = "" if _WRITERS_BACK in text else "start that peer again with its data, or "
-        text = (
-            f"no member has a write of the last holders' peer; {restart}"
-            "go on without the write: held.give_up_lost_writes()"
-        )
+        # The reason names the lock, and ends with the command `peer --attach ADDR give-up NAME`.
+        text = f"{body.get('reason', text)} (or call held.give_up_lost_writes())"
     elif status == 503 and answer.headers.get("retry-after"):
         kind = Unavailable
         if has_session and text.startswith("Causal dependencies"):

@@ -8,8 +8,6 @@ The peer filters the stream, and a request cannot be changed. So a new subscript
 resumes the stream with the new topics. The peer first sends what the older subscriptions still lack, and then the event
 `synced`. The new subscription begins there. A connection is never replaced before that event, so the older ones make
 progress however many come and go.
-
-A peer before 0.1.7 has neither that event nor a filter of several topics. There each subscription gets its own hub.
 """
 
 from __future__ import annotations
@@ -23,7 +21,7 @@ from ._backlogs import Backlogs, ReadAhead
 from ._budget import RESERVE, Share
 from ._connection import Connection
 from ._data import Gap
-from ._errors import Refused, is_from_earlier_release, log
+from ._errors import log
 from ._fanout import Fanout
 from ._peer import Peer, Query
 from ._process import Worker
@@ -39,14 +37,6 @@ _NARROW_AFTER = 1.0
 _OWN_STREAMS = RESERVE
 # Time in seconds after which a paused stream looks whether the program has read on. A reader wakes no thread.
 _LOOK_AGAIN = 0.1
-
-
-def _keeps_unread(event_id: str | None) -> bool:
-    """Whether the peer that has sent this id keeps messages for a stream that pauses. Peers up to 0.1.7 keep few.
-
-    Their ids lack the eighth part, which names the subscriber that the messages are kept for.
-    """
-    return event_id is not None and len(event_id.split("-")) >= 8
 
 
 class Hubs:
@@ -130,7 +120,7 @@ class _Reader:
         hub = self._hub
         while self._take_changes():
             try:
-                self._follow()
+                self._read()
             except Exception as error:
                 if not hub.connection or hub.connection is not hub.interrupted:
                     self._fail(error)
@@ -163,35 +153,14 @@ class _Reader:
         before, self._filter, self._narrow_at = self._filter, self._fanout.topics().shortened(), FOR_EVER
         return self._filter != before
 
-    def _follow(self) -> None:
-        try:
-            self._read({"clock": True, **self._filter.query()})
-        except Refused as error:
-            if not is_from_earlier_release(error):
-                raise
-            self._follow_earlier_release()
-
-    def _follow_earlier_release(self) -> None:
-        new = [feed for feed in self._fanout.feeds if not feed.has_begun]
-        if len(new) == len(self._fanout.feeds):
-            new, self._last_id = new[1:], None
-        for feed in new:
-            self._hub.leave(feed)
-            self._hub.sibling(may_pause=False).join([feed])
-        self._remove_closed()
-        self._update_filter()
-        is_one_topic = len(self._filter.names) == 1 and not self._filter.prefixes
-        self._read(self._filter.query() if is_one_topic else {})
-
-    def _read(self, query: Query) -> None:
+    def _read(self) -> None:
         """Reads one connection, until it fails or has to be replaced."""
         hub = self._hub
-        events = hub.peer.events("/gossip", {"watch": True, "repeats": True, **query}, self._last_id, self._opened)
+        query: Query = {"watch": True, "repeats": True, "clock": True, **self._filter.query()}
+        events = hub.peer.events("/gossip", query, self._last_id, self._opened)
         with contextlib.closing(events):
             for event in events:
                 self._handle(event)
-                if event and "clock" not in query and hub.synced is not hub.connection:
-                    self._begin(0)
                 if self._fanout.busy and hub.share.has_room():
                     self._move_busy()
                     return
@@ -206,7 +175,7 @@ class _Reader:
         """Lets a new hub go on from here for the busy subscriptions, so they lose and repeat no message."""
         feeds = self._fanout.take_busy()
         # A paused stream spends no time on messages that nobody reads, but leaves them to the peer.
-        hub = self._hub.sibling(may_pause=len(feeds) == 1 and _keeps_unread(self._last_id))
+        hub = self._hub.sibling(may_pause=len(feeds) == 1)
         try:
             hub.join(feeds, _Reader(hub, self._fanout.successor(feeds, hub.unread), self._last_id))
         except RuntimeError:

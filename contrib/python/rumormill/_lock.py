@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import logging
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 from urllib.parse import quote, unquote
 
@@ -16,12 +16,12 @@ from ._owner import Owner
 from ._peer import FAREWELL, Peer, Query, Undo, duration_text, ttl_text
 from ._renewals import Lease
 from ._steps import Cancelled, Steps, run, until
-from ._waiting import FIRST_PAUSE, FOR_EVER, Wakeup, backoff, deadline, now
+from ._waiting import FIRST_PAUSE, Wakeup, backoff, deadline, now
 
 # Share of a lock's ttl on which its holder relies, because the peer's clock may be 5 % faster.
 _SAFE_SHARE = 0.95
 # Time for which a holder's request is repeated. A silent last holder is removed after about 15 s.
-_HOLDER_RETRY = 30.0
+HOLDER_RETRY = 30.0
 # Longest wait for a lock in one request, in seconds.
 _LONGEST_WAIT = 30 * 24 * 3600.0
 # Time by which a grant may be late at a peer that still answers, in seconds. The peer does not count the time in which
@@ -30,8 +30,6 @@ _LATE_GRANT = 60.0
 # Time after which the peer of a late grant is probed, and the time for its answer, in seconds.
 _PROBE_INTERVAL = 1.0
 _PROBE_TIMEOUT = 2.0
-# Time for the answer to the request of `_keep_refusal`, in seconds. The peer holds it back while a member is silent.
-_FIRST_REFUSAL = 0.5
 # Time in which a free lock is normally granted, in seconds. Behind a proxy, a cancelled task does not hang up before
 # that, because the grant would be dropped.
 _PROMPT_GRANT = 0.25
@@ -42,9 +40,17 @@ _BATCH = 100
 _BATCH_BYTES = 4000
 # Share of the remaining time for which a renewal may keep other locks waiting. The rest is for a second try.
 _FIRST_TRY = 2 / 3
+# Longest wait of a release for the writes that are under way, in seconds. A write that gets its second copy after the
+# release is uncertain.
+_LAST_WRITES = 2.0
+# Most bytes that the outer locks take in the URL of a request. A peer accepts a head of 64 KiB.
+_OUTER_BYTES = 60_000
 
 _POLLS = "this client has no connection to spare, so it only polls locks such as %r; wait for fewer, or raise ulimit -n"
 _LATE = "this client renews locks such as %r late, and may lose them; hold fewer, or raise their ttl or ulimit -n"
+
+#: Sends a request once, by its method, path, query, body and limit.
+Send = Callable[[str, str, Query, Any, Limit], Steps[Any]]
 
 
 def _path_of(name: str) -> str:
@@ -57,8 +63,8 @@ def _path_of(name: str) -> str:
 class Grant(Lease):
     """A lock that this process has got.
 
-    Its client calls `begin`, and runs the program's block inside `block`. Whatever happens in those, it then sets
-    `is_over` and calls `release`.
+    Its client calls `start_renewals`, and runs the program's block inside `block`. Whatever happens in those, it then
+    sets `is_over` and calls `release`.
     """
 
     def __init__(self, peer: Peer, name: str, answer: Mapping[str, Any], ttl: float, sent: float) -> None:
@@ -73,8 +79,17 @@ class Grant(Lease):
         self.incomplete: bool = answer.get("incomplete", False)
         self._peer, self._owner, self._wakeup = peer, Owner(self.what), Wakeup()
         self._valid_until, self._has_written = sent + _SAFE_SHARE * ttl, False
-        # What the release reports. A grant that was not used gives up no lost writes.
+        # What the release reports. A grant that was not used leaves `last_holder` as it is.
         self._outcome = {"used": False}
+
+        #: Whether the program's block has ended. Tasks that were created inside may still run.
+        self.has_left_block = False
+        # Whether the lock was held up to the end of the block, as far as this process knows.
+        self._was_kept = False
+        # The time up to which the release may still show a loss.
+        self._releasing_until = 0.0
+        # The limit of each write that is under way.
+        self._writes: set[Limit] = set()
 
     def is_lost(self) -> bool:
         self._owner.check()
@@ -82,46 +97,84 @@ class Grant(Lease):
             self.is_over = True
         return self.is_over
 
+    def is_released(self) -> bool:
+        """Whether the lock has ended without a loss."""
+        return self._was_kept and now() >= self._releasing_until
+
+    def wait_for_release(self) -> Steps[bool]:
+        """Waits for the release that follows the end of the block. Returns False if the lock was lost."""
+        yield from until(self._wakeup, lambda: not self._was_kept or self.is_released(), self._releasing_until)
+        return self._was_kept
+
     def wait(self, seconds: float | None) -> Steps[bool]:
         end = deadline(seconds)
         while not self.is_lost() and now() < end:
             yield from until(self._wakeup, self.is_lost, min(end, self._valid_until))
         return self.is_lost()
 
-    def ask(self, method: str, path: str, query: Query, body: Mapping[str, Any]) -> Steps[Any]:
-        """A request to the fenced store. It has no metadata, because the peer has all that earlier holders wrote."""
-        end, pauses = now() + _HOLDER_RETRY, backoff()
-        query = {**query, "claim": self.name, "token": self.token}
-        while not self.is_lost():
+    def ask(
+        self,
+        method: str,
+        path: str,
+        query: Query,
+        body: Mapping[str, Any],
+        outer: Sequence[Grant] = (),
+        send: Send | None = None,
+    ) -> Steps[Any]:
+        """A request to the fenced store, which also depends on the `outer` grants and the locks of the command.
+
+        It needs no metadata, because the peer has all that earlier holders wrote. A session adds its own in `send`.
+        """
+        grants, end, pauses = [*outer, self], now() + HOLDER_RETRY, backoff()
+        entries = [*self._peer.command_locks.entries(), *(grant._renewal[:2] for grant in outer)]
+        query = {**query, "claim": self.name, "token": self.token, "outer": outer_text(entries)}
+        while not (lost := [grant for grant in grants if grant.is_lost()]):
+            limit = Silence(self.ttl) if method == "GET" else Silence()
+            request = (send or self._peer.ask)(method, path, query, body or None, limit)
             try:
-                limit = Silence(self.ttl) if method == "GET" else Silence()
-                answer = yield from self._peer.ask(method, path, query, body or None, limit)
-                if method != "GET":
-                    self._has_written = True
-                return answer
-            except LockLost:
+                return (yield from request if method == "GET" else self._write_under(grants, request, limit))
+            except LockLost as error:
+                if entries:
+                    # The peer does not name the grant. Its next renewal finds the loss.
+                    names = ", ".join(map(repr, [*(entry[0] for entry in entries), self.name]))
+                    text = f"one of the locks {names} is lost{self._peer.command_locks.advice()}"
+                    raise LockLost(text, error.status, error.body) from error
                 self._lose()
+            except WritesLost as error:
+                error.args = (f"{error}{self._peer.command_locks.advice()}",)
+                raise
             except Unavailable as error:
                 end += error._queued
-                if isinstance(error, WritesLost) or now() > end:
+                if now() > end:
                     raise
                 log.info("the store of the lock %r waits: %s", self.name, error)
                 yield from self.wait(next(pauses))
-            except BaseException as error:
-                # The write is uncertain, or was interrupted.
-                if method != "GET" and not isinstance(error, Refused):
-                    self._has_written = True
-                raise
-        raise self._error()
+        raise lost[0]._error()
+
+    @staticmethod
+    def _write_under(grants: Sequence[Grant], request: Steps[Any], limit: Limit) -> Steps[Any]:
+        """Runs a write, and records it for the blocks and the releases of these grants."""
+        may_have_taken_effect = True
+        try:
+            for grant in grants:
+                grant._writes.add(limit)
+            return (yield from request)
+        except (Refused, Unavailable):
+            may_have_taken_effect = False
+            raise
+        finally:
+            for grant in grants:
+                if may_have_taken_effect:
+                    grant._has_written = True
+                grant._writes.discard(limit)
+                if grant.is_over:
+                    grant._wakeup.notify()
 
     def give_up_lost_writes(self) -> Steps[Any]:
         return self.ask("DELETE", "/lost-writes", {}, {})
 
-    def begin(self, keeps_refusal: bool) -> Steps[None]:
+    def start_renewals(self) -> None:
         self._peer.pool.locks.add(self)
-        if self.incomplete and keeps_refusal:
-            # This request has to be sent, however long those before it take.
-            yield from self._peer.pool.requests("refusals").run(self._keep_refusal(), Limit(FOR_EVER))
 
     @contextlib.contextmanager
     def block(self) -> Iterator[None]:
@@ -135,22 +188,38 @@ class Grant(Lease):
             self._outcome = {"finished": True}
         except Error as error:
             # Outside of the block, a caller repeats the block and not the request that has failed.
-            if self._has_written and not error.may_have_taken_effect:
+            if (self._has_written or self._writes) and not error.may_have_taken_effect:
                 error.may_have_taken_effect = True
                 error.args = (f"{error}; earlier work under {self._owner.what} may have taken effect",)
             raise
+        finally:
+            self._releasing_until = now() + _LAST_WRITES + FAREWELL
+            self._was_kept = not self.is_over and now() < self._valid_until
+            self.has_left_block = True
 
     def release(self) -> Steps[None]:
         self._lose()
-        if self._owner.is_here:
-            self._peer.pool.locks.remove(self)
-            try:
-                path, query = _path_of(self.name), {"token": self.token, **self._outcome}
-                yield from self._peer.ask("DELETE", path, query, limit=Limit(FAREWELL), is_urgent=True)
-            except Error as error:
-                log.info("the lock %r ends with its ttl: %s", self.name, error)
-            if waiters := self._peer.pool.waiters.get(self.name):
-                waiters.note_release()
+        if not self._owner.is_here:
+            return
+        self._peer.pool.locks.remove(self)
+
+        # Nothing renews the lock any more, so half of its remaining time is left for the release.
+        patience = min(_LAST_WRITES, (self._valid_until - now()) / 2)
+        yield from until(self._wakeup, lambda: not self._writes, now() + patience)
+
+        try:
+            path, query = _path_of(self.name), {"token": self.token, **self._outcome}
+            yield from self._peer.ask("DELETE", path, query, limit=Limit(FAREWELL), is_urgent=True)
+        except LockLost:
+            log.info("the lock %r was lost before its release", self.name)
+            self._was_kept = False
+        except Error as error:
+            log.info("the lock %r ends with its ttl: %s", self.name, error)
+
+        self._releasing_until = 0.0
+        self._wakeup.notify()
+        if waiters := self._peer.pool.waiters.get(self.name):
+            waiters.note_release()
 
     def renew(self, timeout: float) -> Steps[None]:
         sent, query = now(), {"ttl": ttl_text(self.ttl), "token": self.token}
@@ -197,7 +266,7 @@ class Grant(Lease):
             if not is_from_proxy and not isinstance(error, Refused):
                 raise
 
-            # A proxy lacks the route, or the peer was taken back to an earlier release. These locks are still due.
+            # A proxy lacks the route. These locks are still due.
             self._peer.renews_many = False
             for grant in grants:
                 grant._renew_alone_from_now()
@@ -219,11 +288,19 @@ class Grant(Lease):
         self.size = 1
         self._peer.pool.locks.reassign(self)
 
-    def _keep_refusal(self) -> Steps[None]:
-        """Lets the store refuse one request. Otherwise a block that never uses it would give missing writes up."""
-        with contextlib.suppress(Error):
-            query = {"claim": self.name, "token": self.token}
-            yield from self._peer.send("GET", "/kvs/-", query, limit=Limit(_FIRST_REFUSAL))
+
+def outer_text(entries: Sequence[Sequence[Any]]) -> str | None:
+    """The value of the parameter `outer`."""
+    if not entries:
+        return None
+
+    text = json.dumps(entries, separators=(",", ":"))
+    if (size := len(quote(text, safe=""))) > _OUTER_BYTES:
+        raise Refused(
+            f"this request is inside too many locks: their names and tokens have {size} bytes, at most {_OUTER_BYTES}; "
+            "use held.store, which names only its own lock"
+        )
+    return text
 
 
 class _WhileAlive(Limit):

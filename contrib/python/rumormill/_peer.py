@@ -12,8 +12,9 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from ._answer import Answer, Garbled
+from ._command import CommandLocks
 from ._connection import Broken, Connection, Limit, Shortage, Silence, TimedOut
-from ._errors import Error, Refused, Unavailable, Uncertain, error_of
+from ._errors import Error, Refused, Unavailable, Uncertain, WritesLost, error_of, log
 from ._pool import Pool
 from ._process import PerProcess
 from ._steps import Cancelled, Result, Steps, pause, run
@@ -74,7 +75,7 @@ def retry(attempt: Callable[[], Steps[Result]], retry_for: float) -> Steps[Resul
         except Unavailable as error:
             end += error._queued
             seconds = next(pauses)
-            if now() + seconds > end:
+            if isinstance(error, WritesLost) or now() + seconds > end:
                 raise
         yield from pause(seconds)
 
@@ -150,12 +151,16 @@ class Peer:
             headers["Authorization"] = f"Bearer {token}"
         self._headers = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
         self._pool = PerProcess(Pool)
+        #: The locks that fence the whole process, if it is the command of `lock`.
+        self.command_locks = CommandLocks()
         # Once a request has succeeded, a broken connection is not the fault of the address.
         self._has_served = False
+        # Whether the last write with the default copies has got only one.
+        self._has_one_copy = False
         #: Whether the last answer has named a proxy. A peer sends neither `Server` nor `Via`.
         self.has_proxy = False
-        #: Whether a grant has announced that one request renews many locks. Peers up to 0.1.7 cannot do that. A
-        #: proxy may lack that route, or change the names in paths: nginx can turn the lock "/a" into "a".
+        #: Whether a grant has announced that one request renews many locks. A proxy may lack that route, or change
+        #: the names in paths: nginx can turn the lock "/a" into "a".
         self.renews_many = False
 
     @property
@@ -223,8 +228,9 @@ class Peer:
         is_urgent: bool = False,
     ) -> Steps[Any]:
         """As `send`, once the budget has room. Requests that may be slow for different reasons differ in their kind."""
-        route, is_fenced, has_copies = path.split("/")[1], "claim" in query, query.get("copies", 1) != 1
-        requests, limit = self.pool.requests((method, route, is_fenced, has_copies, is_urgent)), limit or Silence()
+        route, is_fenced, copies = path.split("/")[1], "claim" in query, query.get("copies")
+        kind = (method, route, is_fenced, copies is None, copies == 1, is_urgent)
+        requests, limit = self.pool.requests(kind), limit or Silence()
         return requests.run(self.send(method, path, query, body, limit, undo, is_urgent), limit)
 
     def send(
@@ -250,9 +256,12 @@ class Peer:
             self.renews_many |= "max-renewals" in answer.headers and not self.has_proxy
             is_reusable = not answer.will_close and (answer.status < 300 or answer.status in _ORDINARY_REFUSALS)
             if answer.status >= 300:
-                raise error_of(answer, path, is_write, has_session="causal-metadata" in (body or query))
+                raise error_of(answer, is_write, has_session="causal-metadata" in (body or query))
             is_text = path in ("/health", "/metrics")
-            data, self._has_served = answer.body if is_text else answer.json(), True
+            data: Any = answer.body if is_text else answer.json()
+            self._has_served = True
+            if "copies" in query and query["copies"] is None:
+                self._log_copies(has_one=data.get("copies") == 1)
             return data
         except Broken as error:
             raise self._unanswered(error, answer, is_write) from error
@@ -266,6 +275,14 @@ class Peer:
             else:
                 connection.close()
             self.pool.after_request()
+
+    def _log_copies(self, has_one: bool) -> None:
+        """Logs only changes, because at a peer that is alone each write has one copy."""
+        had_one, self._has_one_copy = self._has_one_copy, has_one
+        if has_one and not had_one:
+            log.info("writes at %s have one copy, because no other peer takes them", self.address)
+        elif had_one and not has_one:
+            log.info("writes at %s have two copies again", self.address)
 
     def is_alive(self, limit: Limit) -> Steps[bool]:
         """Whether the peer answers. No load of other clients delays this request."""
@@ -300,7 +317,7 @@ class Peer:
                 answer.add(run(connection.receive()))
             if answer.status >= 300:
                 run(_read(connection, answer))
-                raise error_of(answer, path, is_write=False, has_session=False)
+                raise error_of(answer, is_write=False, has_session=False)
             self._has_served = True
             opened(connection)
             fields: dict[str, str] = {}

@@ -19,6 +19,9 @@ from ._waiting import Wakeup, now
 # so that the end of a block does not wait long for that request.
 _BATCH = 250
 _BATCH_BYTES = 256 << 10
+# The query of each write. A second copy would save nothing: the next renewal replaces a lost write, and the ttl
+# replaces a lost delete. But a wait for that copy could outlast the ttl.
+_ONE_COPY = {"copies": 1}
 
 
 class Registration(Lease):
@@ -34,7 +37,7 @@ class Registration(Lease):
 
     def begin(self, retry_for: float) -> Steps[None]:
         undo = Undo(lambda _: self._delete())
-        yield from retry(lambda: self._peer.ask("PUT", self._path, {}, self._body, undo=undo), retry_for)
+        yield from retry(lambda: self._peer.ask("PUT", self._path, _ONE_COPY, self._body, undo=undo), retry_for)
 
     def start_renewals(self) -> None:
         self._peer.pool.registrations.add(self)
@@ -48,7 +51,7 @@ class Registration(Lease):
 
     def _delete(self) -> Steps[None]:
         with contextlib.suppress(Error):
-            yield from self._peer.ask("DELETE", self._path, {}, limit=Limit(FAREWELL), is_urgent=True)
+            yield from self._peer.ask("DELETE", self._path, _ONE_COPY, limit=Limit(FAREWELL), is_urgent=True)
 
     def renew_with(self, others: Sequence[Registration]) -> None:
         batch = [self, *others]
@@ -66,10 +69,10 @@ class Registration(Lease):
         failure = None
         try:
             if len(batch) == 1:
-                run(self._peer.send("PUT", batch[0]._path, {}, batch[0]._body, is_urgent=True))
+                run(self._peer.send("PUT", batch[0]._path, _ONE_COPY, batch[0]._body, is_urgent=True))
             elif batch:
                 writes = [{"key": each._key, **each._body} for each in batch]
-                run(self._peer.send("POST", "/kvs", {}, {"writes": writes}, is_urgent=True))
+                run(self._peer.send("POST", "/kvs", _ONE_COPY, {"writes": writes}, is_urgent=True))
         except Exception as error:
             if len(batch) > 1 and not isinstance(error, Unavailable | Uncertain):
                 # One key fails the whole request, as when it is registered twice, or the program has spoilt its value.

@@ -33,13 +33,16 @@ class Store:
         """The value of each key with this prefix, in the order of the keys."""
         return run(_calls.items(self._ask, prefix))
 
-    def put(self, key: str, value: Any, *, ttl: float | None = None, copies: int = 1) -> bool:
-        """Writes a value, which is deleted after `ttl`. Waits until `copies` peers have it on disk, for up to 5 s.
+    def put(self, key: str, value: Any, *, ttl: float | None = None, copies: int | None = None) -> bool:
+        """Writes a value, which is deleted after `ttl`. By default it waits until a second peer has it on disk.
+
+        If no other peer takes it, a plain write returns with one copy, and a write under a lock raises `Uncertain`.
+        `copies=1` does not wait. With 2 or 3 it raises `Uncertain` unless that many peers have the value within 5 s.
 
         Returns False if the value was written, but the key also keeps values that this session has not seen.
         """
         return run(_calls.put(self._ask, key, value, ttl, copies))
 
-    def delete(self, key: str, *, copies: int = 1) -> bool:
+    def delete(self, key: str, *, copies: int | None = None) -> bool:
         """Deletes a key, or in a session the values that it has seen. Returns False if the key is absent."""
         return run(_calls.delete(self._ask, key, copies))

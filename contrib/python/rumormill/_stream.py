@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Generic, TypeVar, overload
 
-from ._errors import Error, Refused, Unavailable, is_from_earlier_release
+from ._errors import Error, Refused, Unavailable
 from ._owner import Owner
 from ._peer import Peer
 from ._steps import Steps, run, until
@@ -87,8 +87,7 @@ class Feed(Generic[_Item]):
 
     def fail(self, error: Error) -> None:
         self.failure = error
-        # An earlier release at the peer's port is an outage, as during an upgrade that is taken back.
-        self.refusal = error if isinstance(error, Refused) and not is_from_earlier_release(error) else None
+        self.refusal = error if isinstance(error, Refused) else None
         if not self.has_begun and (isinstance(error, Refused) or now() > self._first_end):
             self.close()
         if self.refusal:

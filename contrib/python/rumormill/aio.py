@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Generator, Iterable, Mapping
 from functools import partial
 from typing import Any, Generic, Literal, TypeVar, overload
 
-from . import _calls
+from . import _calls, _fence
 from ._data import Change, Entry, Gap, Member, Message
 from ._held import HeldFacts
 from ._hub import Hubs
@@ -52,11 +52,11 @@ class Store:
         """The value of each key with this prefix, in the order of the keys."""
         return await run(_calls.items(self._ask, prefix))
 
-    async def put(self, key: str, value: Any, *, ttl: float | None = None, copies: int = 1) -> bool:
+    async def put(self, key: str, value: Any, *, ttl: float | None = None, copies: int | None = None) -> bool:
         """Writes a value, as `rumormill.Store.put` does. A cancelled write may still take effect."""
         return await run(_calls.put(self._ask, key, value, ttl, copies))
 
-    async def delete(self, key: str, *, copies: int = 1) -> bool:
+    async def delete(self, key: str, *, copies: int | None = None) -> bool:
         """Deletes a key. Returns False if the key is absent."""
         return await run(_calls.delete(self._ask, key, copies))
 
@@ -149,7 +149,8 @@ class Client(Store):
     """The result of `connect`. Tasks may share it, also those of several event loops."""
 
     def __init__(self, peer: Peer, retry_for: float) -> None:
-        super().__init__(_calls.plainly(peer, retry_for))
+        self._ask_plainly = _calls.plainly(peer, retry_for)
+        super().__init__(partial(_fence.ask, peer, self._ask_plainly, peer.ask))
         self._peer, self._retry_for = peer, retry_for
         self._hubs = PerProcess(partial(Hubs, self._peer))
 
@@ -169,11 +170,11 @@ class Client(Store):
 
     async def members(self, tags: Mapping[str, str] | None = None) -> list[Member]:
         """The present peers that have all these tags."""
-        return await run(_calls.members(self._ask, tags))
+        return await run(_calls.members(self._ask_plainly, tags))
 
     async def publish(self, topic: str, payload: str) -> str:
         """Sends a text to the subscribers of a topic at all peers. Returns the id of the message."""
-        return await run(_calls.publish(self._ask, topic, payload))
+        return await run(_calls.publish(self._ask_plainly, topic, payload))
 
     @overload
     def subscribe(
@@ -208,8 +209,8 @@ class Client(Store):
         """Holds a lock for as long as the block runs, as `rumormill.Client.lock` does."""
         grant = await run(take(self._peer, name, ttl, wait))
         try:
-            await run(grant.begin(keeps_refusal=True))
-            with grant.block():
+            grant.start_renewals()
+            with _fence.fenced_block(self._peer, grant):
                 yield Held(grant)
         finally:
             await finish(grant.release())

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import rumormill
 
@@ -54,7 +55,7 @@ def file_of_page(name: str) -> str:
     return page.split(f"`{name}`:\n\n```python\n")[1].split("```")[0]
 
 
-def answers(url: str) -> bool:
+def answers(url: str | urllib.request.Request) -> bool:
     try:
         with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=TIMEOUT):
             return True
@@ -72,17 +73,19 @@ def freeze(process: "subprocess.Popen[str]") -> None:
 class Node:
     """A process that serves HTTP at its own address."""
 
-    def __init__(self, case: "PeerCase", program: str) -> None:
+    def __init__(self, case: "PeerCase", program: str, contact: str | None = None) -> None:
+        """With `contact`, it is a peer without seeds. The first one of its network has an empty contact."""
         # A socket that never listens keeps the port while the process is down.
         self.reserved = socket.socket()
         self.reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         self.reserved.bind(("127.0.0.1", 0))
         case.addCleanup(self.reserved.close)
-        self.case, self.program = case, program
+        self.case, self.program, self.contact = case, program, contact
         self.address = f"127.0.0.1:{self.reserved.getsockname()[1]}"
 
     def command(self) -> list[str]:
-        return [str(PROGRAMS / self.program), self.address, "config.txt", "--http", self.address]
+        network = ["config.txt"] if self.contact is None else ["--peers", self.contact or self.address]
+        return [str(PROGRAMS / self.program), self.address, *network, "--http", self.address]
 
     def start(self, *options: str, route: str = "/ready") -> "Node":
         self.process = self.case.run_process([*self.command(), *options], subprocess.DEVNULL)
@@ -98,6 +101,13 @@ class Node:
 
     def thaw(self) -> None:
         self.process.send_signal(signal.SIGCONT)
+
+    def revoke(self, lock: str) -> None:
+        """Takes a lock from its holder, which notices that only at its next request."""
+        request = urllib.request.Request(
+            f"http://{self.address}/claims/{quote(lock, safe='')}?force=true", method="DELETE"
+        )
+        assert answers(request)
 
     def connect(self, retry_for: float = TIMEOUT) -> rumormill.Client:
         client = rumormill.connect(self.address, retry_for=retry_for)
@@ -161,3 +171,6 @@ class NetworkCase(PeerCase):
     def setUp(self) -> None:
         super().setUp()
         self.other = Node(self, "peer").start()
+        # A newcomer is ready some milliseconds before the first peer lists it, and so counts it for fenced writes.
+        with rumormill.connect(self.peer.address) as client:
+            until("the first peer lists the second", lambda: len(client.members()) == 2)

@@ -7,7 +7,6 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
-import httpx
 import rumormill
 from network import TIMEOUT, NetworkCase, freeze, until
 from rumormill import Change
@@ -165,7 +164,7 @@ class LockTest(NetworkCase):
 
     def test_a_lock_that_is_lost_after_a_write_says_that_the_block_has_taken_effect(self) -> None:
         def lose(held: rumormill.Held) -> None:
-            httpx.delete(f"http://{self.peer.address}/claims/{held.name}", trust_env=False).raise_for_status()
+            self.peer.revoke(held.name)
 
         client = self.peer.client()
         with self.assertRaises(rumormill.LockLost) as at_the_end, client.lock("end", ttl=3) as held:

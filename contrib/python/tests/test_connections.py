@@ -59,12 +59,8 @@ class ConnectionTest(PeerCase):
         """
         self.assertRegex(self.output_of(script)[0], "^this process cannot open a connection.*ulimit -n$")
         proxy = Proxy(self)
-        with rumormill.connect(proxy.address) as client, client.lock("job") as held:
+        with rumormill.connect(proxy.address) as client, client.lock("job"):
             self.assertRaisesRegex(rumormill.Refused, "name of a lock cannot be empty", client.lock("").__enter__)
-            # The answer of 0.1.4.
-            proxy.refusal = (404, "no such path")
-            self.assertRaisesRegex(rumormill.Refused, "needs a peer of release 0.1.5", held.give_up_lost_writes)
-            proxy.refusal = None
 
     def test_a_value_far_beyond_the_limit_names_it(self) -> None:
         client = self.peer.connect()

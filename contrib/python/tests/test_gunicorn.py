@@ -73,8 +73,9 @@ class GunicornTest(NetworkCase):
                 if os.path.exists("die"):
                     os.remove("die")
                     # After a renewal, the lock lasts for a whole ttl beyond the arrival of the waiters.
-                    first_end = store._grant._valid_until
-                    while store._grant._valid_until == first_end: time.sleep(0.02)
+                    (grant,) = rumormill._fence._grants_of(client._peer)
+                    first_end = grant._valid_until
+                    while grant._valid_until == first_end: time.sleep(0.02)
                     os.kill(os.getpid(), 9)
                 return put(store, *args, **options)
             rumormill.Store.put = put

@@ -13,7 +13,7 @@ from unittest import mock
 import rumormill
 import rumormill.aio
 from cancelling import cancel_at_each_await
-from network import Node, PeerCase, file_of_page
+from network import PROGRAMS, Node, PeerCase, file_of_page
 
 PAGE = Path(__file__).parents[3] / "docs" / "python.md"
 
@@ -32,7 +32,7 @@ class LostWritesTest(PeerCase):
         with self.assertRaisesRegex(rumormill.WritesLost, "give_up_lost_writes") as raised, client.lock("job") as held:
             held.store.put("rounds", 1)
         self.assertFalse(raised.exception.may_have_taken_effect)
-        self.assertNotIn("start that peer", str(raised.exception))
+        self.assertNotIn("Start the writer", str(raised.exception))
         with client.lock("job") as held:
             self.assertRaises(rumormill.WritesLost, held.store.get, "rounds")
             held.give_up_lost_writes()
@@ -42,17 +42,34 @@ class LostWritesTest(PeerCase):
             self.assertFalse(held.incomplete)
             self.assertIsNone(held.store.get("rounds"))
 
-    def test_a_block_that_never_uses_the_store_gives_nothing_up_except_in_a_session(self) -> None:
+    def test_a_block_that_never_uses_the_store_gives_nothing_up(self) -> None:
+        self.lose_a_write_under("job")
+        for client in [self.peer.connect(), self.peer.client()]:
+            with client.lock("job") as held:
+                self.assertTrue(held.incomplete)
+            with client.lock("job") as held:
+                self.assertRaises(rumormill.WritesLost, held.store.get, "rounds")
+
+    def test_the_clients_own_calls_inside_the_block_are_refused_too(self) -> None:
+        self.lose_a_write_under("job")
+        for client in [self.peer.connect(), self.peer.client()]:
+            with client.lock("job"), client.lock("inner"):
+                self.assertRaisesRegex(rumormill.WritesLost, "give-up job", client.get, "rounds")
+                self.assertRaises(rumormill.WritesLost, client.put, "rounds", 1)
+        with client.lock("job") as held:
+            held.give_up_lost_writes()
+            self.assertIsNone(client.get("rounds"))
+
+    def test_the_command_in_the_refusal_gives_the_writes_up(self) -> None:
         self.lose_a_write_under("job")
         client = self.peer.connect()
-        with client.lock("job"):
-            pass
+        with self.assertRaisesRegex(rumormill.WritesLost, "peer --attach ADDR give-up job "):
+            with client.lock("job") as held:
+                held.store.get("rounds")
+        command = [str(PROGRAMS / "peer"), "--attach", self.peer.address, "give-up", "job"]
+        self.assertEqual(self.run_process(command, subprocess.DEVNULL).wait(), 0)
         with client.lock("job") as held:
-            self.assertRaises(rumormill.WritesLost, held.store.get, "rounds")
-        with self.peer.client().lock("job") as held:
-            self.assertTrue(held.incomplete)
-        with client.lock("job") as held:
-            self.assertFalse(held.incomplete)
+            self.assertIsNone(held.store.get("rounds"))
 
     def test_a_task_gives_nothing_up_wherever_it_is_cancelled(self) -> None:
         async def hold() -> None:
@@ -86,5 +103,5 @@ class LostWritesTest(PeerCase):
         service = self.run_process([sys.executable, "-c", script, self.peer.address, "one"], subprocess.PIPE)
         assert service.stdout
         lines = (line for line in service.stdout if not line.startswith("instances/"))
-        self.assertRegex(next(lines), "^going on without lost writes: no member has")
+        self.assertRegex(next(lines), "^going on without lost writes: .*no member has")
         self.assertRegex(next(lines), "^round 1 ")

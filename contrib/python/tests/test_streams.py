@@ -111,21 +111,11 @@ class StreamTest(PeerCase):
             changes = [(change.key, change.value) for change in iter(lambda: watch.next(0), None)]
             self.assertEqual(changes, [("a", 1), ("a", 3), ("b", 1)])
 
-    def test_a_watch_outlasts_a_peer_of_an_earlier_release(self) -> None:
+    def test_a_peer_that_is_too_old_is_named(self) -> None:
         proxy = Proxy(self)
+        proxy.refusal = (400, 'unknown query parameter "changed"')
         client = rumormill.Client(proxy.address, retry_for=0)
-        with client.watch("") as watch:
-            follower = in_thread(lambda: next(watch))
-            # The answer of 0.1.3.
-            proxy.refusal = (400, 'unknown query parameter "changed"')
-            proxy.cut()
-            until("the values name the release", lambda: "0.1.4" in is_unavailable(watch) or follower.done())
-            self.assertRaisesRegex(rumormill.Refused, "needs a peer of release 0.1.4", client.watch, "")
-            self.peer.connect().put("key", 1)
-            proxy.refusal = None
-            self.assertEqual(follower.result(), Change("key", 1, []))
-            until("the values are back", lambda: not is_unavailable(watch))
-            self.assertEqual(watch.values, {"key": 1})
+        self.assertRaisesRegex(rumormill.Refused, "needs a peer of release 0.1.8", client.watch, "")
 
     def test_a_change_does_not_copy_the_other_keys(self) -> None:
         client = self.peer.client()

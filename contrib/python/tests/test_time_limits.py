@@ -30,9 +30,9 @@ class RequestTest(PeerCase):
 
     @mock.patch("rumormill._connection.TIMEOUT", 4)
     def test_a_watch_ends_at_a_peer_without_the_data_whether_or_not_its_keys_change(self) -> None:
-        self.seed.kill()
-        self.peer.kill()
-        client = Node(self, "peer").start(route="/kvs").connect(retry_for=0)
+        # With seeds, such a peer refuses a watch at once.
+        self.peer.freeze()
+        client = Node(self, "peer", contact=self.peer.address).start(route="/kvs").connect(retry_for=0)
         quiet, busy = in_thread(lambda: client.watch("quiet/")), in_thread(lambda: client.watch("busy/"))
         keys = (f"busy/{number:09}" for number in itertools.count())
         until("both watches have ended", lambda: client.put(next(keys), 1) and quiet.done() and busy.done())
@@ -42,18 +42,18 @@ class RequestTest(PeerCase):
     @mock.patch("rumormill._connection.TIMEOUT", 4)
     def test_a_watch_waits_for_a_peer_that_fetches_the_data(self) -> None:
         self.peer.kill()
-        self.peer = Node(self, "peer")
+        self.peer = Node(self, "peer", contact="")
         proxy, values = Proxy(self), {f"key/{number}": "x" * 10_000 for number in range(100)}
         writer = self.peer.start("--advertise", proxy.address).connect()
         for key, value in values.items():
             writer.put(key, value)
         proxy.pause = 0.003
         # A peer refuses new requests while it fetches, so the watch has to begin before.
-        self.seed.freeze()
-        client = Node(self, "peer").start(route="/kvs").connect(retry_for=0)
+        self.peer.freeze()
+        client = Node(self, "peer", contact=proxy.address).start(route="/kvs").connect(retry_for=0)
         opening = in_thread(lambda: client.watch("key/"))
         wait([opening], 1)
-        self.seed.thaw()
+        self.peer.thaw()
         self.assertFalse(wait([opening], 8).done)
         proxy.pause = 0
         with opening.result(TIMEOUT) as watch:

@@ -17,7 +17,6 @@ from proxy import Proxy
 from rumormill import Gap, aio
 from rumormill._backlogs import ReadAhead
 from rumormill._fanout import Fanout, _Ids
-from rumormill._peer import Peer
 from rumormill._subscription import ALWAYS_KEPT, MessageFeed
 from rumormill._topics import Topics
 
@@ -49,21 +48,6 @@ class TopicTest(PeerCase):
             # The peer publishes sample messages too.
             ours = (message.topic for message in everything if message.payload == "text")
             self.assertEqual([next(ours), next(ours), next(topics).topic], ["", "news", "news"])
-
-    def test_a_peer_without_filters_is_enough(self) -> None:
-        def events(peer: Peer, path: str, query: dict[str, Any], *rest: Any) -> Any:
-            # The answers of 0.1.6.
-            if len(query.get("topic", [])) > 1:
-                raise rumormill.Refused('query parameter "topic" is there twice')
-            if "clock" in query or query.get("topic-prefix"):
-                raise rumormill.Refused('unknown query parameter "clock"')
-            return real_events(peer, path, query, *rest)
-
-        client, real_events = self.peer.connect(), Peer.events
-        with client.subscribe("news") as news, client.subscribe("room") as room:
-            with mock.patch.object(Peer, "events", events):
-                self.assert_each_gets_its_topics(client)
-                self.assertEqual([next(news).topic, next(room).topic], ["news", "room"])
 
     def test_subscriptions_that_come_and_go_cost_another_no_message(self) -> None:
         client = self.peer.connect()
@@ -227,28 +211,6 @@ class BusyTest(PeerCase):
             payloads = self.flood("busy")
             until("its stream may pause", lambda: busy._feed not in kept_by_client)
             self.assertEqual([getattr(busy.next(TIMEOUT), "payload", "gap") for _ in payloads], payloads)
-
-    def test_the_ids_of_earlier_peers_promise_no_unread_messages(self) -> None:
-        self.assertFalse(rumormill._hub._keeps_unread("1-2-3-4-5-0-0"))
-
-    @mock.patch("rumormill._hub._OWN_STREAMS", 0)
-    @mock.patch("rumormill._backlogs._READ_AHEAD_BYTES", 0)
-    @mock.patch("rumormill._hub._keeps_unread", lambda _: False)
-    def test_a_subscription_that_has_moved_leaves_none_to_an_earlier_peer(self) -> None:
-        client = self.peer.connect()
-        with client.subscribe("quiet"), client.subscribe("busy") as busy:
-            payloads = self.flood("busy")
-            until("the client has all messages", lambda: len(busy._feed.items) == len(payloads))
-
-    @mock.patch("rumormill._hub._OWN_STREAMS", 0)
-    @mock.patch("rumormill._backlogs._READ_AHEAD_BYTES", 0)
-    def test_nor_does_one_that_an_earlier_peer_gives_its_own_stream(self) -> None:
-        proxy = Proxy(self)
-        proxy.rewrites = {b"clock=": b"unknown="}
-        client = rumormill.connect(proxy.address)
-        with client.subscribe("quiet"), client.subscribe("busy") as busy:
-            payloads = self.flood("busy")
-            until("the client has all messages", lambda: len(busy._feed.items) == len(payloads))
 
     @mock.patch("rumormill._hub._OWN_STREAMS", 0)
     def test_a_subscription_stays_on_the_shared_stream_without_room_or_a_thread(self) -> None:

@@ -1,14 +1,14 @@
 //! A machine and all nodes around it, whose actions are read from the fuzzer's bytes.
 
 use rumormill::Network;
-use rumormill::net::codec;
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::identity::Identity;
-use rumormill::proto::base::protocol_version::HIGHEST;
-use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::interface::{Effect, EffectOf, Input, StateMachine};
-use rumormill::proto::machine::{Conn, OpenError};
-use rumormill::proto::message::{Purpose, Role, Welcome};
+use rumormill::internals::net::codec;
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::base::identity::Identity;
+use rumormill::internals::proto::base::protocol_version::HIGHEST;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::machine::interface::{Effect, EffectOf, Input, StateMachine};
+use rumormill::internals::proto::machine::{Conn, OpenError};
+use rumormill::internals::proto::message::{Purpose, Role, Welcome};
 
 /// The lower six bits of a step's first byte name the connection of a message. This value selects
 /// another action instead.
@@ -76,8 +76,8 @@ impl<M: StateMachine> Stage<M> {
     pub fn call(&mut self, role: Role, from: Addr, purpose: Purpose, identity: Option<Identity>) {
         self.called += 2;
         let hello = self.network.hello(role, from, 1, purpose);
-        let hello = rumormill::proto::message::Hello { identity, ..hello };
-        self.give(Input::Incoming { conn: self.called, hello: hello.into(), version: HIGHEST });
+        let hello = rumormill::internals::proto::message::Hello { identity, ..hello };
+        self.give(Input::Incoming { conn: self.called, hello, version: HIGHEST });
         self.conns.push(self.called);
     }
 
@@ -137,11 +137,9 @@ impl<M: StateMachine> Stage<M> {
             }
             _ => {
                 let conn = self.conns.get(usize::from(what) % self.conns.len().max(1)).copied();
-                for version in [codec::VERSION_10, codec::HIGHEST] {
-                    let message = codec::decode_envelope(frame, version, None);
-                    if let (Some(conn), Ok(message)) = (conn, message) {
-                        self.give(Input::Received { conn, message });
-                    }
+                let message = codec::decode_envelope(frame, codec::HIGHEST);
+                if let (Some(conn), Ok(message)) = (conn, message) {
+                    self.give(Input::Received { conn, message });
                 }
             }
         }

@@ -83,16 +83,16 @@ fn weight_of<'a>(mut parameters: impl Iterator<Item = &'a str>) -> u16 {
 
 /// Compares how much a client wants two media types. At the same weight, a type that is named comes
 /// before one that a wildcard covers, and then the one that is named first.
-pub fn compare(headers: &HeaderMap, one: &str, other: &str) -> Ordering {
+pub(crate) fn compare(headers: &HeaderMap, one: &str, other: &str) -> Ordering {
     wish(headers, one).cmp(&wish(headers, other))
 }
 
 /// Whether a client accepts this media type by its name, and not just by a wildcard.
-pub fn names(headers: &HeaderMap, kind: &str) -> bool {
+pub(crate) fn names(headers: &HeaderMap, kind: &str) -> bool {
     matches!(wish(headers, kind), Wish::Accepted { precision: 2, .. })
 }
 
 /// Whether a client accepts this media type, by its name or by a wildcard.
-pub fn admits(headers: &HeaderMap, kind: &str) -> bool {
+pub(crate) fn admits(headers: &HeaderMap, kind: &str) -> bool {
     matches!(wish(headers, kind), Wish::Accepted { .. })
 }

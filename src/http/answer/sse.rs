@@ -18,26 +18,26 @@ use super::accept;
 use super::text::{Parts, Text};
 use crate::http::guards::budget::BUDGET;
 
-pub const EVENTS: &str = "text/event-stream";
+pub(crate) const EVENTS: &str = "text/event-stream";
 /// The content type of a stream. Without a charset, Python's `requests` reads any `text/` type as
 /// Latin-1.
-pub const EVENTS_IN_UTF8: &str = "text/event-stream; charset=utf-8";
+pub(crate) const EVENTS_IN_UTF8: &str = "text/event-stream; charset=utf-8";
 /// Maximum number of writes that wait for one client. Older items wait in a buffer that all clients
 /// share.
 const WAITING: usize = 2;
 /// Bytes after which a write ends, if it has several events. A client that pauses keeps a few
 /// writes in memory.
-pub const WRITE_BYTES: usize = 32 << 10;
+pub(crate) const WRITE_BYTES: usize = 32 << 10;
 /// Interval of keep-alives, which stop proxies from closing an idle stream. They also show that a
 /// client has vanished. Some clients, such as Python's httpx, give up after 5 s of silence.
-pub const KEEP_ALIVE: Duration = Duration::from_secs(3);
+pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(3);
 /// A comment, which clients ignore.
-pub const STILL_HERE: Bytes = Bytes::from_static(b": still here\n\n");
+pub(crate) const STILL_HERE: Bytes = Bytes::from_static(b": still here\n\n");
 /// The same comment without an empty line, which httpx-sse would take for an event once the stream
 /// has had an id.
-pub const STILL_HERE_LINE: Bytes = Bytes::from_static(b": still here\n");
+pub(crate) const STILL_HERE_LINE: Bytes = Bytes::from_static(b": still here\n");
 /// The headers of a stream. nginx buffers an answer unless it has the last one.
-pub const HEADERS: [(HeaderName, HeaderValue); 3] = [
+pub(crate) const HEADERS: [(HeaderName, HeaderValue); 3] = [
     (header::CONTENT_TYPE, HeaderValue::from_static(EVENTS_IN_UTF8)),
     (header::CACHE_CONTROL, HeaderValue::from_static("no-cache")),
     (HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no")),
@@ -45,7 +45,7 @@ pub const HEADERS: [(HeaderName, HeaderValue); 3] = [
 
 /// How a stream sends a *position*: an id with which its client can resume, without an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
+pub(crate) enum Form {
     /// As an event that has only the id. Released clients take each event with data for an item.
     BareIds,
     /// As the event `position` with empty JSON. Some libraries for events skip an event without
@@ -57,7 +57,7 @@ impl Form {
     /// The form for the client of a request. A library for events is recognised because it accepts
     /// nothing but events. It passes each kind of event to a listener of its own, so a further kind
     /// does no harm.
-    pub fn of(headers: &HeaderMap) -> Self {
+    pub(crate) fn of(headers: &HeaderMap) -> Self {
         let is_library =
             accept::names(headers, EVENTS) && !accept::admits(headers, "application/json");
         if is_library { Self::Positions } else { Self::BareIds }
@@ -66,33 +66,33 @@ impl Form {
 
 /// An event, or several that are written together. No field has a line break.
 #[derive(Debug, Default)]
-pub struct Event(Text);
+pub(crate) struct Event(Text);
 
 impl Event {
-    pub fn id(mut self, id: impl Display) -> Self {
+    pub(crate) fn id(mut self, id: impl Display) -> Self {
         self.0.push("id: ").display(id).push("\n");
         self
     }
 
     /// Sets the type.
-    pub fn event(mut self, kind: &'static str) -> Self {
+    pub(crate) fn event(mut self, kind: &'static str) -> Self {
         self.0.push("event: ").push(kind).push("\n");
         self
     }
 
-    pub fn data(mut self, data: &Value) -> Self {
+    pub(crate) fn data(mut self, data: &Value) -> Self {
         self.0.push("data: ").json(data).push("\n");
         self
     }
 
     /// Sets data that is JSON text already.
-    pub fn text(mut self, data: Text) -> Self {
+    pub(crate) fn text(mut self, data: Text) -> Self {
         self.0.push("data: ").append(data).push("\n");
         self
     }
 
     /// Adds a further event, whose JSON is written in place.
-    pub fn add_with(&mut self, id: impl Display, write: impl FnOnce(&mut Text)) {
+    pub(crate) fn add_with(&mut self, id: impl Display, write: impl FnOnce(&mut Text)) {
         if !self.0.is_empty() {
             self.0.push("\n");
         }
@@ -100,12 +100,12 @@ impl Event {
         self.0.push("\n");
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Adds a further event.
-    pub fn then(mut self, next: Self) -> Self {
+    pub(crate) fn then(mut self, next: Self) -> Self {
         if self.0.is_empty() {
             return next;
         }
@@ -116,7 +116,7 @@ impl Event {
 
 /// Why a stream cannot go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StreamEnd {
+pub(crate) enum StreamEnd {
     /// The client has gone.
     Gone,
     /// The client reads so slowly that its view of the store keeps too many replaced values.
@@ -124,20 +124,20 @@ pub enum StreamEnd {
 }
 
 /// The end of a stream: an error if its client is gone or too slow.
-pub type Ended = Result<(), StreamEnd>;
+pub(crate) type Ended = Result<(), StreamEnd>;
 
 /// The sending end of a stream.
 #[derive(Clone, Debug)]
-pub struct EventSender {
+pub(crate) struct EventSender {
     queue: mpsc::Sender<Parts>,
     form: Form,
 }
 
 /// Room for one write to a stream.
-pub struct Room<'a>(mpsc::Permit<'a, Parts>);
+pub(crate) struct Room<'a>(mpsc::Permit<'a, Parts>);
 
 impl Room<'_> {
-    pub fn send(self, Event(mut text): Event) {
+    pub(crate) fn send(self, Event(mut text): Event) {
         if !text.is_empty() {
             text.push("\n");
             self.0.send(text.finish());
@@ -147,7 +147,7 @@ impl Room<'_> {
 
 impl EventSender {
     /// The event that only gives the client an id with which to resume.
-    pub fn position(&self, id: impl Display) -> Event {
+    pub(crate) fn position(&self, id: impl Display) -> Event {
         match self.form {
             Form::BareIds => Event::default().id(id),
             Form::Positions => {
@@ -158,19 +158,19 @@ impl EventSender {
 
     /// Waits until the client's queue and the budget have room. A long event is made only then,
     /// because many streams may wait at once.
-    pub async fn room(&self) -> Result<Room<'_>, StreamEnd> {
+    pub(crate) async fn room(&self) -> Result<Room<'_>, StreamEnd> {
         let permit = self.queue.reserve().await.map_err(|_| StreamEnd::Gone)?;
         BUDGET.wait_for_room().await;
         Ok(Room(permit))
     }
 
     /// Sends a short event.
-    pub async fn send(&self, event: Event) -> Ended {
+    pub(crate) async fn send(&self, event: Event) -> Ended {
         self.room().await.map(|room| room.send(event))
     }
 
     /// Sends events, several in each write. Each is made only when there is room for it.
-    pub async fn send_all(&self, events: impl IntoIterator<Item = Event>) -> Ended {
+    pub(crate) async fn send_all(&self, events: impl IntoIterator<Item = Event>) -> Ended {
         let mut events = events.into_iter();
         loop {
             let room = self.room().await?;
@@ -186,20 +186,20 @@ impl EventSender {
 
     /// Sends a short event of a claim, whatever other clients have done to the budget. Waits while
     /// the queue is full.
-    pub async fn send_urgent(&self, event: Event) {
+    pub(crate) async fn send_urgent(&self, event: Event) {
         if let Ok(permit) = self.queue.reserve().await {
             Room(permit).send(event);
         }
     }
 
     /// Waits until the client is gone.
-    pub async fn closed(&self) {
+    pub(crate) async fn closed(&self) {
         self.queue.closed().await;
     }
 }
 
 /// Returns the sender of a new stream, and the answer that carries its events.
-pub fn open_stream(form: Form) -> (EventSender, Response) {
+pub(crate) fn open_stream(form: Form) -> (EventSender, Response) {
     let (sender, queue) = mpsc::channel(WAITING);
     let keep_alive = if form == Form::Positions { STILL_HERE_LINE } else { STILL_HERE };
     let events =

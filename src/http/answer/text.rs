@@ -14,7 +14,7 @@ use hyper::body::{Frame, SizeHint};
 use serde::Serialize;
 
 use crate::http::guards::budget::BUDGET;
-use crate::json;
+use crate::http::json;
 use crate::proto::kv::value::Value;
 use crate::proto::kv::write::Version;
 
@@ -23,7 +23,7 @@ const SHARED_FROM: usize = 16 << 10;
 
 /// A text that is being written.
 #[derive(Debug, Default)]
-pub struct Text {
+pub(crate) struct Text {
     /// The finished parts. They are charged to the budget.
     parts: VecDeque<Bytes>,
     /// The part that is being written. It is not charged yet.
@@ -31,43 +31,43 @@ pub struct Text {
 }
 
 impl Text {
-    pub fn with_capacity(bytes: usize) -> Self {
+    pub(crate) fn with_capacity(bytes: usize) -> Self {
         Self { parts: VecDeque::new(), last: Vec::with_capacity(bytes.min(SHARED_FROM)) }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.last.len() + self.parts.iter().map(Bytes::len).sum::<usize>()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.last.is_empty() && self.parts.is_empty()
     }
 
     /// Appends text that needs no escapes.
-    pub fn push(&mut self, text: &str) -> &mut Self {
+    pub(crate) fn push(&mut self, text: &str) -> &mut Self {
         self.last.extend_from_slice(text.as_bytes());
         self
     }
 
-    pub fn display(&mut self, value: impl Display) -> &mut Self {
+    pub(crate) fn display(&mut self, value: impl Display) -> &mut Self {
         // Writing to memory cannot fail.
         let _ = write!(self.last, "{value}");
         self
     }
 
-    pub fn json(&mut self, value: &(impl Serialize + ?Sized)) -> &mut Self {
+    pub(crate) fn json(&mut self, value: &(impl Serialize + ?Sized)) -> &mut Self {
         // Writing JSON to memory cannot fail.
         let _ = serde_json::to_writer(&mut self.last, value);
         self
     }
 
     /// Appends the name of an object's member, after a comma unless it is the first.
-    pub fn name(&mut self, name: &str) -> &mut Self {
+    pub(crate) fn name(&mut self, name: &str) -> &mut Self {
         self.comma_unless_after(b'{').json(name).push(":")
     }
 
     /// Begins an item of a list.
-    pub fn item(&mut self) -> &mut Self {
+    pub(crate) fn item(&mut self) -> &mut Self {
         self.comma_unless_after(b'[')
     }
 
@@ -77,7 +77,7 @@ impl Text {
 
     /// Appends a stored value, on one line. A short value is copied, and a long one is shared with
     /// the store.
-    pub fn value(&mut self, value: &Value) -> &mut Self {
+    pub(crate) fn value(&mut self, value: &Value) -> &mut Self {
         let text = value.text();
         // Only another implementation can have stored a line break. Such a value is formatted anew.
         let has_line_break = !value.is_normal() && memchr::memchr2(b'\n', b'\r', text).is_some();
@@ -94,7 +94,7 @@ impl Text {
     }
 
     /// Appends the list of the values of these versions.
-    pub fn values(&mut self, versions: &[Version]) -> &mut Self {
+    pub(crate) fn values(&mut self, versions: &[Version]) -> &mut Self {
         self.push("[");
         for version in versions {
             self.item().value(&version.value);
@@ -104,7 +104,7 @@ impl Text {
 
     /// Appends the members that show a key to the open object: its first `value` with the time to
     /// live, and all its values as `siblings` if there are several or `has_list` is set.
-    pub fn key_values(&mut self, versions: &[Version], has_list: bool) -> &mut Self {
+    pub(crate) fn key_values(&mut self, versions: &[Version], has_list: bool) -> &mut Self {
         let Some(first) = versions.first() else { return self.name("value").push("null") };
 
         for (name, time) in json::lifetime(&first.value) {
@@ -117,7 +117,7 @@ impl Text {
     }
 
     /// Appends the list of these versions, each with its metadata.
-    pub fn versions(&mut self, versions: &[Version]) -> &mut Self {
+    pub(crate) fn versions(&mut self, versions: &[Version]) -> &mut Self {
         self.push("[");
         for version in versions {
             self.item().push("{").members(&json::about_version(version));
@@ -127,7 +127,7 @@ impl Text {
     }
 
     /// Appends the members of an object to the open one.
-    pub fn members(&mut self, object: &serde_json::Value) -> &mut Self {
+    pub(crate) fn members(&mut self, object: &serde_json::Value) -> &mut Self {
         for (name, value) in object.as_object().into_iter().flatten() {
             self.name(name).json(value);
         }
@@ -135,7 +135,7 @@ impl Text {
     }
 
     /// Appends another text. Its finished parts are moved, and not copied.
-    pub fn append(&mut self, mut other: Self) -> &mut Self {
+    pub(crate) fn append(&mut self, mut other: Self) -> &mut Self {
         if other.parts.is_empty() && !self.last.is_empty() {
             self.last.append(&mut other.last);
         } else {
@@ -153,7 +153,7 @@ impl Text {
     }
 
     /// Charges the whole text to the budget.
-    pub fn finish(mut self) -> Parts {
+    pub(crate) fn finish(mut self) -> Parts {
         self.finish_part();
         Parts(self.parts)
     }
@@ -173,7 +173,7 @@ impl From<Text> for Body {
 
 /// The parts of a finished text.
 #[derive(Debug, Default)]
-pub struct Parts(VecDeque<Bytes>);
+pub(crate) struct Parts(VecDeque<Bytes>);
 
 impl Iterator for Parts {
     type Item = Bytes;

@@ -163,7 +163,7 @@ fn check_host(request: &Request) -> Result<(), ApiError> {
 
 /// Passes a request on to `next`, or refuses it. A preflight of an allowed origin is answered here.
 /// Each answer gets the CORS headers.
-pub async fn guarded<F: Future<Output = Response>>(
+pub(crate) async fn guarded<F: Future<Output = Response>>(
     gate: &Gate,
     request: Request,
     next: impl FnOnce(Request) -> F,

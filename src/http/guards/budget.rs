@@ -1,13 +1,13 @@
 //! The memory that all HTTP clients of this process share.
 //!
-//! Each buffer that a client causes is *charged* while it exists: its connection, the body of its
-//! request, and the parts of its answer, also those in the system. Nothing is charged for what a
-//! client may still send. A stored value is charged once, however many answers show it.
+//! Each buffer that a client causes is [charged](Charge) while it exists: its connection, the body
+//! of its request, and the parts of its answer, also those in the system. Nothing is charged for
+//! what a client may still send. A stored value is charged once, however many answers show it.
 //!
-//! From three quarters of the budget on, it is *short*. Then new work waits, and clients that do
-//! not read their answers are disconnected. The last quarter is for work that has begun, so that
-//! this work can end and free its share. Beyond the budget that work waits too, but only for unsent
-//! answers: they are freed without its help.
+//! From three quarters of the budget on, it is [short](Budget::is_short). Then new work waits, and
+//! clients that do not read their answers are disconnected. The last quarter is for work that has
+//! begun, so that this work can end and free its share. Beyond the budget that work waits too, but
+//! only for unsent answers: they are freed without its help.
 //!
 //! The messages that wait for subscribers are not charged, so that no client waits for them. They
 //! use what the charges leave, and give way as those grow (`node/callers/mailbox`).
@@ -24,22 +24,22 @@ use crate::proto::base::mutex::lock;
 
 /// Maximum bytes that the clients of one process take together. Connections can take up to half of
 /// it.
-pub const MAX_CLIENT_BYTES: usize = 256 << 20;
+pub(crate) const MAX_CLIENT_BYTES: usize = 256 << 20;
 
 /// The budget of this process. Several nodes in one process share it, as they share the memory.
-pub static BUDGET: LazyLock<Budget> = LazyLock::new(|| Budget::new(MAX_CLIENT_BYTES));
+pub(crate) static BUDGET: LazyLock<Budget> = LazyLock::new(|| Budget::new(MAX_CLIENT_BYTES));
 
 static WOKEN_UNDER_LOAD: OnceLock<Thread> = OnceLock::new();
 
 /// Unparks this thread whenever bytes are freed while more than a quarter of the budget is used.
 #[cfg(feature = "programs")]
-pub fn wake_under_load(thread: Thread) {
+pub(crate) fn wake_under_load(thread: Thread) {
     let _ = WOKEN_UNDER_LOAD.set(thread);
 }
 
 /// Why a client was refused or disconnected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Overload {
+pub(crate) enum Overload {
     /// The budget had no room for its request or its answer.
     Memory,
     /// Too many requests were under way.
@@ -50,7 +50,7 @@ pub enum Overload {
 
 impl Overload {
     /// Each kind with its label in the metrics.
-    pub const LABELS: [(Self, &str); 3] =
+    pub(crate) const LABELS: [(Self, &str); 3] =
         [(Self::Memory, "memory"), (Self::Requests, "requests"), (Self::Stalled, "stalled")];
 }
 
@@ -63,7 +63,7 @@ struct TextId {
 
 /// A number of bytes that clients share, and the queues in which they wait for room.
 #[derive(Debug)]
-pub struct Budget {
+pub(crate) struct Budget {
     most: usize,
     used: AtomicUsize,
     /// The part of `used` that is text of answers. It is freed when the clients read it, or are
@@ -95,12 +95,12 @@ impl Budget {
         }
     }
 
-    pub fn used(&self) -> usize {
+    pub(crate) fn used(&self) -> usize {
         self.used.load(Ordering::SeqCst)
     }
 
     /// Bytes that are not charged. The mailbox of a peer takes its share from these.
-    pub fn left(&self) -> usize {
+    pub(crate) fn left(&self) -> usize {
         self.most.saturating_sub(self.used())
     }
 
@@ -108,8 +108,8 @@ impl Budget {
         self.most / 4 * 3
     }
 
-    /// Whether three quarters of the budget are used, so that new work has to wait.
-    pub fn is_short(&self) -> bool {
+    /// Whether the budget is *short*: three quarters of it are used, so that new work has to wait.
+    pub(crate) fn is_short(&self) -> bool {
         self.used() >= self.short_from()
     }
 
@@ -120,13 +120,13 @@ impl Budget {
     }
 
     /// Charges bytes that are in use already, or about to be.
-    pub fn charge(&'static self, bytes: usize) -> Charge {
+    pub(crate) fn charge(&'static self, bytes: usize) -> Charge {
         self.used.fetch_add(bytes, Ordering::SeqCst);
         Charge { budget: self, bytes }
     }
 
     /// Charges bytes of begun work, unless they exceed the budget.
-    pub fn try_charge(&'static self, bytes: usize) -> Option<Charge> {
+    pub(crate) fn try_charge(&'static self, bytes: usize) -> Option<Charge> {
         let add = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= self.most);
         self.used.fetch_update(Ordering::SeqCst, Ordering::SeqCst, add).ok()?;
         Some(Charge { budget: self, bytes })
@@ -134,7 +134,7 @@ impl Budget {
 
     /// Waits until new work may begin, and charges its bytes. Callers are served in order. Cancel
     /// safe.
-    pub async fn reserve(&'static self, bytes: usize) -> Charge {
+    pub(crate) async fn reserve(&'static self, bytes: usize) -> Charge {
         let _turn = self.new_work.lock().await;
         self.wait_while(Self::is_short).await;
         self.charge(bytes)
@@ -142,7 +142,7 @@ impl Budget {
 
     /// Waits until begun work may go on. The caller has to charge its next bytes before it awaits
     /// anything else.
-    pub async fn wait_for_room(&self) {
+    pub(crate) async fn wait_for_room(&self) {
         if self.is_blocked() {
             let _turn = self.begun_work.lock().await;
             self.wait_while(Self::is_blocked).await;
@@ -152,7 +152,7 @@ impl Budget {
     /// Raises the charge of a body that is arriving to `bytes`. While the budget is short, it waits
     /// until its `whole` size fits. So some bodies always come to their end, however many have
     /// begun. Cancel safe.
-    pub async fn raise(&'static self, charge: &mut Charge, bytes: usize, whole: usize) {
+    pub(crate) async fn raise(&'static self, charge: &mut Charge, bytes: usize, whole: usize) {
         let mut more = bytes.saturating_sub(charge.bytes);
         if more > 0 && self.is_short() {
             more = whole.max(bytes) - charge.bytes;
@@ -182,19 +182,19 @@ impl Budget {
     }
 
     /// Charges a part of an answer until it has been sent.
-    pub fn own(&'static self, text: Vec<u8>) -> Bytes {
+    pub(crate) fn own(&'static self, text: Vec<u8>) -> Bytes {
         Bytes::from_owner(OwnText { _charge: self.charge_text(text.capacity(), true), text })
     }
 
     /// Charges a text that other answers may show too, until all of them have sent it. The store
     /// may have dropped the text by then.
-    pub fn share(&'static self, text: &Bytes) -> Bytes {
+    pub(crate) fn share(&'static self, text: &Bytes) -> Bytes {
         self.share_as(text, true)
     }
 
     /// Like [`Budget::share`], for bytes from which answers are still to be made. They do not count
     /// as unsent.
-    pub fn share_source(&'static self, bytes: &Bytes) -> Bytes {
+    pub(crate) fn share_source(&'static self, bytes: &Bytes) -> Bytes {
         self.share_as(bytes, false)
     }
 
@@ -219,12 +219,12 @@ impl Budget {
         lock(&self.shared)
     }
 
-    pub fn count_refusal(&self, why: Overload) {
+    pub(crate) fn count_refusal(&self, why: Overload) {
         self.refused[why as usize].fetch_add(1, Ordering::Relaxed);
     }
 
     /// Number of clients that were refused for this reason.
-    pub fn refusals(&self, why: Overload) -> u64 {
+    pub(crate) fn refusals(&self, why: Overload) -> u64 {
         self.refused[why as usize].load(Ordering::Relaxed)
     }
 }
@@ -233,15 +233,15 @@ fn place_of(text: &[u8]) -> TextId {
     TextId { address: text.as_ptr().addr(), length: text.len() }
 }
 
-/// Bytes of the budget. They are free again when this is dropped.
+/// A *charge*: bytes of the budget that a buffer takes. They are free again when this is dropped.
 #[derive(Debug)]
-pub struct Charge {
+pub(crate) struct Charge {
     budget: &'static Budget,
     bytes: usize,
 }
 
 impl Charge {
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 }

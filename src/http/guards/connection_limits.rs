@@ -30,13 +30,13 @@ const CONNECTION_BYTES: usize = 16 << 10;
 
 /// Lowers a limit of the HTTP API if this process may open too few files. A quarter of the
 /// descriptors stays free for the node, which would otherwise be voted dead.
-pub fn within_file_limit(limit: usize) -> usize {
+pub(crate) fn within_file_limit(limit: usize) -> usize {
     let connections = (os::file_limit() / 4 * 3).min(MAX_CLIENTS);
     limit * connections / MAX_CLIENTS
 }
 
 /// The end of the error at such a limit. Empty unless the limit was lowered.
-pub fn about_file_limit(limit: usize) -> String {
+pub(crate) fn about_file_limit(limit: usize) -> String {
     let lowered = within_file_limit(limit);
     if lowered >= limit {
         return String::new();
@@ -50,7 +50,7 @@ pub fn about_file_limit(limit: usize) -> String {
 }
 
 /// Why a request was refused because of the others under way.
-pub fn too_many_requests() -> String {
+pub(crate) fn too_many_requests() -> String {
     "too many requests are under way; try again, or ask another peer".to_owned()
         + &about_file_limit(MAX_REQUESTS)
 }
@@ -58,7 +58,7 @@ pub fn too_many_requests() -> String {
 /// The open connections of clients. When none is left, a new client replaces the one that has been
 /// idle for longest.
 #[derive(Debug)]
-pub struct ConnectionLimits {
+pub(crate) struct ConnectionLimits {
     most_connections: usize,
     most_requests: usize,
     most_per_address: usize,
@@ -126,7 +126,7 @@ impl OpenConnections {
 }
 
 impl ConnectionLimits {
-    pub fn new() -> Arc<Self> {
+    pub(crate) fn new() -> Arc<Self> {
         Self::scaled(within_file_limit)
     }
 
@@ -153,7 +153,7 @@ impl ConnectionLimits {
 
     /// Returns a slot for a new connection from an address. If no slot is free, the connection that
     /// has been idle for longest is closed. `None` if all slots belong to active clients.
-    pub fn enter(self: &Arc<Self>, ip: IpAddr) -> Option<Arc<ConnectionSlot>> {
+    pub(crate) fn enter(self: &Arc<Self>, ip: IpAddr) -> Option<Arc<ConnectionSlot>> {
         let ip = ip.to_canonical();
         let mut open = self.lock();
 
@@ -188,14 +188,14 @@ impl ConnectionLimits {
     }
 
     /// Closes the connection that has been idle for longest, when the system is out of descriptors.
-    pub fn make_room(&self) {
+    pub(crate) fn make_room(&self) {
         self.lock().evict(|_| true);
     }
 }
 
 /// The slot of a connection. It becomes free when this is dropped.
 #[derive(Debug)]
-pub struct ConnectionSlot {
+pub(crate) struct ConnectionSlot {
     limits: Arc<ConnectionLimits>,
     number: u64,
     client: Arc<ClientConnection>,
@@ -210,17 +210,17 @@ impl Drop for ConnectionSlot {
 
 impl ConnectionSlot {
     /// Waits until the connection has to close.
-    pub async fn evicted(&self) {
+    pub(crate) async fn evicted(&self) {
         self.client.leave.cancelled().await;
     }
 
     /// Whether a request is under way.
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.client.idle_since.load(Ordering::Relaxed) == BUSY
     }
 
     /// Counts a request as under way until the result is dropped. None if there are too many.
-    pub fn request(self: &Arc<Self>, lane: Lane) -> Option<ActiveRequest> {
+    pub(crate) fn request(self: &Arc<Self>, lane: Lane) -> Option<ActiveRequest> {
         let Self { limits, client, .. } = &**self;
         client.idle_since.store(BUSY, Ordering::Relaxed);
         let request = ActiveRequest { slot: Arc::clone(self), lane };
@@ -242,7 +242,7 @@ impl ConnectionSlot {
 
 /// A request that is under way.
 #[derive(Debug)]
-pub struct ActiveRequest {
+pub(crate) struct ActiveRequest {
     slot: Arc<ConnectionSlot>,
     lane: Lane,
 }

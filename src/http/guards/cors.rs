@@ -18,7 +18,7 @@ const SHOWN: HeaderValue = HeaderValue::from_static("causal-metadata, etag, retr
 const REMEMBERED: HeaderValue = HeaderValue::from_static("600");
 
 /// The port that browsers omit for this scheme.
-pub fn usual_port(scheme: &str) -> Option<&'static str> {
+pub(crate) fn usual_port(scheme: &str) -> Option<&'static str> {
     match scheme {
         "http" => Some(":80"),
         "https" => Some(":443"),
@@ -113,13 +113,13 @@ impl Origins {
 
 /// Whether a request is a preflight, with which a browser checks that a page of another site may
 /// send its real request.
-pub fn is_preflight(request: &Request) -> bool {
+pub(crate) fn is_preflight(request: &Request) -> bool {
     *request.method() == Method::OPTIONS
         && request.headers().contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
 }
 
 /// Answers a preflight.
-pub fn preflight() -> Response {
+pub(crate) fn preflight() -> Response {
     let headers = [
         (header::ACCESS_CONTROL_ALLOW_METHODS, METHODS),
         (header::ACCESS_CONTROL_ALLOW_HEADERS, HEADERS),

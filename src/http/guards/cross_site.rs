@@ -25,7 +25,7 @@ fn forbidden(what: impl Into<String>) -> ApiError {
 
 /// Guards against DNS rebinding: `Host` must be an IP address, `localhost` or one of `names`. A
 /// request without `Host` does not come from a browser, so it is allowed.
-pub fn check_name(headers: &HeaderMap, names: &[String]) -> Result<(), ApiError> {
+pub(crate) fn check_name(headers: &HeaderMap, names: &[String]) -> Result<(), ApiError> {
     if headers.get_all(header::HOST).iter().all(|host| is_allowed_host(host, names)) {
         return Ok(());
     }
@@ -56,7 +56,7 @@ fn is_allowed_host(host: &HeaderValue, names: &[String]) -> bool {
 /// Refuses requests that a browser sends for pages of other sites. Following a link to the
 /// dashboard is allowed. A link to anything else is not, because a GET can take over a query or
 /// hold a stream.
-pub fn check_site(request: &Request) -> Result<(), ApiError> {
+pub(crate) fn check_site(request: &Request) -> Result<(), ApiError> {
     let headers = request.headers();
     if let Some(origin) = headers.get(header::ORIGIN)
         && !is_own(origin, headers.get(header::HOST))
@@ -90,7 +90,7 @@ fn follows_link_to_dashboard(request: &Request) -> bool {
 /// Refuses a request that a browser may have sent without a script, as for a link or an image. The
 /// route of a program that answers queries calls this, because opening that route takes the queries
 /// from the present program.
-pub fn refuse_navigation(headers: &HeaderMap) -> Result<(), ApiError> {
+pub(crate) fn refuse_navigation(headers: &HeaderMap) -> Result<(), ApiError> {
     // Over plain HTTP to another machine, a browser does not report for which site it sends a
     // request. Only a Bearer token then shows that a script has sent it.
     let names_site = headers.contains_key(FETCH_SITE) || headers.contains_key(header::ORIGIN);
@@ -139,7 +139,7 @@ fn is_of_a_browser(headers: &HeaderMap) -> bool {
 /// Refuses a body from a browser that is not declared as JSON. Browsers send forms and plain text
 /// to other sites without a preflight, but not JSON or JSON lines. Other clients may declare any
 /// type: `curl -d` and many libraries label JSON as form data by default.
-pub fn check_content_type(request: &Request) -> Result<(), ApiError> {
+pub(crate) fn check_content_type(request: &Request) -> Result<(), ApiError> {
     let headers = request.headers();
     let takes_lines = Route::of(request.method(), request.uri()).streams_body;
     let has_body = !request.body().is_end_stream();

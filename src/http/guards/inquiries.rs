@@ -23,7 +23,7 @@ const INQUIRY_WAIT: Duration = Duration::from_secs(10);
 static PLACES: Semaphore = Semaphore::const_new(MAX_INQUIRIES);
 
 /// Serves a request once it has a place.
-pub async fn few_at_a_time(request: Request, next: Next) -> Response {
+pub(crate) async fn few_at_a_time(request: Request, next: Next) -> Response {
     let Ok(Ok(_place)) = timeout(INQUIRY_WAIT, PLACES.acquire()).await else {
         let what = "too many requests question other members already; try again";
         return ApiError::overloaded(Overload::Requests, what).into_response();

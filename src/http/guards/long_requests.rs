@@ -32,7 +32,7 @@ const LAST_EVENTS: Duration = Duration::from_millis(100);
 
 /// The room for long requests of one kind at one node.
 #[derive(Clone)]
-pub struct LongRequests {
+pub(crate) struct LongRequests {
     slots: Arc<Semaphore>,
     /// The error for a request that finds no room.
     refusal: Arc<str>,
@@ -45,14 +45,14 @@ type NodeEnded = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 impl LongRequests {
     /// The room for streams, queries and writes that wait for copies.
-    pub fn new<M: Hosted>(node: &Handle<M>) -> Self {
+    pub(crate) fn new<M: Hosted>(node: &Handle<M>) -> Self {
         let refusal = "too many follow the log or the store already; streams, queries and writes that wait for copies \
                        share one limit, so end one of them";
         Self::with_room(MAX_LONG_REQUESTS, refusal, node)
     }
 
     /// The room for claims, which other long requests cannot take.
-    pub fn of_claims<M: Hosted>(node: &Handle<M>) -> Self {
+    pub(crate) fn of_claims<M: Hosted>(node: &Handle<M>) -> Self {
         let refusal =
             "too many claims wait or are held by a connection at this peer; use another peer";
         Self::with_room(MAX_LONG_CLAIMS, refusal, node)
@@ -71,12 +71,12 @@ impl LongRequests {
     }
 
     /// The same room, for streams that belong to the process. Its next node goes on with them.
-    pub fn of_process(self) -> Self {
+    pub(crate) fn of_process(self) -> Self {
         Self { node_ended: None, ..self }
     }
 
     /// Counts a long request until the result is dropped.
-    pub fn enter(&self) -> Result<OwnedSemaphorePermit, ApiError> {
+    pub(crate) fn enter(&self) -> Result<OwnedSemaphorePermit, ApiError> {
         Arc::clone(&self.slots).try_acquire_owned().map_err(|_| {
             (self.over_limit)(Limit::Followers);
             ApiError::overloaded(Overload::Requests, &self.refusal)
@@ -84,7 +84,7 @@ impl LongRequests {
     }
 
     /// Runs a request that waits, until it has its answer or its client is gone.
-    pub async fn wait<T>(
+    pub(crate) async fn wait<T>(
         &self,
         client: Option<&ClientSocket>,
         request: impl Future<Output = T>,
@@ -106,7 +106,7 @@ impl LongRequests {
     /// Answers with a stream of the events that `send` produces in a task of its own. The stream
     /// counts as a long request until `send` ends, or the client or the node is gone. Fails with
     /// 503 if there are too many long requests.
-    pub fn stream<F>(&self, form: Form, send: impl FnOnce(EventSender) -> F) -> Served
+    pub(crate) fn stream<F>(&self, form: Form, send: impl FnOnce(EventSender) -> F) -> Served
     where
         F: Future<Output = Ended> + Send + 'static,
     {

@@ -27,10 +27,10 @@ const VIEW_BYTES: usize = 16 << 10;
 
 /// The views of one peer that answers are reading. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct OpenViews(Arc<Mutex<VecDeque<Weak<OpenView>>>>);
+pub(crate) struct OpenViews(Arc<Mutex<VecDeque<Weak<OpenView>>>>);
 
 /// A view that is charged while it exists.
-pub struct OpenView {
+pub(crate) struct OpenView {
     pub view: View,
     /// The time by the wall clock from which the values of the view have their time left.
     pub taken: SystemTime,
@@ -41,7 +41,7 @@ pub struct OpenView {
 impl OpenView {
     /// Whether the answer that reads this view has to be aborted. That frees the replaced values
     /// that the view keeps, once they take [`TOO_OLD`] bytes and the budget is short.
-    pub fn has_to_end(&self) -> bool {
+    pub(crate) fn has_to_end(&self) -> bool {
         self.has_to_end.load(Ordering::Relaxed)
     }
 }
@@ -51,10 +51,20 @@ impl OpenViews {
         lock(&self.0)
     }
 
-    /// Takes a *view*, an unchanging picture of the store from which a long answer is read. It
-    /// first waits for room in the clients' budget of memory, and for the writes that the client
+    /// Takes a [view](crate::proto::kv::view::View) of the store, from which a long answer is read.
+    /// It first waits for room in the clients' budget of memory, and for the writes that the client
     /// has `seen`. The view's memory counts against that budget until it is dropped.
-    pub async fn open(
+    pub(crate) async fn open(
+        &self,
+        peer: &PeerHandle,
+        seen: Option<Seen>,
+    ) -> Result<Arc<OpenView>, ApiError> {
+        peer.store().wait_for_data().await?;
+        self.open_partial(peer, seen).await
+    }
+
+    /// As [`open`](Self::open), also at a replica that has never had the data.
+    pub(crate) async fn open_partial(
         &self,
         peer: &PeerHandle,
         seen: Option<Seen>,
@@ -95,9 +105,9 @@ impl OpenViews {
 
     /// Counts the memory that open views keep against the clients' budget, until no view is left.
     ///
-    /// A *view* is an unchanging picture of the store from which a long answer is read, so it keeps
-    /// the values that later writes replace. If those take too much memory while the budget is
-    /// nearly used up, the answer of the oldest view is made to end.
+    /// A [view](crate::proto::kv::view::View) does not change, so it keeps the values that later
+    /// writes replace. If those take too much memory while the budget is nearly used up, the answer
+    /// of the oldest view is made to end.
     async fn charge_replaced(self, peer: PeerHandle) {
         let mut _charge = None;
         loop {

@@ -22,14 +22,14 @@ use crate::http::answer::{
     ApiError, BodyCharge, OverLimit, bad, is_import, out_of_memory, parameters_of, prefix_of,
     reserve,
 };
+use crate::http::json::{self, NotExactly, Structure, Taken};
 use crate::http::openapi;
 use crate::http::route::Route;
 use crate::http::server::lanes::{Lane, WantedLane};
-use crate::json::{self, NotExactly, Structure, Taken};
 use crate::proto::base::limits::Limit;
 
 /// Maximum size of a body in bytes. It is the maximum size of a value and of a message.
-pub const MAX_BODY: usize = 1 << 20;
+pub(crate) const MAX_BODY: usize = 1 << 20;
 /// Further bytes of a valid body, for the key, the metadata and the other fields around a value of
 /// the greatest size.
 const AROUND_VALUE: usize = 16 << 10;
@@ -57,18 +57,18 @@ const TREE_BYTES: usize = 200;
 /// fewer.
 const CLAIM_STRUCTURE_BYTES: usize = 1 << 10;
 
-pub fn too_long() -> ApiError {
+pub(crate) fn too_long() -> ApiError {
     ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, format!("a body has at most {MAX_BODY} bytes"))
 }
 
 /// A request whose body is charged to the budget until `charge` is dropped.
-pub struct ChargedRequest {
+pub(crate) struct ChargedRequest {
     pub request: Request,
     pub charge: BodyCharge,
 }
 
 /// A request whose body has arrived, and a copy of that body.
-pub struct BufferedRequest {
+pub(crate) struct BufferedRequest {
     pub request: Request,
     pub body: Bytes,
 }
@@ -76,7 +76,7 @@ pub struct BufferedRequest {
 /// Reads the whole body of a request before its handler runs, and charges it to the clients'
 /// budget of memory. The body of an import is left unread, because its handler streams it.
 /// `over_limit` counts a body that is too long.
-pub async fn with_whole_body(
+pub(crate) async fn with_whole_body(
     over_limit: &OverLimit,
     request: Request,
 ) -> Result<ChargedRequest, ApiError> {
@@ -105,7 +105,7 @@ pub async fn with_whole_body(
 /// # Errors
 ///
 /// If the body is too long, ends too early or arrives too slowly.
-pub async fn split_body(request: Request) -> Result<BufferedRequest, ApiError> {
+pub(crate) async fn split_body(request: Request) -> Result<BufferedRequest, ApiError> {
     read_body(request, &mut BodyCharge::default()).await
 }
 
@@ -205,7 +205,7 @@ async fn read_parts(
 
 /// Discards the rest of a body, up to a limit. Many clients read the answer only after they have
 /// sent the whole body.
-pub async fn discard(body: &mut BodyDataStream) {
+pub(crate) async fn discard(body: &mut BodyDataStream) {
     let read = async {
         let mut left = MAX_DRAINED;
         while let Some(Ok(part)) = body.next().await
@@ -220,7 +220,7 @@ pub async fn discard(body: &mut BodyDataStream) {
 /// Refuses parameters and bodies that a path does not take. An unknown name is most likely
 /// misspelt. If it were ignored, the request would do something other than what the client
 /// intended.
-pub async fn as_documented(request: Request, next: Next) -> Response {
+pub(crate) async fn as_documented(request: Request, next: Next) -> Response {
     match without_unknown(request).await {
         Ok(request) => next.run(request).await,
         Err(failure) => failure.into_response(),
@@ -257,7 +257,7 @@ async fn without_unknown(request: Request) -> Result<Request, ApiError> {
 }
 
 /// Removes the byte order mark that some editors and programs add.
-pub fn without_mark(text: &[u8]) -> &[u8] {
+pub(crate) fn without_mark(text: &[u8]) -> &[u8] {
     text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text)
 }
 
@@ -266,12 +266,12 @@ pub fn without_mark(text: &[u8]) -> &[u8] {
 /// # Errors
 ///
 /// 400 if it is not JSON, if `json::exactly` rejects it, or if a field is not in `known`.
-pub fn body_of(bytes: &[u8], known: &[&str]) -> Result<Tree, ApiError> {
+pub(crate) fn body_of(bytes: &[u8], known: &[&str]) -> Result<Tree, ApiError> {
     body_in(Lane::Bulk, bytes, known)
 }
 
 /// As [`body_of`], for a request in this lane.
-pub fn body_in(lane: Lane, bytes: &[u8], known: &[&str]) -> Result<Tree, ApiError> {
+pub(crate) fn body_in(lane: Lane, bytes: &[u8], known: &[&str]) -> Result<Tree, ApiError> {
     let text = without_mark(bytes);
     if text.is_empty() {
         return Ok(Tree::NULL);
@@ -293,21 +293,21 @@ fn check_syntax(body: &[u8]) -> Result<(), ApiError> {
 
 /// A tree of JSON that is charged to the budget.
 #[derive(Debug)]
-pub struct Tree {
+pub(crate) struct Tree {
     pub json: Value,
     _charge: Option<Charge>,
 }
 
 impl Tree {
     /// Parses JSON as [`json::exactly`] does. `what` names the text in an error.
-    pub fn of(lane: Lane, text: &[u8], what: &str) -> Result<Self, ApiError> {
+    pub(crate) fn of(lane: Lane, text: &[u8], what: &str) -> Result<Self, ApiError> {
         let _charge = Self::charge(lane, text, what)?;
         let json = json::exactly(text).map_err(|error| bad(format!("{what} {error}")))?;
         Ok(Self { json, _charge })
     }
 
     /// Charges the tree of a text that is about to be parsed.
-    pub fn charge(lane: Lane, text: &[u8], what: &str) -> Result<Option<Charge>, ApiError> {
+    pub(crate) fn charge(lane: Lane, text: &[u8], what: &str) -> Result<Option<Charge>, ApiError> {
         Self::charge_to(&BUDGET, lane, text, what)
     }
 
@@ -341,7 +341,7 @@ impl Tree {
         budget.try_charge(tree_bytes).map(Some).ok_or_else(out_of_memory)
     }
 
-    pub const NULL: Self = Self { json: Value::Null, _charge: None };
+    pub(crate) const NULL: Self = Self { json: Value::Null, _charge: None };
 }
 
 impl Deref for Tree {
@@ -358,7 +358,7 @@ impl Deref for Tree {
 /// # Errors
 ///
 /// 400 if the body is not JSON.
-pub fn take_field<'a>(body: &'a [u8], name: &str) -> Result<Taken<'a>, ApiError> {
+pub(crate) fn take_field<'a>(body: &'a [u8], name: &str) -> Result<Taken<'a>, ApiError> {
     let body = without_mark(body);
     if !body.is_empty() {
         check_syntax(body)?;

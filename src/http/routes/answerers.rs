@@ -13,8 +13,8 @@ use crate::http::answer::sse::{Event, Form};
 use crate::http::answer::{ApiError, Served, bad, ok};
 use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::request_body::without_mark;
+use crate::http::json::marked;
 use crate::http::server::client_socket::{ClientSocket, closed};
-use crate::json::marked;
 use crate::node::{PeerHandle, Request, Requests, Stopped, random_seed};
 use crate::proto::base::mutex::lock;
 use crate::proto::base::sorted::SortedMap;
@@ -35,13 +35,13 @@ struct Queued {
 
 /// A query between two peers. It is sent as JSON.
 #[derive(Serialize, Deserialize)]
-pub struct Query {
+pub(crate) struct Query {
     pub query: String,
     pub payload: String,
 }
 
 impl Query {
-    pub fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         // Writing texts to memory cannot fail.
         serde_json::to_vec(self).unwrap_or_default().into()
     }
@@ -51,7 +51,7 @@ impl Query {
 /// peers.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Answer {
+pub(crate) enum Answer {
     Answer(String),
     Error(String),
 }
@@ -90,7 +90,7 @@ impl Answer {
     }
 }
 
-pub fn not_served(query: &str) -> String {
+pub(crate) fn not_served(query: &str) -> String {
     format!("no program answers {query} there")
 }
 
@@ -99,7 +99,7 @@ async fn reply(request: Request, answer: &Answer) -> bool {
     request.reply(serde_json::to_vec(answer).unwrap_or_default()).await.is_ok()
 }
 
-/// A program that answers the queries of one name.
+/// A *program*: a local HTTP client that answers the queries of one name.
 struct Program {
     query: String,
     stream: mpsc::Sender<Queued>,
@@ -157,7 +157,7 @@ impl Programs {
 
 /// The programs that answer queries at one peer. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Answerers {
+pub(crate) struct Answerers {
     programs: Arc<Mutex<Programs>>,
     /// Set once the task runs that passes the peer's queries to the programs.
     dispatcher: Arc<OnceCell<()>>,
@@ -166,7 +166,7 @@ pub struct Answerers {
 impl Answerers {
     /// The programs of a peer. All its routers share them, because only one part can take the
     /// peer's queries.
-    pub async fn of(peer: &PeerHandle) -> Result<Self, Stopped> {
+    pub(crate) async fn of(peer: &PeerHandle) -> Result<Self, Stopped> {
         peer.shared_by_routers().await
     }
 
@@ -178,7 +178,7 @@ impl Answerers {
     /// Registers a program that answers the queries of this name, and returns the stream on which
     /// it gets them. The stream ends when `reader` shows that the program has closed its
     /// connection, so that no query waits for a program that is gone.
-    pub async fn serve(
+    pub(crate) async fn serve(
         &self,
         peer: &PeerHandle,
         long_requests: &LongRequests,
@@ -219,9 +219,9 @@ impl Answerers {
         })
     }
 
-    /// Passes each query of a member to the local HTTP client (*program*) that answers queries of
-    /// that name, until the peer stops. The query stays in `open` under a random id, which the
-    /// program's answer names. If no program gets it, the member is sent the reason at once.
+    /// Passes each query of a member to the [program](Program) that answers queries of that name,
+    /// until the peer stops. The query stays in `open` under a random id, which the program's
+    /// answer names. If no program gets it, the member is sent the reason at once.
     async fn dispatch(self, mut requests: Requests) {
         let room = Arc::new(Semaphore::new(MAX_UNREAD_BYTES));
         while let Some(mut request) = requests.next().await {
@@ -245,7 +245,7 @@ impl Answerers {
     }
 
     /// Answers `PUT /answers/ID`: sends a program's answer to the member that has asked.
-    pub async fn answer(&self, id: &str, body: &Bytes) -> Served {
+    pub(crate) async fn answer(&self, id: &str, body: &Bytes) -> Served {
         let answer = Answer::of_body(body)
             .ok_or_else(|| bad("the body has to be {\"answer\": TEXT} or {\"error\": TEXT}"))?;
 

@@ -22,15 +22,14 @@ use crate::http::answer::{
 };
 use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::request_body::{as_documented, body_in};
+use crate::http::json::{marked, parse_duration};
 use crate::http::server::client_socket::{ClientSocket, closed};
 use crate::http::server::lanes::Lane;
 use crate::http::store::metadata::{METADATA, RequestMetadata, header_of_grant, wait_for_past};
-use crate::json::{marked, parse_duration};
 use crate::node::{Claim, PeerHandle};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::claims::{
-    ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, DataWait, LastHolder, MissingWrites,
-    Releaser, Work,
+    ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, DataWait, LastHolder, MissingWrites, Work,
 };
 use crate::proto::message::claims::{LONGEST_LEASE, NamedClaim, SHORTEST_LEASE};
 use crate::task::{self, Tasks};
@@ -47,15 +46,14 @@ const RELEASING: Duration = Duration::from_millis(500);
 const WAITING_CHANGES: usize = 4_096;
 /// Maximum number of renewals in one request. The budget of memory refuses no body with that many.
 const MAX_RENEWALS: usize = 100;
-/// The header with that number in each grant. A client learns from it that this peer, unlike those
-/// up to 0.1.7, renews many grants in one request.
+/// The header with that number in each grant. A client sizes its requests by it.
 const MAX_RENEWALS_HEADER: &str = "max-renewals";
 
 type Name = Result<Path<String>, PathRejection>;
 type Parameters = SortedMap<String, String>;
 
 /// Returns the routes of claims. Those that wait or last are counted in `long_claims`.
-pub fn routes(long_requests: LongRequests, long_claims: LongRequests) -> Router<PeerHandle> {
+pub(crate) fn routes(long_requests: LongRequests, long_claims: LongRequests) -> Router<PeerHandle> {
     let claim = move |State(peer): State<PeerHandle>, client, uri, name, sent_metadata, body| {
         claim(peer.for_urgent_work(), long_claims, client, uri, name, sent_metadata, body)
     };
@@ -97,7 +95,7 @@ impl From<ClaimError> for ApiError {
 }
 
 /// Adds the writes of the last holders that this peer lacks to an error.
-pub fn with_missing(failure: ApiError, missing: &MissingWrites) -> ApiError {
+pub(crate) fn with_missing(failure: ApiError, missing: &MissingWrites) -> ApiError {
     let MissingWrites { count, writers, silent, are_lost, .. } = missing;
     let failure =
         failure.with("missing", json!({ "writes": count, "writers": writers, "silent": silent }));
@@ -105,7 +103,7 @@ pub fn with_missing(failure: ApiError, missing: &MissingWrites) -> ApiError {
 }
 
 /// Removes the fencing token of a grant from a query.
-pub fn token_of(parameters: &mut Parameters) -> Result<Option<u64>, ApiError> {
+pub(crate) fn token_of(parameters: &mut Parameters) -> Result<Option<u64>, ApiError> {
     let token = parameters.remove("token").map(|text| text.parse());
     token.transpose().map_err(|_| bad("token is the number that the grant has returned"))
 }
@@ -277,13 +275,17 @@ impl ClaimQuery {
         }
 
         // With `ttl` the client renews its grant of the lock, which it names by `token`. With
-        // `hold` the peer renews it while the client's connection is open. With neither, the peer
-        // holds the lock until it is released.
+        // `hold` the peer renews it while the client's connection is open. So a client always
+        // learns of a loss.
         let hold = parameters.remove("hold");
         let intent = match (hold.as_deref(), ttl, token) {
             (None, Some(ttl), Some(token)) => Intent::Renew { token, ttl },
             (None, Some(ttl), None) => Intent::Take(ClaimTerm::Ttl(ttl)),
-            (None, None, None) => Intent::Take(ClaimTerm::Program),
+            (None, None, None) => {
+                return Err(bad(
+                    "a claim needs ttl or hold: add ttl=10s and renew it with its token, or add hold=connection",
+                ));
+            }
             (None, None, Some(_)) => {
                 return Err(bad("token renews a grant, and needs a ttl such as 10s"));
             }
@@ -292,14 +294,6 @@ impl ClaimQuery {
                 return Err(bad(format!("hold={hold} needs no renewal; leave out ttl and token")));
             }
             (Some(_), ..) => return Err(bad("hold can only be connection or lease")),
-        };
-
-        let intent = match (intent, flag_of(parameters, "console")?) {
-            (intent, false) => intent,
-            (Intent::Take(ClaimTerm::Program), true) => Intent::Take(ClaimTerm::Console),
-            (_, true) => {
-                return Err(bad("console=true holds until the release; leave out ttl and hold"));
-            }
         };
 
         // The lease is the time for which the lock stays taken if this peer crashes. The peer
@@ -315,7 +309,7 @@ impl ClaimQuery {
 }
 
 /// Answers `PUT /claims/NAME`: claims a lock on behalf of the client, or renews the time to live of
-/// its *grant*, the successful claim.
+/// its [grant](crate::proto::machine::claims::ClaimReply::Claimed).
 ///
 /// The answer has the fencing token of the grant. With `hold=` (`ClaimTerm::Client`) it is a stream
 /// of events instead, and the client holds the lock while it keeps the connection open. With
@@ -540,22 +534,22 @@ async fn renew_all(State(peer): State<PeerHandle>, body: Bytes) -> Served {
     Ok(ok(&json!({ "failed": failed })))
 }
 
-/// Removes the parameters `force` and `console` from the query of a release. Fails with 400 if one
-/// of them comes with the other, or with a token.
-fn releaser_of(parameters: &mut Parameters, token: Option<u64>) -> Result<Releaser, ApiError> {
-    match (flag_of(parameters, "force")?, flag_of(parameters, "console")?, token) {
-        (false, false, _) => Ok(Releaser::Client),
-        (true, false, None) => Ok(Releaser::Operator),
-        (false, true, None) => Ok(Releaser::Console),
-        (true, false, Some(_)) => {
+/// Fails with 400 unless a release has either a token or `force`. A release with neither could come
+/// from a client whose claim was refused, and would free the lock of another.
+fn check_releaser(parameters: &mut Parameters, token: Option<u64>) -> Result<(), ApiError> {
+    match (flag_of(parameters, "force")?, token) {
+        (false, Some(_)) | (true, None) => Ok(()),
+        (false, None) => Err(bad(
+            "a release needs token=N from its grant; force=true takes the lock from any holder",
+        )),
+        (true, Some(_)) => {
             Err(bad("force takes the lock from any holder; with a token, use finished=false"))
         }
-        (_, true, _) => Err(bad("console=true ends any grant; leave out force and token")),
     }
 }
 
-/// Answers `DELETE /claims/NAME`: releases a lock that this peer holds. With `token` it releases
-/// only that grant. With `force` an operator takes the lock from its holder.
+/// Answers `DELETE /claims/NAME`: releases a lock that this peer holds. With `token` a holder
+/// releases its grant. With `force` an operator takes the lock from its holder.
 async fn release(
     State(peer): State<PeerHandle>,
     uri: Uri,
@@ -567,6 +561,7 @@ async fn release(
     let parameters = &mut parameters_of(&uri)?;
     let peer = peer.for_urgent_work();
     let token = token_of(parameters)?;
+    check_releaser(parameters, token)?;
 
     // A release passes on to the next holder only the writes that this peer has. So the peer first
     // waits for those that the client's causal metadata names.
@@ -575,11 +570,9 @@ async fn release(
         wait_for_past(&peer, &body).await?;
     }
 
-    let by = releaser_of(parameters, token)?;
-
     // The client may report whether it has finished its work, which the next holder then learns.
     report_work(&peer, &name, token, parameters).await?;
-    let was_held = peer.release(Arc::clone(&name), token, by).await?;
+    let was_held = peer.release(Arc::clone(&name), token).await?;
     if !was_held {
         return Err(match token {
             Some(_) => ClaimError::Over.into(),

@@ -18,7 +18,7 @@ use crate::http::answer::text::Text;
 use crate::http::answer::{Served, bad, parameters_of};
 use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::request_body::as_documented;
-use crate::json::rfc3339;
+use crate::http::json::rfc3339;
 use crate::node::callers::wakers::{MAX_PASSED_BYTES, MAX_PASSED_ITEMS, Wakeup};
 use crate::node::{EventLog, Follower, Logged, Missed, News, SizedNews};
 use crate::proto::message::Role;
@@ -28,18 +28,18 @@ const FROM_START: u64 = 1;
 
 /// Parses the `Last-Event-ID` of a resuming client. A malformed id becomes `u64::MAX`, which
 /// matches no event, like an id from another run.
-pub fn last_of(headers: &HeaderMap) -> Option<u64> {
+pub(crate) fn last_of(headers: &HeaderMap) -> Option<u64> {
     Some(last_id_of(headers)?.parse().unwrap_or(u64::MAX))
 }
 
 /// The `Last-Event-ID` of a resuming client. Empty if it is no text.
-pub fn last_id_of(headers: &HeaderMap) -> Option<&str> {
+pub(crate) fn last_id_of(headers: &HeaderMap) -> Option<&str> {
     let id = headers.get("last-event-id").filter(|id| !id.is_empty())?;
     Some(id.to_str().unwrap_or_default())
 }
 
 /// The `missed` event for a gap, if there is one. Its count is null if that is unknown.
-pub fn missed_event_of(missed: Missed) -> Option<Event> {
+pub(crate) fn missed_event_of(missed: Missed) -> Option<Event> {
     let count = match missed {
         Missed::Nothing => return None,
         Missed::Some(count) => Some(count),
@@ -49,18 +49,18 @@ pub fn missed_event_of(missed: Missed) -> Option<Event> {
 }
 
 /// The id with which a client resumes at the item `next`.
-pub fn id_before(next: u64) -> u64 {
+pub(crate) fn id_before(next: u64) -> u64 {
     next - 1
 }
 
 /// The first event of a stream, with which a client can resume before the first item. None if a gap
 /// has to be reported to the client first.
-pub fn first_position<T>(follower: &Follower<T>, client: &EventSender) -> Option<Event> {
+pub(crate) fn first_position<T>(follower: &Follower<T>, client: &EventSender) -> Option<Event> {
     (!follower.is_lost()).then(|| client.position(id_before(follower.number())))
 }
 
 /// Selects and formats the items of a stream.
-pub trait Show<T> {
+pub(crate) trait Show<T> {
     /// The data of an item's event. None leaves the item out.
     fn show(&mut self, item: &T) -> Option<Text>;
     /// Called when items were missed.
@@ -73,7 +73,7 @@ impl<T, F: Fn(&T) -> Option<Text>> Show<T> for F {
     }
 }
 
-pub fn numbered(number: u64, data: &Value) -> Event {
+pub(crate) fn numbered(number: u64, data: &Value) -> Event {
     Event::default().id(number).data(data)
 }
 
@@ -82,9 +82,9 @@ pub fn numbered(number: u64, data: &Value) -> Event {
 /// If the node has dropped items before they were read, the client gets an event for that gap.
 ///
 /// A client resumes after the last id that it got, and the node keeps only recent items. So while
-/// the filter rejects items, the client is sent its *position* from time to time: an event with
-/// only an id. Otherwise its last id would grow too old.
-pub async fn pass_on<T>(
+/// the filter rejects items, the client is sent its [position](crate::http::answer::sse::Form) from
+/// time to time. Otherwise its last id would grow too old.
+pub(crate) async fn pass_on<T>(
     mut follower: Follower<T>,
     mut wakeup: Option<Wakeup>,
     mut filter: impl Show<T>,
@@ -162,7 +162,7 @@ fn skippable_to<T>(follower: &Follower<T>, wakeup: Option<&Wakeup>) -> Option<u6
 }
 
 /// Returns the route of the log.
-pub fn routes(log: EventLog, long_requests: LongRequests) -> Router {
+pub(crate) fn routes(log: EventLog, long_requests: LongRequests) -> Router {
     let events = move |uri, headers| events(log, long_requests.of_process(), uri, headers);
     Router::new().route("/events", get(events)).route_layer(from_fn(as_documented))
 }

@@ -23,8 +23,9 @@ use crate::http::answer::{
 use crate::http::guards::budget::{BUDGET, Charge, MAX_CLIENT_BYTES};
 use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::request_body::{as_documented, body_of};
+use crate::http::json;
 use crate::http::store::dump::{in_pieces, joined, plain};
-use crate::json;
+use crate::http::views::{self, MarkedMessage, MessageView};
 use crate::node::callers::mailbox::{Portion, SELECTOR_BYTES};
 use crate::node::callers::message_feed::{Cursor, FedMessage, MessageFeed, Start};
 use crate::node::{Accepted, PeerHandle, Stopped};
@@ -35,7 +36,6 @@ use crate::proto::machine::commands::{PublishError, TopicError};
 use crate::proto::machine::delivery::Incomplete;
 use crate::proto::message::id::MessageId;
 use crate::proto::message::topic::{MAX_TOPIC, TopicFilter, split_topic, with_topic};
-use crate::views::{self, MarkedMessage, MessageView};
 
 /// Maximum number of payloads in one request.
 const MAX_PAYLOADS: usize = 10_000;
@@ -53,7 +53,7 @@ const SHORT_WRITE: Portion = Portion { messages: 16, bytes: 6 << 10 };
 /// Bytes of the clients' budget from which the writes are short.
 const SHORT_WRITES_FROM: usize = MAX_CLIENT_BYTES / 8;
 
-pub fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
+pub(crate) fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
     let messages = move |peer, uri, headers| messages(peer, long_requests, uri, headers);
     Router::new()
         .route("/gossip", get(messages).merge(post(publish)))
@@ -182,7 +182,7 @@ fn values_of<'a>(pairs: &'a [(String, String)], wanted: &str) -> Vec<&'a str> {
 
 /// Answers with a stream that has an event for each message of the `feed`, until the client or the
 /// peer is gone. The id of an event is the feed's cursor, with which the client can resume. A
-/// *position* is an event with only such an id.
+/// [position](crate::http::answer::sse::Form) has only such an id.
 ///
 /// With `has_clock`, each message has its time of publication by this peer's clock, and the event
 /// `synced` shows the client where the messages from before its request end. `charge` accounts for
@@ -354,8 +354,8 @@ async fn publish(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Serve
     };
 
     let published = match topic {
-        None => peer.publisher().publish(payload.to_owned()).await.map_err(TopicError::from),
-        Some(topic) => peer.publisher().publish_to(topic, payload).await,
+        None => peer.publish(payload.to_owned()).await.map_err(TopicError::from),
+        Some(topic) => peer.publish_to(topic, payload).await,
     };
     match published {
         Ok(id) => Ok(json_of(StatusCode::ACCEPTED, &json!({ "id": id.to_string() }))),

@@ -7,14 +7,14 @@ use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep_until};
 
+use crate::http::views::{self, MemberView};
 use crate::node::{MemberDiffs, PeerHandle, Recent, Stopped};
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::members::MemberDiff;
 use crate::proto::membership::registry::Status;
 use crate::proto::membership::tags::size_of;
-use crate::views::{self, MemberView};
-use crate::{json, task};
+use crate::{http::json, task};
 
 /// Maximum number of changes that are kept for clients that are slow or resume.
 const MAX_MEMBER_CHANGES: usize = 4_096;
@@ -30,7 +30,7 @@ const UPDATE_DELAY: Duration = Duration::from_secs(1);
 
 /// One change of a member.
 #[derive(Debug)]
-pub struct MemberChange {
+pub(crate) struct MemberChange {
     kind: &'static str,
     address: Addr,
     /// The member before and after the change. None without a record.
@@ -71,11 +71,11 @@ impl MemberChange {
     }
 
     /// The member before and after the change, where it has a record.
-    pub fn before_and_after(&self) -> impl Iterator<Item = &MemberView> {
+    pub(crate) fn before_and_after(&self) -> impl Iterator<Item = &MemberView> {
         self.before.iter().chain(&self.after)
     }
 
-    pub fn to_json(&self) -> Value {
+    pub(crate) fn to_json(&self) -> Value {
         let mut shown =
             self.after.as_ref().map_or(json!({ "address": self.address }), json::member);
         shown["change"] = self.kind.into();
@@ -85,11 +85,14 @@ impl MemberChange {
 
 /// The changes since the first client asked for them. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct MemberFeed(Arc<OnceCell<Recent<MemberChange>>>);
+pub(crate) struct MemberFeed(Arc<OnceCell<Recent<MemberChange>>>);
 
 impl MemberFeed {
     /// The recent changes. The first call starts the task that records them.
-    pub async fn changes(&self, peer: &PeerHandle) -> Result<&Recent<MemberChange>, Stopped> {
+    pub(crate) async fn changes(
+        &self,
+        peer: &PeerHandle,
+    ) -> Result<&Recent<MemberChange>, Stopped> {
         self.0
             .get_or_try_init(async || {
                 let changes = Recent::new(MAX_MEMBER_CHANGES, MAX_MEMBER_CHANGE_BYTES);

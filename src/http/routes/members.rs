@@ -17,12 +17,12 @@ use crate::http::answer::{ApiError, Served, bad, flag_of, ok, parameters_of, res
 use crate::http::guards::budget::Charge;
 use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::request_body::as_documented;
-use crate::json;
+use crate::http::json;
+use crate::http::views::{self, LinkView, MemberView};
 use crate::node::{Missed, News, PeerHandle, Stopped};
 use crate::proto::membership::registry::Status;
 use crate::proto::membership::tags::TagMap;
 use crate::proto::peer::PeerMachine;
-use crate::views::{self, LinkView, MemberView};
 
 /// The start of the label of each tag, for Prometheus.
 const LABEL_PREFIX: &str = "__meta_rumormill_";
@@ -33,14 +33,14 @@ const MEMBER_BYTES: usize = 1 << 10;
 /// Number of members up to which the charge of a connection covers their list.
 const FEW_MEMBERS: usize = 8;
 
-pub fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
+pub(crate) fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
     let feed = MemberFeed::default();
     let members = move |peer, uri, headers| members(peer, long_requests, feed, uri, headers);
     Router::new().route("/members", get(members)).route_layer(from_fn(as_documented))
 }
 
 /// Answers 503 while the peer's list is incomplete. A load balancer would drop the missing members.
-pub async fn require_members(peer: &PeerHandle) -> Result<(), ApiError> {
+pub(crate) async fn require_members(peer: &PeerHandle) -> Result<(), ApiError> {
     let why_unknown = peer.look(|machine: &PeerMachine| {
         (!machine.knows_members()).then(|| machine.readiness().reason)
     });
@@ -51,14 +51,14 @@ pub async fn require_members(peer: &PeerHandle) -> Result<(), ApiError> {
 
 /// The members that a client wants.
 #[derive(Clone)]
-pub struct Selection {
+pub(crate) struct Selection {
     pub tags: TagFilter,
     /// Whether members that have left or died are listed too.
     pub former: bool,
 }
 
 impl Selection {
-    pub async fn members(&self, peer: &PeerHandle) -> Result<Vec<MemberView>, Stopped> {
+    pub(crate) async fn members(&self, peer: &PeerHandle) -> Result<Vec<MemberView>, Stopped> {
         let mut members = peer.look(views::members).await?;
         members.retain(|member| self.has(member));
         Ok(members)
@@ -127,7 +127,7 @@ fn round_trips(links: &[LinkView], members: &[MemberView]) -> Value {
 }
 
 /// Charges a copy of the member list, until its text is made.
-pub async fn reserve_list(peer: &PeerHandle) -> Result<Option<Charge>, ApiError> {
+pub(crate) async fn reserve_list(peer: &PeerHandle) -> Result<Option<Charge>, ApiError> {
     match peer.look(|machine| machine.members().len()).await? {
         ..=FEW_MEMBERS => Ok(None),
         members => reserve(members * MEMBER_BYTES).await.map(Some),

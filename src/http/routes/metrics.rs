@@ -77,7 +77,7 @@ fn of_clients() -> impl Iterator<Item = Metric> {
 
 /// Answers a scrape with the `metrics` of a node, the times of its disk's `syncs`, and the metrics
 /// of the HTTP server.
-pub fn answer(mut metrics: Vec<Metric>, syncs: &Timings) -> Response {
+pub(crate) fn answer(mut metrics: Vec<Metric>, syncs: &Timings) -> Response {
     metrics.extend(of_clients());
 
     // Consecutive metrics with one name differ in their label, and are registered together.

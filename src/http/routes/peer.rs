@@ -27,7 +27,6 @@ use crate::http::answer::{
 use crate::http::dashboard;
 use crate::http::guards::inquiries::few_at_a_time;
 use crate::http::guards::long_requests::LongRequests;
-use crate::http::guards::open_views::OpenViews;
 use crate::http::guards::request_body::{as_documented, body_of};
 use crate::http::store;
 use crate::http::store::metadata::METADATA;
@@ -37,7 +36,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::machine::operator::{Holding, OperatorCommand, OperatorReply, Topic};
 use crate::proto::message::Role;
 use crate::proto::peer::PeerMachine;
-use crate::{json, views};
+use crate::{http::json, http::views};
 
 type PathOf<T> = Result<Path<T>, PathRejection>;
 
@@ -47,8 +46,8 @@ type PathOf<T> = Result<Path<T>, PathRejection>;
 /// That path should have none of the segments `kvs`, `claims`, `queries`, `answers`, `view`,
 /// `gossip` and `replica`. The server recognises a route by the first such segment, so it would
 /// take `/gossip/health` for an ordinary request below `/gossip`. Health checks and lock renewals
-/// would then lose their *lanes*, the capacity that is reserved for them, and could be refused
-/// under load like any other request.
+/// would then lose the capacity that is reserved for them, and could be refused under load like any
+/// other request.
 ///
 /// **The routes check no access.** [`serve`](crate::http::serve) does that, also for the program's
 /// own routes. With another server, each client and each web page can use them, unless the program
@@ -57,11 +56,7 @@ pub fn routes(peer: PeerHandle, log: EventLog) -> Router {
     let long_requests = LongRequests::new(&peer);
     // The commands of clients wait behind the peer's own work, unless a handler makes them urgent.
     let peer = peer.for_bulk_work();
-    let store = StoreRoutes {
-        peer: peer.clone(),
-        long_requests: long_requests.clone(),
-        views: OpenViews::default(),
-    };
+    let store = StoreRoutes::new(peer.clone(), long_requests.clone());
     let page = dashboard::routes(Role::Peer, &peer.address());
     let view = get(view).merge(put(admit)).merge(delete(remove));
 
@@ -137,7 +132,7 @@ async fn links(State(peer): State<PeerHandle>) -> Served {
     Ok(ok(&json!({ "links": links.collect::<Value>() })))
 }
 
-/// Answers with the *view*: the addresses of all members, each of which has a replica of the store.
+/// Answers with the addresses of all members, each of which has a replica of the store.
 async fn view(State(peer): State<PeerHandle>) -> Served {
     // Without seeds the view begins as the list in the settings, and operators edit it from there.
     if peer.look(PeerMachine::has_seeds).await? {

@@ -21,15 +21,15 @@ use crate::http::guards::budget::{BUDGET, Charge};
 use crate::http::guards::cross_site::refuse_navigation;
 use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::request_body::{as_documented, body_of};
+use crate::http::json::{is_unset, marked, parse_duration};
 use crate::http::server::client_socket::ClientSocket;
-use crate::json::{is_unset, marked, parse_duration};
+use crate::http::views::MemberView;
 use crate::node::{PeerHandle, RequestError};
 use crate::proto::base::address::Addr;
 use crate::proto::gossip::MAX_PAYLOAD;
 use crate::proto::machine::calls::CallError;
 use crate::proto::message::call::{CallKind, MAX_QUERY, Undelivered};
 use crate::task::Tasks;
-use crate::views::MemberView;
 
 /// Maximum length of a query's name in bytes.
 const MAX_QUERY_NAME: usize = 128;
@@ -57,7 +57,7 @@ type Outcome = Result<MemberAnswer, String>;
 
 /// Returns the routes of queries. A client asks with `POST /queries/NAME`. A program that answers
 /// gets the queries from `GET /queries/NAME`, and sends each answer with `PUT /answers/ID`.
-pub fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
+pub(crate) fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
     let answer = async |State(peer): State<PeerHandle>, id: Name, body: Bytes| {
         Answerers::of(&peer).await?.answer(&path_of(id)?, &body).await
     };

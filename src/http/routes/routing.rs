@@ -13,7 +13,7 @@ type Answering = Pin<Box<dyn Future<Output = Response> + Send>>;
 
 /// A handler for a router with the state `S`.
 #[derive(Clone)]
-pub struct AnyHandler<S>(Arc<dyn Fn(Request, S) -> Answering + Send + Sync>);
+pub(crate) struct AnyHandler<S>(Arc<dyn Fn(Request, S) -> Answering + Send + Sync>);
 
 impl<S> AnyHandler<S> {
     fn new<T>(handler: impl Handler<T, S>) -> Self {
@@ -30,32 +30,32 @@ impl<S: RouterState> Handler<(), S> for AnyHandler<S> {
 }
 
 /// The bounds that axum has for the state of a router.
-pub trait RouterState: Clone + Send + Sync + 'static {}
+pub(crate) trait RouterState: Clone + Send + Sync + 'static {}
 
 impl<S: Clone + Send + Sync + 'static> RouterState for S {}
 
 /// Also serves HEAD.
-pub fn get<T, S: RouterState>(handler: impl Handler<T, S>) -> MethodRouter<S> {
+pub(crate) fn get<T, S: RouterState>(handler: impl Handler<T, S>) -> MethodRouter<S> {
     routing::on(MethodFilter::GET, AnyHandler::new(handler))
 }
 
-pub fn put<T, S: RouterState>(handler: impl Handler<T, S>) -> MethodRouter<S> {
+pub(crate) fn put<T, S: RouterState>(handler: impl Handler<T, S>) -> MethodRouter<S> {
     routing::on(MethodFilter::PUT, AnyHandler::new(handler))
 }
 
-pub fn post<T, S: RouterState>(handler: impl Handler<T, S>) -> MethodRouter<S> {
+pub(crate) fn post<T, S: RouterState>(handler: impl Handler<T, S>) -> MethodRouter<S> {
     routing::on(MethodFilter::POST, AnyHandler::new(handler))
 }
 
-pub fn patch<T, S: RouterState>(handler: impl Handler<T, S>) -> MethodRouter<S> {
+pub(crate) fn patch<T, S: RouterState>(handler: impl Handler<T, S>) -> MethodRouter<S> {
     routing::on(MethodFilter::PATCH, AnyHandler::new(handler))
 }
 
-pub fn delete<T, S: RouterState>(handler: impl Handler<T, S>) -> MethodRouter<S> {
+pub(crate) fn delete<T, S: RouterState>(handler: impl Handler<T, S>) -> MethodRouter<S> {
     routing::on(MethodFilter::DELETE, AnyHandler::new(handler))
 }
 
 /// Gives the common type to a handler that serves any method.
-pub fn fallback<T>(handler: impl Handler<T, ()>) -> AnyHandler<()> {
+pub(crate) fn fallback<T>(handler: impl Handler<T, ()>) -> AnyHandler<()> {
     AnyHandler::new(handler)
 }

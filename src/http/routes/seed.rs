@@ -25,7 +25,7 @@ use crate::proto::base::hex::Hex;
 use crate::proto::membership::change::Decision;
 use crate::proto::message::Role;
 use crate::proto::seed::SeedMachine;
-use crate::{json, views};
+use crate::{http::json, http::views};
 
 /// Returns all routes of a seed. A program may `nest` them below a path of its own, chosen as for
 /// [`peer_routes`](crate::http::peer_routes).

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::clock::wall_clock;
 use crate::http::answer::{ApiError, Served, bad, ok, parameters_of, path_of};
+use crate::http::views::MessageView;
 use crate::node::PeerHandle;
 use crate::proto::base::address::Addr;
 use crate::proto::base::hex;
@@ -17,8 +18,7 @@ use crate::proto::base::time::Time;
 use crate::proto::machine::operator::{Arrival, Holding, OperatorCommand, OperatorReply, Topic};
 use crate::proto::message::id::MessageId;
 use crate::task::Tasks;
-use crate::views::MessageView;
-use crate::{json, views};
+use crate::{http::json, http::views};
 
 /// Maximum number of members that are asked, in the order of their addresses. They show how a
 /// message spreads. Asking a thousand would cost more than the message did.
@@ -94,7 +94,7 @@ async fn ask_all(peer: &PeerHandle, members: Vec<Addr>, id: MessageId) -> Vec<Re
 
 /// Answers `GET /gossip/ID/spread`: asks the members when they received that gossip message, so
 /// that an operator sees how it has spread. The times are converted to the clock of this peer.
-pub async fn answer(
+pub(crate) async fn answer(
     State(peer): State<PeerHandle>,
     id: Result<Path<String>, PathRejection>,
     uri: Uri,

@@ -15,8 +15,8 @@ use crate::http::answer::{
     ApiError, Served, TAG, bad, ok, ordered_as_asked, pairs_of, parameters_of,
 };
 use crate::http::guards::request_body::{Tree, as_documented, without_mark};
+use crate::http::json;
 use crate::http::route::Lane;
-use crate::json;
 use crate::node::PeerHandle;
 use crate::node::callers::tag_keeper::{TagEdit, TagError};
 use crate::proto::base::sorted::SortedMap;
@@ -27,7 +27,7 @@ const MAX_TAG_TTL: Duration = Duration::from_secs(30 * 86_400);
 
 /// The tags that a member must all have.
 #[derive(Clone, Debug)]
-pub struct TagFilter(Vec<WantedTag>);
+pub(crate) struct TagFilter(Vec<WantedTag>);
 
 #[derive(Clone, Debug)]
 struct WantedTag {
@@ -37,7 +37,7 @@ struct WantedTag {
 
 impl TagFilter {
     /// Reads each `tag=NAME=VALUE` of a query.
-    pub fn of(uri: &Uri) -> Result<Self, ApiError> {
+    pub(crate) fn of(uri: &Uri) -> Result<Self, ApiError> {
         let mut wanted = Vec::new();
         for (parameter, tag) in pairs_of(uri)? {
             if parameter == TAG {
@@ -48,18 +48,18 @@ impl TagFilter {
         Ok(Self(wanted))
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub fn matches(&self, tags: &TagMap) -> bool {
+    pub(crate) fn matches(&self, tags: &TagMap) -> bool {
         self.0.iter().all(|WantedTag { name, value }| {
             tags.get(name.as_str()).is_some_and(|set| **set == **value)
         })
     }
 }
 
-pub fn routes() -> Router<PeerHandle> {
+pub(crate) fn routes() -> Router<PeerHandle> {
     Router::new()
         .route("/tags", get(show).merge(put(replace)).merge(patch(merge)))
         .route_layer(from_fn(as_documented))

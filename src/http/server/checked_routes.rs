@@ -37,11 +37,11 @@ const LONG_ANSWER: u64 = 16 << 10;
 
 /// Marks a request that exceeds the limit on requests under way.
 #[derive(Clone, Copy, Debug)]
-pub struct TooManyRequests;
+pub(crate) struct TooManyRequests;
 
 /// The routes, and the checks that every request passes first. These are calls and not layers of
 /// axum, because each layer copies all inner ones for each request.
-pub struct CheckedRoutes {
+pub(crate) struct CheckedRoutes {
     routes: TowerToHyperService<Router>,
     /// None for requests from this process.
     gate: Option<Gate>,
@@ -49,7 +49,7 @@ pub struct CheckedRoutes {
 }
 
 impl CheckedRoutes {
-    pub fn new(routes: Router, gate: Option<Gate>, over_limit: OverLimit) -> Arc<Self> {
+    pub(crate) fn new(routes: Router, gate: Option<Gate>, over_limit: OverLimit) -> Arc<Self> {
         let routes = routes
             .fallback(fallback(no_such_path))
             .method_not_allowed_fallback(fallback(wrong_method));
@@ -57,7 +57,7 @@ impl CheckedRoutes {
     }
 
     /// Answers a request, after the access checks if there is a gate.
-    pub async fn answer(self: Arc<Self>, request: Request) -> Response {
+    pub(crate) async fn answer(self: Arc<Self>, request: Request) -> Response {
         match &self.gate {
             Some(gate) => guarded(gate, request, |request| self.route(request)).await,
             None => self.route(request).await,

@@ -19,7 +19,7 @@ use crate::os;
 use crate::proto::base::mutex::lock;
 
 /// Time after which the connection of a stream ends if its client acknowledges nothing.
-pub const VANISHED_AFTER: Duration = Duration::from_secs(10);
+pub(crate) const VANISHED_AFTER: Duration = Duration::from_secs(10);
 /// Interval at which a write renews that limit. A stream writes more often than the limit, if only
 /// a keep-alive.
 const RENEW_LIMIT: Duration = Duration::from_secs(2);
@@ -37,12 +37,15 @@ const DISCARDED_BYTES: usize = 16 << 10;
 /// A client's connection. Handlers share it with hyper, which lets them run on after the client has
 /// closed its side.
 #[derive(Clone, Debug)]
-pub struct ClientSocket(Arc<Mutex<Socket>>);
+pub(crate) struct ClientSocket(Arc<Mutex<Socket>>);
 
 #[derive(Debug)]
 struct Socket {
     /// None after an error in a move to another runtime.
     stream: Option<TcpStream>,
+    /// Whether the client has *vanished*: its connection has failed without a close, as after a cut
+    /// cable. Such a client may still be at work under a lock.
+    ///
     /// The system reports an error only once, to the reader or the writer. So it is noted for both.
     has_vanished: bool,
     /// Time after which the system gives up data that the client does not acknowledge. Zero for its
@@ -69,7 +72,7 @@ impl Socket {
 }
 
 impl ClientSocket {
-    pub fn new(stream: TcpStream) -> Self {
+    pub(crate) fn new(stream: TcpStream) -> Self {
         let _ = prepare_to_last(&stream);
         os::limit_unsent(&stream, MAX_UNSENT);
         Self(Arc::new(Mutex::new(Socket {
@@ -87,7 +90,7 @@ impl ClientSocket {
 
     /// Lets the current runtime watch the socket, because the runtime that has done so until now
     /// may be too busy. No other task may be waiting for the socket.
-    pub fn move_here(&self) {
+    pub(crate) fn move_here(&self) {
         let mut socket = self.lock();
         socket.stream = socket
             .stream
@@ -95,9 +98,8 @@ impl ClientSocket {
             .and_then(|stream| TcpStream::from_std(stream.into_std().ok()?).ok());
     }
 
-    /// Runs an operation on the socket, and records whether the client has *vanished*: its
-    /// connection has failed without a close, as after a cut cable. Such a client may still be at
-    /// work under a lock.
+    /// Runs an operation on the socket, and records whether the client has
+    /// [vanished](Socket::has_vanished).
     fn poll<T>(
         &self,
         operation: impl FnOnce(Pin<&mut TcpStream>) -> Poll<io::Result<T>>,
@@ -122,7 +124,7 @@ impl ClientSocket {
 
     /// Waits until the client has closed its side or has vanished. It never ends if another request
     /// follows.
-    pub async fn closed(&self) {
+    pub(crate) async fn closed(&self) {
         let next =
             poll_fn(|cx| self.poll(|stream| stream.poll_peek(cx, &mut ReadBuf::new(&mut [0]))));
         if let Ok(1..) = next.await {
@@ -132,7 +134,7 @@ impl ClientSocket {
 
     /// Whether the connection has ended although the client has not closed it. The client may then
     /// still be at work.
-    pub fn has_vanished(&self) -> bool {
+    pub(crate) fn has_vanished(&self) -> bool {
         self.lock().has_vanished
     }
 
@@ -157,28 +159,28 @@ impl ClientSocket {
     /// Ends the connection once the client has acknowledged nothing for this time, from the next
     /// write on. Of several times, the longest counts. A client that only reads nothing keeps its
     /// connection, because each write checks that. So this is only for answers that keep writing.
-    pub fn give_up_after(&self, time: Duration) {
+    pub(crate) fn give_up_after(&self, time: Duration) {
         let mut socket = self.lock();
         socket.patience = time.max(socket.patience);
         socket.limited = None;
     }
 
     /// Discards the start of a request that has arrived unread. Returns whether there was one.
-    pub fn discard_unread(&self) -> bool {
+    pub(crate) fn discard_unread(&self) -> bool {
         // This asks the system, because the runtime may not have noticed the request yet.
         let read = |stream: &TcpStream| (&*SockRef::from(stream)).read(&mut [0; DISCARDED_BYTES]);
         matches!(self.lock().stream.as_ref().map(read), Some(Ok(1..)))
     }
 
     /// Sends a short last answer without waiting, unless an earlier answer is still unfinished.
-    pub fn send_last(&self, answer: &str) {
+    pub(crate) fn send_last(&self, answer: &str) {
         if let Socket { stream: Some(stream), blocked: None, .. } = &*self.lock() {
             let _ = SockRef::from(stream).send(answer.as_bytes());
         }
     }
 
     /// Shows the client that nothing follows. A handler may keep the socket open for longer.
-    pub fn end_sending(&self) {
+    pub(crate) fn end_sending(&self) {
         if let Some(stream) = &self.lock().stream {
             let _ = SockRef::from(stream).shutdown(Shutdown::Write);
         }
@@ -226,7 +228,7 @@ impl AsyncWrite for ClientSocket {
 }
 
 /// Waits until the client has closed its connection. A client in this process has none.
-pub async fn closed(client: Option<&ClientSocket>) {
+pub(crate) async fn closed(client: Option<&ClientSocket>) {
     match client {
         Some(client) => client.closed().await,
         None => std::future::pending().await,

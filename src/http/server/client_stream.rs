@@ -58,7 +58,7 @@ struct LongHead {
 /// - hyper waits for ever for a client that does not read its answer, and keeps the answer, which
 ///   may contain the whole store. This type closes such a connection while other clients wait for
 ///   memory.
-pub struct ClientStream<S> {
+pub(crate) struct ClientStream<S> {
     stream: S,
     head: RequestHead,
     head_timeout: Duration,
@@ -76,7 +76,7 @@ pub struct ClientStream<S> {
 impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
     /// Wraps a connection. Each request has to arrive within `head_timeout` of its first byte, and
     /// the first one within `head_timeout` of the connection.
-    pub fn new(stream: S, head_timeout: Duration) -> Self {
+    pub(crate) fn new(stream: S, head_timeout: Duration) -> Self {
         Self {
             stream,
             head: RequestHead::Coming { line_bytes: 0, has_request_line: false },
@@ -91,7 +91,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
     }
 
     /// Lets a long head move the connection to the bulk lane.
-    pub fn in_lane(self, lane: Arc<WantedLane>) -> Self {
+    pub(crate) fn in_lane(self, lane: Arc<WantedLane>) -> Self {
         Self { lane, ..self }
     }
 

@@ -2,8 +2,8 @@
 //!
 //! A runtime runs its tasks in turn. Behind a thousand clients that each get a megabyte, the
 //! renewal of a lease would wait for a second. So the programs serve HTTP on threads of their own,
-//! in three *lanes*. The system then shares the processors between the node and the lanes, however
-//! many clients there are.
+//! in three [lanes](Lane). The system then shares the processors between the node and the lanes,
+//! however many clients there are.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -16,7 +16,7 @@ use axum::http::Request;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-pub use crate::http::route::Lane;
+pub(crate) use crate::http::route::Lane;
 use crate::http::route::Route;
 use crate::task;
 
@@ -32,7 +32,7 @@ const MAX_URGENT_LOOKUPS: usize = 64;
 static URGENT_LOOKUPS: Semaphore = Semaphore::const_new(MAX_URGENT_LOOKUPS);
 
 /// The lane that serves a request.
-pub struct LaneChoice {
+pub(crate) struct LaneChoice {
     pub lane: Lane,
     /// The place of a lookup in the front lane. It has to be kept until the answer.
     pub lookup_permit: Option<SemaphorePermit<'static>>,
@@ -43,7 +43,7 @@ impl Lane {
 
     /// Chooses the lane of a request. That is the lane of its route, unless its body is too long
     /// for that lane, or too many lookups are under way. Then the request is bulk work.
-    pub fn of(request: &Request<impl HttpBody>) -> LaneChoice {
+    pub(crate) fn of(request: &Request<impl HttpBody>) -> LaneChoice {
         let route = Route::of(request.method(), request.uri());
         if !route.lane.takes_body(request.body().size_hint().lower()) {
             return LaneChoice { lane: Self::Bulk, lookup_permit: None };
@@ -59,7 +59,7 @@ impl Lane {
 
     /// Whether this lane takes a body of this size. A body without a length moves to the bulk lane
     /// once it exceeds the limit.
-    pub fn takes_body(self, bytes: u64) -> bool {
+    pub(crate) fn takes_body(self, bytes: u64) -> bool {
         match self {
             Self::Front => bytes <= MAX_FRONT_BODY,
             Self::Claims => bytes <= MAX_CLAIM_BODY,
@@ -70,23 +70,23 @@ impl Lane {
 
 /// The lane of a connection's last request, or the front lane before its first one.
 #[derive(Debug, Default)]
-pub struct WantedLane(AtomicU8);
+pub(crate) struct WantedLane(AtomicU8);
 
 impl WantedLane {
-    pub fn get(&self) -> Lane {
+    pub(crate) fn get(&self) -> Lane {
         Lane::ALL[usize::from(self.0.load(Ordering::Relaxed))]
     }
 
     /// Sets the lane, to which the connection moves as soon as its task has to wait. Returns
     /// whether the lane has changed.
-    pub fn set(&self, lane: Lane) -> bool {
+    pub(crate) fn set(&self, lane: Lane) -> bool {
         self.0.swap(lane as u8, Ordering::Relaxed) != lane as u8
     }
 
     /// Returns once the connection, whose task calls this, runs in that lane. Outside the bulk lane
     /// it always gives way once, so that a client with many requests in a row gets no more turns
     /// than others.
-    pub async fn enter(&self, lane: Lane) {
+    pub(crate) async fn enter(&self, lane: Lane) {
         let has_changed = self.set(lane);
         if has_changed || lane != Lane::Bulk {
             tokio::task::yield_now().await;
@@ -96,10 +96,10 @@ impl WantedLane {
 
 /// The runtime of each lane, in their order.
 #[derive(Clone, Debug)]
-pub struct Lanes(pub [Handle; 3]);
+pub(crate) struct Lanes(pub [Handle; 3]);
 
 /// A connection that is being served.
-pub struct Connection {
+pub(crate) struct Connection {
     pub future: Pin<Box<dyn Future<Output = ()> + Send>>,
     pub wanted: Arc<WantedLane>,
     /// Called whenever the connection begins to run in a lane.
@@ -108,13 +108,13 @@ pub struct Connection {
 
 impl Lanes {
     /// All lanes on the current runtime.
-    pub fn current() -> Self {
+    pub(crate) fn current() -> Self {
         Self(Lane::ALL.map(|_| Handle::current()))
     }
 
     /// Runs a connection to its end, always in the lane that it wants. A task cannot change its
     /// runtime. So to move, the task ends and passes the connection on to a new one.
-    pub fn run(self, mut connection: Connection) {
+    pub(crate) fn run(self, mut connection: Connection) {
         let lane = connection.wanted.get();
         task::spawn_on(&self.0[lane as usize].clone(), async move {
             (connection.arrive)();

@@ -27,7 +27,7 @@ use crate::http::route::Route;
 use crate::task;
 
 /// Maximum number of streams that wait for their route. Further ones get its 503.
-pub const MAX_WAITING_STREAMS: usize = 64;
+pub(crate) const MAX_WAITING_STREAMS: usize = 64;
 /// Pause between two attempts at a route.
 const AGAIN: Duration = Duration::from_millis(250);
 /// Pauses before the comments for a client that has closed its side. If it is gone, the first one
@@ -41,7 +41,7 @@ type Chunk = Result<Bytes, axum::Error>;
 ///
 /// If the node cannot serve a stream yet, the client gets an open stream in place of the 503, as
 /// long as one of `stream_slots` is free. And each stream ends soon after its client has gone.
-pub async fn answer(
+pub(crate) async fn answer(
     api: CurrentRoutes,
     stream_slots: Arc<Semaphore>,
     request: Request,

@@ -20,7 +20,7 @@ use crate::http::guards::connection_limits::ActiveRequest;
 /// A line with a long value has several parts, since it shares the value. They are sent as one
 /// chunk of HTTP, because simple clients read the lines of a stream without decoding its chunks.
 #[derive(Debug)]
-pub struct SentBody {
+pub(crate) struct SentBody {
     body: Body,
     /// Whether the answer is a stream of events or of JSON lines.
     has_lines: bool,
@@ -31,7 +31,7 @@ pub struct SentBody {
 }
 
 impl SentBody {
-    pub fn of(answer: Response, request: Option<ActiveRequest>) -> Response<Self> {
+    pub(crate) fn of(answer: Response, request: Option<ActiveRequest>) -> Response<Self> {
         let has_lines = answer
             .headers()
             .get(header::CONTENT_TYPE)
@@ -94,7 +94,7 @@ impl HttpBody for SentBody {
 /// Bytes in several parts. Most chunks have only the first part, which is empty only if the whole
 /// chunk is.
 #[derive(Debug, Default)]
-pub struct Chunk {
+pub(crate) struct Chunk {
     first: Bytes,
     others: VecDeque<Bytes>,
 }

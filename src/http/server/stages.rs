@@ -66,30 +66,30 @@ pub(crate) struct Stages {
 }
 
 impl Stages {
-    pub fn new(gate: Gate, seeds: usize) -> Self {
+    pub(crate) fn new(gate: Gate, seeds: usize) -> Self {
         let routes = starting(&gate, seeds, LOADING);
         let own = watch::Sender::new(Arc::clone(&routes));
         Self { stage: watch::Sender::new(Stage { routes, holds: true }), own, gate, seeds }
     }
 
-    pub fn current(&self) -> CurrentRoutes {
+    pub(crate) fn current(&self) -> CurrentRoutes {
         CurrentRoutes(self.stage.subscribe())
     }
 
     /// Refuses requests at once, with this reason.
-    pub fn refuse_requests(&self, why: &str) {
+    pub(crate) fn refuse_requests(&self, why: &str) {
         let routes = starting(&self.gate, self.seeds, why);
         self.stage.send_replace(Stage { routes, holds: false });
     }
 
     /// Holds requests until the node runs.
-    pub fn hold_requests(&self) {
+    pub(crate) fn hold_requests(&self) {
         let routes = starting(&self.gate, self.seeds, LOADING);
         self.stage.send_replace(Stage { routes, holds: true });
     }
 
     /// Serves the routes of a node that has started.
-    pub fn serve_node(&self, routes: Router, over_limit: OverLimit) {
+    pub(crate) fn serve_node(&self, routes: Router, over_limit: OverLimit) {
         self.own.send_replace(CheckedRoutes::new(routes.clone(), None, Arc::clone(&over_limit)));
         let routes = CheckedRoutes::new(routes, Some(self.gate.clone()), over_limit);
         self.stage.send_replace(Stage { routes, holds: false });
@@ -97,13 +97,13 @@ impl Stages {
 
     /// The routes of a shared port while its node stops. They refuse all requests, also those for
     /// `/health`.
-    pub fn stopping(&self) -> CurrentRoutes {
+    pub(crate) fn stopping(&self) -> CurrentRoutes {
         let routes = refusing(self.seeds, "stopping", "it was asked to stop");
         CurrentRoutes::fixed(CheckedRoutes::new(routes, Some(self.gate.clone()), Arc::new(|_| {})))
     }
 
     /// Opens connections from this process to the node that runs.
-    pub fn within(&self) -> impl Fn() -> DuplexStream + Send + Sync + use<> {
+    pub(crate) fn within(&self) -> impl Fn() -> DuplexStream + Send + Sync + use<> {
         let own = self.own.subscribe();
         within_changing(move || Arc::clone(&own.borrow()))
     }

@@ -10,7 +10,7 @@ use crate::proto::kv::condition::{Condition, ETag, Tags};
 /// # Errors
 ///
 /// 400 if one of them is not `*` or a list of entity tags.
-pub fn condition_of(headers: &HeaderMap) -> Result<Condition, ApiError> {
+pub(crate) fn condition_of(headers: &HeaderMap) -> Result<Condition, ApiError> {
     Ok(Condition {
         is: tags_of(headers, &header::IF_MATCH)?,
         is_not: tags_of(headers, &header::IF_NONE_MATCH)?,

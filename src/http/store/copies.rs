@@ -1,9 +1,10 @@
-//! The query parameters with which a write waits for further replicas.
+//! The query parameters with which a write chooses its copies, and the field that reports them.
 
 use std::time::Duration;
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
+use serde_json::Value;
 
 use super::fence::Fence;
 use super::store_routes::StoreRoutes;
@@ -15,13 +16,15 @@ use crate::proto::kv::request::StoreError;
 /// Maximum number of copies that a write may request. Only neighbours confirm one, and a peer has
 /// at least two of them by default.
 const MAX_COPIES: usize = 3;
-/// Time for which a write waits for its copies by default.
+/// Time for which a write with `?copies=` waits for them, unless it has a `timeout`.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The client of a write, with the copies that it requests by `?copies=` and `&timeout=`, and its
 /// claim.
-pub struct Writer {
-    copies: usize,
+#[derive(Default)]
+pub(crate) struct Writer {
+    /// None for the default rule.
+    copies: Option<usize>,
     timeout: Duration,
     client: Option<ClientSocket>,
     fence: Fence,
@@ -36,11 +39,11 @@ impl<S: Sync> FromRequestParts<S> for Writer {
         let mut parameters = parameters_of(&parts.uri)?;
         let timeout = time_of(&mut parameters, "timeout")?;
         let copies = match (parameters.remove("copies").map(|text| text.parse()), timeout) {
-            (None, None) => 1,
+            (None, None) => None,
             (None, Some(_)) => {
                 return Err(bad("timeout is the time to wait for copies; add copies=2"));
             }
-            (Some(Ok(copies @ 1..=MAX_COPIES)), _) => copies,
+            (Some(Ok(copies @ 1..=MAX_COPIES)), _) => Some(copies),
             (Some(_), _) => return Err(bad(format!("copies is a number from 1 to {MAX_COPIES}"))),
         };
 
@@ -55,16 +58,29 @@ impl<S: Sync> FromRequestParts<S> for Writer {
 
 impl Writer {
     /// Runs `write` with a store that waits for the copies, and only while the client's grant lasts
-    /// if it names one. A wait for copies is a long request. The inner error is that of the store.
-    pub async fn write<T, F: Future<Output = Result<T, StoreError>>>(
+    /// if it names one. The inner error is that of the store.
+    pub(crate) async fn write<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
         routes: &StoreRoutes,
         write: impl FnOnce(Store) -> F,
     ) -> Result<F::Output, ApiError> {
-        let written = self.fence.run(routes.store().copies(self.copies, self.timeout), write);
-        if self.copies == 1 {
+        let store = match self.copies {
+            Some(copies) => routes.store().copies(copies, self.timeout),
+            None => routes.store(),
+        };
+        let written = self.fence.run(store, write);
+
+        // The default wait ends within seconds. One that the client has chosen is a long request.
+        if self.copies.is_none_or(|copies| copies == 1) {
             return written.await;
         }
         Box::pin(routes.long_requests.wait(self.client.as_ref(), written)).await?
+    }
+}
+
+/// Adds `"copies": 1` to the answer to a write that no second replica is known to have.
+pub(crate) fn note_one_copy(answer: &mut Value, copies: usize) {
+    if copies == 1 {
+        answer["copies"] = 1.into();
     }
 }

@@ -17,7 +17,7 @@ use super::metadata::METADATA;
 use crate::http::answer::text::{Parts, Text};
 use crate::http::guards::budget::{BUDGET, Charge};
 use crate::http::guards::open_views::OpenView;
-use crate::json;
+use crate::http::json;
 use crate::proto::base::version_vector::Seen;
 use crate::proto::kv::store::{Entry, Listing};
 
@@ -27,7 +27,7 @@ const PIECE: usize = 64 << 10;
 const MAX_VISITED: usize = 4_096;
 
 /// Answers `GET /kvs/sync` with a copy of the store.
-pub fn answer_all(open: Arc<OpenView>) -> Response {
+pub(crate) fn answer_all(open: Arc<OpenView>) -> Response {
     let clock = json::clock(open.view.context());
     let all = || open.view.entries(&Listing { values: true, ..Listing::default() });
     let parts = plain("{\"store\":{")
@@ -42,7 +42,7 @@ pub fn answer_all(open: Arc<OpenView>) -> Response {
 
 /// Answers `GET /kvs` with keys, with their values if they are requested, and with the client's
 /// metadata if it is given. With `conflicts` it also names the keys that have siblings.
-pub fn answer_list(
+pub(crate) fn answer_list(
     open: Arc<OpenView>,
     listing: &Listing,
     conflicts: bool,
@@ -62,7 +62,7 @@ pub fn answer_list(
 }
 
 /// Like [`answer_list`], for few entries.
-pub fn answer_short_list(entries: &[Entry], values: bool, seen: Option<&Seen>) -> Response {
+pub(crate) fn answer_short_list(entries: &[Entry], values: bool, seen: Option<&Seen>) -> Response {
     let mut text = Text::default();
     for part in list(|| entries.iter().cloned(), values, seen).chain(plain("}")) {
         text.append(part);
@@ -97,7 +97,7 @@ fn list<I: Iterator<Item = Entry>, F: Fn() -> I>(
 }
 
 /// A fixed text as a single part.
-pub fn plain<T: Into<String>>(text: T) -> impl Iterator<Item = Text> + use<T> {
+pub(crate) fn plain<T: Into<String>>(text: T) -> impl Iterator<Item = Text> + use<T> {
     once(Text::from(text.into()))
 }
 
@@ -123,7 +123,7 @@ fn conflict(text: &mut Text, (key, versions): &Entry) {
 }
 
 /// Formats the items with `write`, separated by commas. It may leave an item out.
-pub fn joined<T, I: Iterator<Item = T>>(
+pub(crate) fn joined<T, I: Iterator<Item = T>>(
     items: I,
     write: fn(&mut Text, &T),
 ) -> impl Iterator<Item = Text> + use<T, I> {
@@ -141,7 +141,7 @@ pub fn joined<T, I: Iterator<Item = T>>(
 }
 
 /// Answers with these parts as a body of this content type. They are read from `source`.
-pub fn in_pieces(
+pub(crate) fn in_pieces(
     kind: &'static str,
     parts: impl Iterator<Item = Text> + Send + 'static,
     source: impl Source,
@@ -156,7 +156,7 @@ pub fn in_pieces(
 }
 
 /// The charged data from which a long answer is read.
-pub trait Source: Send + 'static {
+pub(crate) trait Source: Send + 'static {
     /// Whether the answer has to be cut off, so that the data is freed.
     fn has_to_end(&self) -> bool;
 }

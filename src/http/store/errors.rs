@@ -58,6 +58,7 @@ impl From<StoreError> for ApiError {
             StoreError::ClaimLost => failure
                 .with("claim", "lost")
                 .with("reason", "the grant is over, or another peer has made it; nothing was done"),
+            StoreError::Joining => failure.with("reason", "GET /ready names what it waits for"),
             StoreError::Behind => failure.with(
                 "reason",
                 "this replica lacks writes that the client has seen; if they are lost for good, \
@@ -71,7 +72,7 @@ impl From<StoreError> for ApiError {
 
 /// Converts an error of the store. For a key that is too long it adds the length, the limit and the
 /// fix. The field `error` keeps its text, because programs compare it.
-pub async fn explained(peer: &PeerHandle, error: StoreError, key: &str) -> ApiError {
+pub(crate) async fn explained(peer: &PeerHandle, error: StoreError, key: &str) -> ApiError {
     let excessive_length = match &error {
         StoreError::Key(KeyError::TooLong) => Some(key.chars().count()),
         StoreError::OneOf { key, error } if **error == KeyError::TooLong.into() => {

@@ -19,7 +19,7 @@ use super::store_routes::StoreRoutes;
 use crate::http::answer::text::Text;
 use crate::http::answer::{ApiError, LINES_IN_UTF8, Served};
 use crate::http::guards::request_body::MAX_BODY;
-use crate::json::{self, TTL};
+use crate::http::json::{self, TTL};
 use crate::proto::base::version_vector::Seen;
 use crate::proto::kv::store::{Entry, Listing};
 use crate::proto::kv::write::Version;
@@ -27,29 +27,29 @@ use crate::proto::peer::PeerMachine;
 
 /// The name of the export. It may also be that of a key. Then only a client that prefers lines gets
 /// the backup.
-pub const EXPORT: &str = "export";
+pub(crate) const EXPORT: &str = "export";
 /// The field of the first line of a framed export. Like `END`, it has the number of keys.
-pub const BEGIN: &str = "begin";
+pub(crate) const BEGIN: &str = "begin";
 /// The field of its last line.
-pub const END: &str = "end";
+pub(crate) const END: &str = "end";
 /// The field with the deadline of a value.
-pub const EXPIRES: &str = "expires";
+pub(crate) const EXPIRES: &str = "expires";
 /// Maximum number of siblings in a line. More get a line each.
-pub const MAX_SIBLINGS: usize = 1_024;
+pub(crate) const MAX_SIBLINGS: usize = 1_024;
 /// The header with the number of keys.
 const KEYS: HeaderName = HeaderName::from_static("export-keys");
 
 /// Streams all keys with their values as JSON lines, as they are at one moment. The replica first
 /// waits for the writes in `seen`. A framed export has a first and a last line with the number of
 /// keys, so that a cut file can be recognised.
-pub async fn export(routes: &StoreRoutes, seen: Option<Seen>, is_framed: bool) -> Served {
+pub(crate) async fn export(routes: &StoreRoutes, seen: Option<Seen>, is_framed: bool) -> Served {
     let peer = &routes.peer;
     peer.store().settle(seen).await?;
 
     // The export of a new replica would look like a whole backup, and lack the keys of the others.
     if !peer.look(PeerMachine::has_whole_store).await? {
         let error = "This replica has not heard from the others yet; try again later";
-        let reason = "its export may lack their keys; GET /kvs?values=true shows what it has";
+        let reason = "its export may lack their keys; GET /ready names what it waits for";
         return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error).with("reason", reason));
     }
 
@@ -132,12 +132,15 @@ fn times_field(name: &str, versions: &[Version], format: &dyn Fn(Duration) -> Va
 mod tests {
     use super::*;
     use crate::proto::base::address::Addr;
+    use crate::proto::base::protocol_version::HIGHEST;
     use crate::proto::base::time::Time;
     use crate::proto::base::version_vector::VersionVector;
     use crate::proto::machine::config::{Membership, PeerConfig};
+    use crate::proto::machine::interface::{Effect, Input, StateMachine};
     use crate::proto::machine::network::Network;
-    use crate::proto::machine::{Effect, Input, Machine};
-    use crate::proto::message::{Members, Purpose, Role, Welcome};
+    use crate::proto::message::custody::{Custody, PeerState, ReplicaState};
+    use crate::proto::message::lineage::Founding;
+    use crate::proto::message::{Envelope, Members, Purpose, Role, Welcome};
 
     #[test]
     fn a_new_replica_waits_for_the_context_of_its_neighbour_and_not_just_for_the_link() {
@@ -153,11 +156,16 @@ mod tests {
         let (conn, role) = (conn.unwrap(), Role::Peer);
         let welcome =
             Welcome { role, from, incarnation: 7, leaving: false, clock: 0, identity: None };
-        peer.handle(now, Input::Opened { conn, welcome }, &mut effects);
+        peer.handle(now, Input::Opened { conn, welcome, version: HIGHEST }, &mut effects);
         assert!(peer.neighbours() == [from] && !peer.has_whole_store());
-        let message =
-            Members::Peers { records: Vec::new(), context: VersionVector::new(), caught_up: true }
-                .into();
+        let replica = ReplicaState::Synced(VersionVector::new());
+        let message = Custody::State(PeerState { is_stopping: false, replica }).into();
+        peer.handle(now, Input::Received { conn, message }, &mut effects);
+
+        // A synced neighbour names its network with its list of members.
+        let list =
+            Members::Peers { records: Vec::new(), context: VersionVector::new(), caught_up: true };
+        let message = Envelope::members(list, vec![Founding { at: 1, by: from }]);
         peer.handle(now, Input::Received { conn, message }, &mut effects);
         assert!(peer.has_whole_store());
     }

@@ -9,33 +9,26 @@ use serde_json::json;
 
 use super::store_routes::StoreRoutes;
 use crate::http::answer::{ApiError, Served, bad, flag_of, ok, parameters_of};
+use crate::http::outer_lock::{OuterLock, give_up_line};
 use crate::http::routes::claims::{token_of, with_missing};
 use crate::node::Store;
-use crate::outer_lock::OuterLock;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::kv::request::StoreError;
-use crate::proto::machine::claims::{HeldName, MissingWrites};
+use crate::proto::machine::claims::{self, HeldName, MissingWrites};
 use crate::proto::message::claims::FencingToken;
+use crate::proto::peer::PeerMachine;
 
 /// The grants that a request names: the one of `?claim=` and `&token=`, and those of `&outer=`.
-pub struct Fence {
+#[derive(Default)]
+pub(crate) struct Fence {
     own: Option<HeldName>,
     /// The grants of the further locks inside which the client has taken its own.
     outer: Vec<OuterLock>,
 }
 
-/// What this peer knows about the grant of an outer lock.
-struct GrantState {
-    is_held_here: bool,
-    /// Whether it has lately ended here against the will of its holder.
-    is_lost: bool,
-    /// Whether this replica lacks writes of the lock's last holders.
-    is_behind: bool,
-}
-
 impl Fence {
     /// Removes its parameters from a query.
-    pub fn take(parameters: &mut SortedMap<String, String>) -> Result<Self, ApiError> {
+    pub(crate) fn take(parameters: &mut SortedMap<String, String>) -> Result<Self, ApiError> {
         let outer = parameters.remove("outer");
         match (parameters.remove("claim"), token_of(parameters)?) {
             (None, None) if outer.is_none() => Ok(Self { own: None, outer: Vec::new() }),
@@ -54,41 +47,34 @@ impl Fence {
 
     /// Returns a store that serves requests only while the client still holds its locks: its `own`,
     /// and the `outer` ones, inside which it has taken that. Each is named with the token of its
-    /// *grant*, the successful claim. None if the grant of an outer lock is over.
+    /// [grant](crate::proto::machine::claims::ClaimReply::Claimed). None if the grant of an outer
+    /// lock is over.
     ///
-    /// With `for_holder` the store checks a grant atomically with the request. That is impossible
-    /// for a lock at another peer, and for one that may be released meanwhile. So those are checked
-    /// here, just before the request.
+    /// The store checks a grant atomically with the request. That is impossible for a lock at
+    /// another peer, so such a lock is checked here, just before the request.
     async fn apply(&self, mut store: Store) -> Result<Option<Store>, ApiError> {
+        let mut own = self.own.clone().map(claims::Fence::from);
         for OuterLock { name, token, keeps_children } in self.outer.iter().cloned() {
             let held = HeldName { name: Arc::clone(&name), token: FencingToken(token) };
-            let grant = held.clone();
+
+            // An entry for the client's own grant only says that the client may outlive it.
+            if let Some(own) = own.as_mut().filter(|own| own.held == held) {
+                own.outlives_release = keeps_children;
+                continue;
+            }
+
+            // Only the loss of a lock with `--keep-children` stops the client, and only the peer of
+            // that lock knows of a loss.
             let peer = &store.peer;
-            let state = peer
-                .look_now(move |machine, now| GrantState {
-                    is_held_here: machine.claim_token(&grant.name) == Some(token),
-                    is_lost: machine.has_lost(now, &grant),
-                    is_behind: machine.missing_for_holder(&grant).is_some(),
-                })
-                .await?;
-
-            // The store checks a grant that has to last at this peer. It also gets one that is
-            // lost, or for which this replica lacks writes of earlier holders, so that it refuses
-            // the request.
-            let has_to_last_here = state.is_held_here && !keeps_children;
-            if state.is_lost || state.is_behind || has_to_last_here {
-                store = store.for_holder(held);
+            let lock = Arc::clone(&name);
+            let is_held_here =
+                move |machine: &PeerMachine| machine.claim_token(&lock) == Some(token);
+            if keeps_children || peer.look(is_held_here).await? {
+                store = store.for_holder(claims::Fence { held, outlives_release: keeps_children });
                 continue;
             }
 
-            // With `--keep-children` the processes that were started under a lock may go on after
-            // its release. Only its loss stops them, which was checked above.
-            if keeps_children {
-                continue;
-            }
-
-            // The grant is not at this peer. The seeds, which decide about locks, have to confirm
-            // that another peer has it.
+            // The seeds, which decide about locks, have to confirm that another peer has the grant.
             let holder = peer.holder_of(name).await?;
             let is_held_elsewhere = holder
                 .is_some_and(|claim| claim.token == token && claim.holder != Some(peer.address()));
@@ -97,15 +83,15 @@ impl Fence {
             }
         }
 
-        if let Some(own) = &self.own {
-            store = store.for_holder(own.clone());
+        if let Some(own) = own {
+            store = store.for_holder(own);
         }
         Ok(Some(store))
     }
 
     /// Answers `DELETE /lost-writes`: gives up the lost writes of one claim's last holders, or
     /// those of all locks. The store then serves the holders again.
-    pub async fn give_up(State(routes): State<Arc<StoreRoutes>>, uri: Uri) -> Served {
+    pub(crate) async fn give_up(State(routes): State<Arc<StoreRoutes>>, uri: Uri) -> Served {
         let mut parameters = parameters_of(&uri)?;
         let store = routes.peer.store();
         let fence = Self::take(&mut parameters)?;
@@ -125,7 +111,7 @@ impl Fence {
         Ok(ok(&json!({ "result": "given up" })))
     }
 
-    pub fn names_claim(&self) -> bool {
+    pub(crate) fn names_claim(&self) -> bool {
         self.own.is_some()
     }
 
@@ -134,7 +120,7 @@ impl Fence {
     ///
     /// The inner error is that of the store. The outer error is a 503: this replica lacks writes
     /// that the lock's earlier holders have made, or the peer has stopped.
-    pub async fn run<T, F: Future<Output = Result<T, StoreError>>>(
+    pub(crate) async fn run<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
         store: Store,
         request: impl FnOnce(Store) -> F,
@@ -158,7 +144,7 @@ impl Fence {
     }
 
     /// Refuses a request that cannot depend on a claim, if it names one.
-    pub fn refuse(&self, request: &str) -> Result<(), ApiError> {
+    pub(crate) fn refuse(&self, request: &str) -> Result<(), ApiError> {
         if self.names_claim() {
             return Err(bad(format!(
                 "{request} cannot depend on a claim; leave out claim and token"
@@ -187,15 +173,14 @@ fn refusal(HeldName { name, .. }: &HeldName, missing: &MissingWrites) -> ApiErro
             "Start the writer again with its data, or go on"
         };
         format!(
-            "writes of the last holders of {name:?} are lost: {missing}. {go_on} \
-             without them: `peer --attach ADDR give-up` inside `lock --fenced` gives them up, and so do one lock without \
-             that option, and a holder's DELETE /lost-writes with its claim and token. After a restore, `peer --attach ADDR give-up --all` does that \
-             for all locks"
+            "writes of the last holders of {name:?} are lost: {missing}. {go_on} without them, with the holder's \
+             DELETE /lost-writes or this command: {}",
+            give_up_line("ADDR", name)
         )
     } else if awaits_only_silent_members {
         format!(
             "this peer may lack writes of the last holders of {name:?}: {missing}. The writes of a member cannot be \
-             given up; if it stays silent, repair it or stop it"
+             given up. This ends when it answers, or when the seeds have removed it"
         )
     } else {
         format!("this peer may lack writes of the last holders of {name:?}: {missing}")

@@ -9,12 +9,14 @@ use axum::body::Body;
 use axum::http::StatusCode;
 use serde_json::{Value, json};
 
+use super::copies::{Writer, note_one_copy};
 use super::import_lines::{ImportLine, KeyLine, Lines, Unreadable};
 use super::metadata::{METADATA, RequestMetadata, answer, wait_for_past};
+use super::store_routes::StoreRoutes;
 use crate::http::answer::{ApiError, Served, reserve};
-use crate::node::PeerHandle;
+use crate::node::Store;
 use crate::proto::base::sorted::{SortedSet, sort_by_key};
-use crate::proto::kv::request::{StoreError, check_new_key};
+use crate::proto::kv::request::{Request, StoreError, check_new_key};
 use crate::proto::kv::value::Value as StoredValue;
 
 /// Number of values that are written at a time.
@@ -67,12 +69,15 @@ struct Refusal {
 
 /// An import under way.
 struct Import<'a> {
-    peer: &'a PeerHandle,
+    routes: &'a StoreRoutes,
+    writer: &'a Writer,
     max_key: usize,
     batch: Batch,
     /// Number of keys written so far. A key counts once for each line that replaces its values.
     written: usize,
     has_written: bool,
+    /// The copies of the last batch. A replica that has it has all earlier ones too.
+    copies: usize,
     /// Number of values that were left out because their deadline had passed.
     expired: usize,
     /// The first refused lines, in their order.
@@ -89,13 +94,15 @@ struct Import<'a> {
 }
 
 impl<'a> Import<'a> {
-    fn new(peer: &'a PeerHandle, max_key: usize) -> Self {
+    fn new(routes: &'a StoreRoutes, writer: &'a Writer, max_key: usize) -> Self {
         Self {
-            peer,
+            routes,
+            writer,
             max_key,
             batch: Batch::default(),
             written: 0,
             has_written: false,
+            copies: 0,
             expired: 0,
             refused: Vec::new(),
             refused_count: 0,
@@ -109,8 +116,8 @@ impl<'a> Import<'a> {
     /// and recorded for the answer. Fails if the body cannot be read or is cut off, or if the store
     /// takes no writes.
     ///
-    /// A *framed* backup has the lines `Begin` and `End` around its keys, and `frame` is set
-    /// between them. `End` has the number of keys, so that a cut file is recognised.
+    /// In a [framed](mod@super::export) backup, `frame` is set between the lines `Begin` and `End`.
+    /// `End` has the number of keys, so that a cut file is recognised.
     async fn run(&mut self, lines: &mut Lines) -> Result<(), ApiError> {
         for number in 1.. {
             let line = match lines.next(self.batch.bytes).await {
@@ -231,7 +238,8 @@ impl<'a> Import<'a> {
     }
 
     /// Writes these values of a backup, all or none. With `adds` they are kept beside the present
-    /// values of their keys, as *siblings*. Otherwise they replace those.
+    /// values of their keys, as [siblings](crate::proto::kv::write::Version). Otherwise they
+    /// replace those.
     ///
     /// Returns None if they are written. If the store is full or a value is invalid, it returns the
     /// line and the reason, and the import goes on. Any other failure ends the import.
@@ -243,13 +251,22 @@ impl<'a> Import<'a> {
         let line = values.first().map_or(0, |first| first.line);
         let pairs = values.iter().map(|LineValue { key, value, .. }| (key.clone(), value.clone()));
 
-        match self.peer.store().reporting_unconfirmed().restore(pairs.collect(), adds).await {
-            Ok(()) => {
-                // `written` counts keys, and a sibling is no further key.
-                if !adds {
-                    self.written += values.len();
-                }
-                self.has_written = true;
+        let request = Request::Restore { values: pairs.collect(), adds };
+        let restore = |store: Store| async move { store.ask(request, None).await };
+        let result = self.writer.write(self.routes, restore).await?;
+
+        // A batch with too few copies is not taken back.
+        if matches!(result, Ok(_) | Err(StoreError::FewCopies { .. } | StoreError::CopiedLate)) {
+            // `written` counts keys, and a sibling is no further key.
+            if !adds {
+                self.written += values.len();
+            }
+            self.has_written = true;
+        }
+
+        match result {
+            Ok(done) => {
+                self.copies = done.copies;
                 Ok(None)
             }
             Err(error @ (StoreError::Full | StoreError::DiskFull | StoreError::Value(_))) => {
@@ -318,7 +335,13 @@ fn refusal(line: u64, error: impl Into<ApiError>) -> Refusal {
 ///
 /// An import is not atomic. If it refuses lines or ends early, its error has the number of keys
 /// that were written.
-pub async fn import(peer: &PeerHandle, sent_metadata: &RequestMetadata, body: Body) -> Served {
+pub(crate) async fn import(
+    routes: &StoreRoutes,
+    writer: &Writer,
+    sent_metadata: &RequestMetadata,
+    body: Body,
+) -> Served {
+    let peer = &routes.peer;
     let mut lines = Lines::new(body);
 
     // The import begins once the replica has the writes that the client has seen, and the clients'
@@ -337,7 +360,7 @@ pub async fn import(peer: &PeerHandle, sent_metadata: &RequestMetadata, body: Bo
         }
     };
 
-    let mut import = Import::new(peer, max_key);
+    let mut import = Import::new(routes, writer, max_key);
     let result = import.run(&mut lines).await.and_then(|()| import.refusals());
     let result = result.map_err(|failure| import.explain(failure));
     if let Err(failure) = &result {
@@ -360,6 +383,7 @@ pub async fn import(peer: &PeerHandle, sent_metadata: &RequestMetadata, body: Bo
     }
 
     let mut body = json!({ "written": import.written, METADATA: seen? });
+    note_one_copy(&mut body, import.copies);
     if import.expired > 0 {
         body["expired"] = import.expired.into();
     }
@@ -369,6 +393,7 @@ pub async fn import(peer: &PeerHandle, sent_metadata: &RequestMetadata, body: Bo
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http::guards::long_requests::LongRequests;
     use crate::node::{Peer, Seed, bind};
     use crate::proto::machine::config::{PeerConfig, SeedConfig};
     use crate::proto::machine::network::Network;
@@ -384,7 +409,8 @@ mod tests {
         let config = PeerConfig::new(listener.local_addr().unwrap().into(), network);
         let peer = Peer::start(listener, config.gossip_count(0).max_store_bytes(1_000)).unwrap();
         peer.ready().await.unwrap();
-        let peer = peer.handle();
+        let routes = StoreRoutes::new(peer.handle(), LongRequests::new(&peer.handle()));
+        let writer = Writer::default();
 
         // No sibling fits into the store.
         let siblings = ["a", "b", "c"].map(|letter| letter.repeat(2_000));
@@ -394,7 +420,7 @@ mod tests {
 
         for body in [before_invalid_line, beyond_the_list] {
             let count = body.lines().count();
-            let mut import = Import::new(&peer, 50);
+            let mut import = Import::new(&routes, &writer, 50);
             assert!(import.run(&mut Lines::new(body.into())).await.is_ok());
             assert_eq!(import.refused_count, count);
             assert!(import.refused.is_sorted_by(|one, next| one.line < next.line));

@@ -1,4 +1,4 @@
-//! Reads the lines of an export ([`super::export`]) for an import.
+//! Reads the lines of an export ([`mod@super::export`]) for an import.
 //!
 //! Lines are streamed, so the size of the body does not matter. A tree of JSON takes up to a
 //! hundred times the bytes of its text. So a line is split without one.
@@ -16,12 +16,12 @@ use tokio_stream::StreamExt;
 use super::export::{BEGIN, END, EXPIRES, MAX_SIBLINGS};
 use crate::http::answer::{ApiError, BodyCharge};
 use crate::http::guards::request_body::{MAX_BODY, discard, without_mark};
-use crate::json::{self, NotExactly, TTL};
+use crate::http::json::{self, NotExactly, TTL};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::kv::value::Value as StoredValue;
 
 /// Maximum length of a line: a value has at most 1 MiB, and JSON may need six bytes for one.
-pub const MAX_LINE: usize = 6 * MAX_BODY + 4_096;
+pub(crate) const MAX_LINE: usize = 6 * MAX_BODY + 4_096;
 /// Longest pause in the body.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum bytes of JSON structure in a field that is not a value: a time for each sibling.
@@ -30,7 +30,7 @@ const MAX_FIELD: usize = 4 * MAX_SIBLINGS;
 const FIELDS: [&str; 6] = ["key", "value", "siblings", "add", TTL, EXPIRES];
 const BARE_RETURN: &str = "; a carriage return ends no line, so end each one with a line feed";
 
-pub enum ImportLine {
+pub(crate) enum ImportLine {
     Key(KeyLine),
     /// The first line of a framed export.
     Begin,
@@ -40,7 +40,7 @@ pub enum ImportLine {
 }
 
 /// The values of one line.
-pub struct KeyLine {
+pub(crate) struct KeyLine {
     pub key: Arc<str>,
     /// Whether they become siblings of the present values. Otherwise they replace those.
     pub adds: bool,
@@ -199,7 +199,7 @@ fn key_line_of(fields: &Fields<'_>) -> Result<KeyLine, String> {
 }
 
 /// Splits a body into lines.
-pub struct Lines {
+pub(crate) struct Lines {
     body: BodyDataStream,
     buffer: BytesMut,
     /// Bytes at the start of the buffer that have no end of a line.
@@ -208,13 +208,13 @@ pub struct Lines {
 }
 
 /// Why the rest of a body cannot be read.
-pub enum Unreadable {
+pub(crate) enum Unreadable {
     Body(&'static str),
     NoMemory(ApiError),
 }
 
 impl Lines {
-    pub fn new(body: Body) -> Self {
+    pub(crate) fn new(body: Body) -> Self {
         Self {
             body: body.into_data_stream(),
             buffer: BytesMut::new(),
@@ -229,7 +229,7 @@ impl Lines {
     ///
     /// The caller holds `held` bytes of earlier lines, which count against the clients' budget of
     /// memory together with the buffer.
-    pub async fn next(
+    pub(crate) async fn next(
         &mut self,
         held: usize,
     ) -> Result<Option<Result<ImportLine, String>>, Unreadable> {
@@ -283,7 +283,7 @@ impl Lines {
     }
 
     /// Reads the rest of the body, so that the client gets the answer.
-    pub async fn discard(&mut self) {
+    pub(crate) async fn discard(&mut self) {
         discard(&mut self.body).await;
     }
 }

@@ -36,7 +36,7 @@ const KNOWN_BYTES: usize = 40;
 /// Number of keys of `KnownValues` that are charged to the budget at a time.
 const CHARGED_KEYS: usize = 64;
 
-pub struct WatchQuery {
+pub(crate) struct WatchQuery {
     pub prefix: String,
     /// Whether the stream begins with the keys that exist.
     pub initial: bool,
@@ -52,7 +52,11 @@ impl WatchQuery {
 
 /// Answers with a stream that has an event for each change of a key with the prefix. With
 /// `initial`, the stream begins with the keys that exist, and the event `synced` ends those.
-pub async fn answer(routes: &Arc<StoreRoutes>, query: WatchQuery, headers: &HeaderMap) -> Served {
+pub(crate) async fn answer(
+    routes: &Arc<StoreRoutes>,
+    query: WatchQuery,
+    headers: &HeaderMap,
+) -> Served {
     let last = last_of(headers);
     let form = Form::of(headers);
 
@@ -132,7 +136,7 @@ impl Watch {
 
         // The view is taken after the follower has begun, so no change is lost between them. The
         // filter leaves out the changes that the view has already.
-        let open = views.open(peer, None).await?;
+        let open = views.open_partial(peer, None).await?;
         filter.listed = Some(open.view.context().clone());
 
         // Hashing the values visits every listed key, so it runs on a thread that may block.

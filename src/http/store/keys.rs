@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use serde_json::{Value, json};
 
 use super::condition::condition_of;
-use super::copies::Writer;
+use super::copies::{Writer, note_one_copy};
 use super::dump;
 use super::errors::explained;
 use super::fence::Fence;
@@ -20,8 +20,8 @@ use super::store_routes::StoreRoutes;
 use crate::http::answer::{ApiError, Served, bad, flag_of, out_of_memory, parameters_of};
 use crate::http::guards::budget::BUDGET;
 use crate::http::guards::request_body::{Tree, take_field};
+use crate::http::json::{self, TTL, Taken};
 use crate::http::route::Lane;
-use crate::json::{self, TTL, Taken};
 use crate::node::Store;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::kv::condition::Condition;
@@ -87,7 +87,7 @@ impl KeysQuery {
 /// Answers `GET /kvs` with a list of keys, or with `watch=true` with a stream of their changes. The
 /// replica first waits for the writes that the client has seen, which its causal metadata names.
 /// If the client names a lock that it holds (`fence`), a list fails once that lock is lost.
-pub async fn read(
+pub(crate) async fn read(
     State(routes): State<Arc<StoreRoutes>>,
     uri: Uri,
     headers: HeaderMap,
@@ -188,7 +188,7 @@ fn edit_of(write: &Value, value: Option<&[u8]>) -> Result<(Edit, Condition), Str
 
 /// Answers `POST /kvs`: makes all writes in the list `writes`, or none. The answer has the result
 /// of each write, and the keys that have kept values which the client had not seen.
-pub async fn write(
+pub(crate) async fn write(
     State(routes): State<Arc<StoreRoutes>>,
     writer: Writer,
     sent_metadata: RequestMetadata,
@@ -233,6 +233,7 @@ pub async fn write(
     });
     let results: Vec<&str> = results.collect();
     let mut outcome = json!({ "results": results, METADATA: done.seen.to_metadata() });
+    note_one_copy(&mut outcome, done.copies);
     if !done.beside.is_empty() {
         outcome["siblings"] = done.beside.iter().map(|key| Value::from(&**key)).collect();
         advise_on_siblings(&mut outcome, &body);

@@ -13,24 +13,24 @@ use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::http::answer::{ApiError, bad, is_import, json_of, parameters_of};
 use crate::http::guards::request_body::{BufferedRequest, Tree, body_in, split_body, take_field};
+use crate::http::json::{Taken, is_unset};
 use crate::http::route::{Lane, Route};
-use crate::json::{Taken, is_unset};
 use crate::node::PeerHandle;
 use crate::proto::base::version_vector::{FLOOR_SIGN, MetadataError, Seen, VersionVector, is_name};
 use crate::proto::kv::metadata::{MAX_METADATA, PACKED, Packed};
 use crate::proto::peer::PeerMachine;
 
 /// The field, header and query parameter with the metadata.
-pub const METADATA: &str = "causal-metadata";
+pub(crate) const METADATA: &str = "causal-metadata";
 const HEADER: HeaderName = HeaderName::from_static(METADATA);
 const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
 
 /// The metadata in the header or the query of a request.
-pub struct RequestMetadata {
+pub(crate) struct RequestMetadata {
     /// Null if the request has none there.
     tree: Tree,
     /// The lane of the request's route, which decides how trees of JSON are charged.
@@ -87,7 +87,7 @@ impl RequestMetadata {
     ///
     /// As [`body_in`], and if the body has metadata that differs from that in the header or the
     /// query.
-    pub fn with_body(&self, bytes: &[u8], known: &[&str]) -> Result<Tree, ApiError> {
+    pub(crate) fn with_body(&self, bytes: &[u8], known: &[&str]) -> Result<Tree, ApiError> {
         let mut body = body_in(self.lane, bytes, known)?;
         match &mut body.json {
             Value::Null if !self.tree.is_null() => body.json = json!({ METADATA: self.tree.json }),
@@ -102,7 +102,11 @@ impl RequestMetadata {
     }
 
     /// Parses the metadata of a request whose body may have no other field.
-    pub async fn seen(&self, peer: &PeerHandle, body: &[u8]) -> Result<Option<Seen>, ApiError> {
+    pub(crate) async fn seen(
+        &self,
+        peer: &PeerHandle,
+        body: &[u8],
+    ) -> Result<Option<Seen>, ApiError> {
         seen_of(peer, &self.with_body(body, &[METADATA])?.json).await
     }
 }
@@ -137,13 +141,13 @@ impl<S: Sync> FromRequestParts<S> for RequestMetadata {
 struct AnswerMetadata(Value);
 
 /// Attaches the client's new metadata to an answer. [`with_metadata`] puts it into the header.
-pub fn attach_metadata(mut response: Response, seen: Value) -> Response {
+pub(crate) fn attach_metadata(mut response: Response, seen: Value) -> Response {
     response.extensions_mut().insert(AnswerMetadata(seen));
     response
 }
 
 /// Builds a JSON response, and passes the metadata in `body` on to the response header.
-pub fn answer(status: StatusCode, body: &Value) -> Response {
+pub(crate) fn answer(status: StatusCode, body: &Value) -> Response {
     attach_metadata(json_of(status, body), body.get(METADATA).cloned().unwrap_or_default())
 }
 
@@ -151,14 +155,13 @@ pub fn answer(status: StatusCode, body: &Value) -> Response {
 /// the writes of each replica that a client has seen. This one covers the metadata that the client
 /// has `sent`, and `past`, the writes of the lock's earlier holders. With it, the client sees those
 /// writes at any replica. None if there are neither.
-pub async fn header_of_grant(
+pub(crate) async fn header_of_grant(
     peer: &PeerHandle,
     sent: &Value,
     past: &VersionVector,
 ) -> Result<Option<(HeaderName, HeaderValue)>, ApiError> {
     let metadata = match sent.clone() {
-        // The entries with `FLOOR_SIGN` are the *floor*: writes that a replica must have before it
-        // serves the client, even if the client has not seen them. `past` is added to those.
+        // The entries with `FLOOR_SIGN` are the floor (`Seen::floor`). `past` is added to those.
         Value::Object(mut entries) => {
             for (replica, count) in past.iter() {
                 let floor = entries.entry(format!("{replica}{FLOOR_SIGN}")).or_insert(Value::Null);
@@ -179,35 +182,10 @@ pub async fn header_of_grant(
     let seen = seen_of(peer, &json!({ METADATA: sent })).await?;
     let seen = seen.unwrap_or_else(|| Seen::of(past.clone()));
     let seen = peer.store().settle(Some(seen)).await?;
-    Ok(cut_header_of(&seen.to_metadata()).map(|header| (HEADER, header)))
+    Ok(header_of(&seen.to_metadata()).map(|header| (HEADER, header)))
 }
 
-/// Formats metadata that this replica has made for a header, and cuts it if it is too long.
-///
-/// While a member of release 0.1.1 runs, long metadata is spelled out and may not fit. Its *floor*,
-/// the entries that a replica needs before it serves the client, requires all its writes. So the
-/// floor comes first, and the header leaves other entries out.
-fn cut_header_of(metadata: &Value) -> Option<HeaderValue> {
-    if let Some(header) = header_of(metadata) {
-        return Some(header);
-    }
-
-    let (floor, others): (Vec<_>, Vec<_>) =
-        metadata.as_object()?.iter().partition(|(name, _)| name.ends_with(FLOOR_SIGN));
-    let mut room = MAX_METADATA - "{}".len();
-    let mut fitting = Map::new();
-    for (name, count) in floor.into_iter().chain(others) {
-        let bytes = name.len() + count.to_string().len() + "\"\":,".len();
-        if bytes > room {
-            break;
-        }
-        room -= bytes;
-        fitting.insert(name.clone(), count.clone());
-    }
-    header_of(&Value::Object(fitting))
-}
-
-/// Formats metadata for a header. `None` if it is too long, as that of release 0.1.1 may be.
+/// Formats metadata for a header. `None` if it is too long.
 fn header_of(metadata: &Value) -> Option<HeaderValue> {
     let json = serde_json::to_string(metadata).ok()?;
     let is_printable = json.bytes().all(|byte| matches!(byte, b' '..=b'~'));
@@ -237,10 +215,10 @@ fn in_ascii(json: &str) -> String {
 /// Parses the causal metadata in a request body: the writes that the client has seen. None if the
 /// client has sent no metadata.
 ///
-/// Long metadata has a *packed* list, a short form that only a replica with the client's writes can
-/// read. If this replica lacks those writes, the call waits for them, and fails if they do not
-/// arrive.
-pub async fn seen_of(peer: &PeerHandle, body: &Value) -> Result<Option<Seen>, ApiError> {
+/// Long metadata has a [packed](crate::proto::kv::metadata::Packed) list, which only a replica with
+/// the client's writes can read. If this replica lacks those writes, the call waits for them, and
+/// fails if they do not arrive.
+pub(crate) async fn seen_of(peer: &PeerHandle, body: &Value) -> Result<Option<Seen>, ApiError> {
     let mut metadata = match body {
         Value::Null => return Ok(None),
         Value::Object(body) => body.get(METADATA).cloned().unwrap_or_default(),
@@ -301,7 +279,7 @@ impl ParsedMetadata {
 
 /// Adds advice to the answer of a write that has left siblings, if the `request` had metadata that
 /// may have been full.
-pub fn advise_on_siblings(answer: &mut Value, request: &Value) {
+pub(crate) fn advise_on_siblings(answer: &mut Value, request: &Value) {
     if request[METADATA].get(PACKED).is_some() {
         answer["advice"] = "long metadata forgets the values that its client has used least recently; to replace them, \
                             read the key first, or write without causal-metadata"
@@ -310,7 +288,7 @@ pub fn advise_on_siblings(answer: &mut Value, request: &Value) {
 }
 
 /// Waits until this replica serves clients, and has everything that the client has seen.
-pub async fn wait_for_past(peer: &PeerHandle, body: &Value) -> Result<(), ApiError> {
+pub(crate) async fn wait_for_past(peer: &PeerHandle, body: &Value) -> Result<(), ApiError> {
     let seen = seen_of(peer, body).await?;
     peer.store().settle(seen).await?;
     Ok(())
@@ -319,7 +297,7 @@ pub async fn wait_for_past(peer: &PeerHandle, body: &Value) -> Result<(), ApiErr
 /// Adds `causal-metadata`, the record of the writes that a client has seen, to each answer as a
 /// header, and to each error as a field. Clients send back what they last received. So if the
 /// handler sets none, the request's metadata is echoed, or the client would lose it.
-pub async fn with_metadata<F: Future<Output = Response>>(
+pub(crate) async fn with_metadata<F: Future<Output = Response>>(
     request: Request,
     next: impl FnOnce(Request) -> F,
 ) -> Response {
@@ -344,17 +322,15 @@ pub async fn with_metadata<F: Future<Output = Response>>(
     let failure = response.extensions_mut().remove::<ApiError>();
     let header = match (failure, attached) {
         // The body of an error is made anew with the field. `with` keeps a field that the error has
-        // already. Metadata of this replica that is too long for the header is cut to the entries
-        // that matter most. An echo is never cut: if it is too long, the answer has no such
-        // header.
+        // already. If an echo is too long, the answer has no such header.
         (Some(failure), _) => {
-            let own_header = failure.field(METADATA).map(cut_header_of);
+            let own_header = failure.field(METADATA).map(header_of);
             let failure = failure.with(METADATA, echo());
             let header = own_header.unwrap_or_else(|| header_of(&echo()));
             response = failure.into_response();
             header
         }
-        (None, Some(AnswerMetadata(seen))) => cut_header_of(&seen),
+        (None, Some(AnswerMetadata(seen))) => header_of(&seen),
         (None, None) => header_of(&echo()),
     };
     if let Some(header) = header {

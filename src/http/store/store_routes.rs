@@ -4,15 +4,19 @@ use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::open_views::OpenViews;
 use crate::node::{PeerHandle, Store};
 
-pub struct StoreRoutes {
+pub(crate) struct StoreRoutes {
     pub peer: PeerHandle,
     pub long_requests: LongRequests,
     pub views: OpenViews,
 }
 
 impl StoreRoutes {
+    pub(crate) fn new(peer: PeerHandle, long_requests: LongRequests) -> Self {
+        Self { peer, long_requests, views: OpenViews::default() }
+    }
+
     /// The store, for a write.
-    pub fn store(&self) -> Store {
+    pub(crate) fn store(&self) -> Store {
         self.peer.store().reporting_unconfirmed()
     }
 }

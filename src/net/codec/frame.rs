@@ -18,7 +18,7 @@ use crate::proto::gossip::MAX_PAYLOAD;
 pub const MAX_FRAME: usize = MAX_PAYLOAD + 3 * MAX_CLOCK + (256 << 10);
 /// Maximum frame size during the handshake, in bytes. It is small, to limit the memory that an
 /// unauthenticated caller can tie up.
-pub const MAX_OPENING: usize = 1_024;
+pub(crate) const MAX_OPENING: usize = 1_024;
 /// Size in bytes of a frame's length prefix.
 pub const HEADER: usize = 4;
 

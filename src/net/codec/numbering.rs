@@ -1,8 +1,9 @@
 //! Leaves out of the store's messages what a link has carried before (docs/design/store.md).
 //!
-//! A link has two *lanes*: urgent messages go ahead of the others, but each lane keeps its order.
-//! So both ends of a lane can number the replicas as they first occur, and a context needs only the
-//! entries that have changed (Singhal and Kshemkalyani, 1992).
+//! The send queue of a link has two bands (`node::host::queue::Priority`): urgent messages go ahead
+//! of the others, but each band keeps its order. So both ends of a band can number the replicas as
+//! they first occur, and a context needs only the entries that have changed (Singhal and
+//! Kshemkalyani, 1992).
 
 use std::sync::Arc;
 
@@ -16,23 +17,23 @@ use crate::proto::message::progress::Progress;
 use crate::proto::message::signal::Exchange;
 use crate::proto::message::{Envelope, Message, StoreSync};
 
-/// Bytes of names in a lane above which the sender forgets them all, and numbers from 0 again.
+/// Bytes of names in a band above which the sender forgets them all, and numbers from 0 again.
 const MAX_SENT_NAME_BYTES: usize = 2 * MAX_CLOCK;
-/// Bytes of names in a lane above which the receiver closes the link. The new names of one message
+/// Bytes of names in a band above which the receiver closes the link. The new names of one message
 /// are less than the difference between the two limits.
 const MAX_RECEIVED_NAME_BYTES: usize = 12 * MAX_CLOCK;
 /// Approximate bytes that a name takes beside its text.
 const NAME_OVERHEAD: usize = 16;
-/// Number of names that a lane may have beyond twice the entries of the context. With more, the
+/// Number of names that a band may have beyond twice the entries of the context. With more, the
 /// sender numbers from 0 again, and so drops the names of replicas whose runs have ended.
 const MAX_UNUSED: usize = 64;
 
 /// The sending end of a link. It replaces the names of replicas by numbers, separately in each
-/// lane.
+/// band.
 #[derive(Debug, Default)]
 pub struct Numbering([Sent; 2]);
 
-/// The names and the context that one lane has sent.
+/// The names and the context that one band has sent.
 #[derive(Debug, Default)]
 struct Sent {
     numbers: SortedMap<Replica, u32>,
@@ -65,17 +66,17 @@ impl Numbering {
     /// Later messages build on the result. So the caller has to send it, or replace this
     /// `Numbering` with a new one.
     pub fn shorten(&mut self, message: &Envelope) -> Option<Envelope> {
-        let lane = &mut self.0[usize::from(message.goes_ahead())];
+        let band = &mut self.0[usize::from(message.goes_ahead())];
 
-        // A lane with too many names starts again. `is_first` makes the receiver do the same.
-        if lane.has_too_many_names(message) {
-            *lane = Sent::default();
+        // A band with too many names starts again. `is_first` makes the receiver do the same.
+        if band.has_too_many_names(message) {
+            *band = Sent::default();
         }
-        let is_first = lane.numbers.is_empty();
+        let is_first = band.numbers.is_empty();
 
         // The receiver needs the names that this message numbers for the first time.
-        let message = lane.message(message)?;
-        let names = std::mem::take(&mut lane.new_names);
+        let message = band.message(message)?;
+        let names = std::mem::take(&mut band.new_names);
         Some(Envelope::Numbered(Numbered { is_first, names, message }))
     }
 }
@@ -130,7 +131,7 @@ impl Sent {
         Some(numbered)
     }
 
-    /// The number of a replica. A replica that is new in this lane gets the next one.
+    /// The number of a replica. A replica that is new in this band gets the next one.
     fn number_of(&mut self, replica: &Replica) -> u32 {
         if let Some(number) = self.numbers.get(replica) {
             return *number;
@@ -186,11 +187,11 @@ impl Sent {
 }
 
 /// The receiving end of a link. It replaces the numbers of replicas by their names, separately in
-/// each lane.
+/// each band.
 #[derive(Debug, Default)]
 pub struct Naming([Received; 2]);
 
-/// The names and the context that one lane has received.
+/// The names and the context that one band has received.
 #[derive(Debug, Default)]
 struct Received {
     /// The number of a replica is its index.
@@ -210,8 +211,8 @@ impl Naming {
     /// names.
     pub fn restore(&mut self, message: Envelope) -> Result<Envelope, DecodeError> {
         let Envelope::Numbered(numbered) = message else { return Ok(message) };
-        let lane = &mut self.0[usize::from(numbered.goes_ahead())];
-        lane.restore(numbered)
+        let band = &mut self.0[usize::from(numbered.goes_ahead())];
+        band.restore(numbered)
             .ok_or_else(|| DecodeError::Format("wrong numbers of replicas".to_owned()))
     }
 }
@@ -278,7 +279,7 @@ impl Received {
         named.collect::<Option<Vec<_>>>().map(VersionVector::from)
     }
 
-    /// Applies changes to the last context of this lane, and returns the whole context.
+    /// Applies changes to the last context of this band, and returns the whole context.
     fn update_context(&mut self, changes: &Entries) -> Option<VersionVector> {
         let changes = self.dots(changes)?;
         self.context.set_all(changes);
@@ -294,6 +295,7 @@ impl Received {
             clock: self.vector(&clock)?,
             extra: self.dots(&extra)?,
             floor: self.vector(&floor)?,
+            note: None,
         };
         let dot = self.dot(number, count)?;
         let replaces = self.dots(&replaces)?;
@@ -343,6 +345,7 @@ mod tests {
                 clock: context.clone(),
                 extra: dots.clone(),
                 floor: context.without("10.0.0.1:1@7"),
+                note: None,
             },
             own: 1,
             lamport: 2,
@@ -365,7 +368,7 @@ mod tests {
     proptest! {
         #[test]
         #[ignore = "deep suite"]
-        fn each_message_is_restored_although_the_urgent_lane_overtakes(
+        fn each_message_is_restored_although_the_urgent_band_overtakes(
             sent in prop::collection::vec((0..7_u8, prop::collection::vec((0..200_u16, 1..4_u64), 0..40)), 1..40),
         ) {
             let (mut sender, mut receiver) = (Numbering::default(), Naming::default());
@@ -373,7 +376,7 @@ mod tests {
             let mut sent: Vec<_> = sent.map(|it| (frame(&mut sender, &it), it)).collect();
             sent.sort_by_key(|(_, message)| !message.goes_ahead());
             for (bytes, message) in sent {
-                let restored = receiver.restore(decode_envelope(&bytes[HEADER..], HIGHEST, None).unwrap()).unwrap();
+                let restored = receiver.restore(decode_envelope(&bytes[HEADER..], HIGHEST).unwrap()).unwrap();
                 if let (Envelope::Base(Message::StoreSync(one)), Envelope::Base(Message::StoreSync(other))) = (&restored, &message) {
                     prop_assert_eq!(one.ttls(), other.ttls());
                 }

@@ -1,21 +1,20 @@
 //! The frames of a handshake, plain or encrypted.
 //!
-//! A greeting is sent before the version is known, so it has the form of the lowest version that it
-//! offers. The response has the form of the common version. In names, *sealed* means encrypted.
+//! In names, "sealed" means encrypted.
 
 use bytes::{Buf, BufMut, BytesMut};
 
+use super::earlier_greeting::{self, FIRST_PRESENT_FORM};
 use super::frame::{DecodeError, EncodeError, HEADER, frame, put, whole};
 use super::version::VersionRange;
-use crate::compat::version_10;
 use crate::proto::base::identity::Identity;
-use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_11};
-use crate::proto::message::{Greeting, Response};
+use crate::proto::base::protocol_version::ProtocolVersion;
+use crate::proto::message::{Hello, Response};
 
 /// First bytes of a hello.
-pub const MAGIC: [u8; 4] = *b"RMIL";
+pub(crate) const MAGIC: [u8; 4] = *b"RMIL";
 /// First bytes of an encrypted handshake.
-pub const SEALED_MAGIC: [u8; 4] = *b"RMIX";
+pub(crate) const SEALED_MAGIC: [u8; 4] = *b"RMIX";
 /// First byte of the second message in an encrypted handshake. No answer begins with it, so the
 /// dialling side can distinguish that message from a refusal.
 const SEALED_REPLY: u8 = 0xff;
@@ -23,23 +22,10 @@ const SEALED_REPLY: u8 = 0xff;
 /// builds that predate version ranges understand only these bytes.
 pub const NO_VERSION: [u8; HEADER + 3] = [0, 0, 0, 3, 1, 0, 0];
 
-/// Appends a greeting in the form of the lowest version that the caller `speaks`.
-fn put_greeting(
-    greeting: &Greeting,
-    speaks: VersionRange,
-    buffer: &mut Vec<u8>,
-) -> Result<(), EncodeError> {
-    if speaks.lowest() < VERSION_11 {
-        put(&version_10::write_hello(greeting.clone()), buffer)
-    } else {
-        put(greeting, buffer)
-    }
-}
-
 /// Decodes a greeting in the form of the lowest version that the caller `speaks`.
-fn take_greeting(bytes: &[u8], speaks: VersionRange) -> Result<Greeting, DecodeError> {
-    if speaks.lowest() < VERSION_11 {
-        whole(bytes).map(version_10::read_hello)
+fn take_greeting(bytes: &[u8], speaks: VersionRange) -> Result<Hello, DecodeError> {
+    if speaks.lowest().number() < FIRST_PRESENT_FORM {
+        earlier_greeting::read(bytes)
     } else {
         whole(bytes)
     }
@@ -51,14 +37,14 @@ fn take_greeting(bytes: &[u8], speaks: VersionRange) -> Result<Greeting, DecodeE
 ///
 /// If it does not fit a frame.
 pub fn encode_greeting(
-    greeting: &Greeting,
+    greeting: &Hello,
     speaks: VersionRange,
     buffer: &mut Vec<u8>,
 ) -> Result<(), EncodeError> {
     frame(buffer, |buffer| {
         buffer.put_slice(&MAGIC);
         buffer.put_slice(&speaks.bytes());
-        put_greeting(greeting, speaks, buffer)
+        put(greeting, buffer)
     })
 }
 
@@ -114,13 +100,9 @@ fn framed(before: &[u8], message: &[u8]) -> Result<Vec<u8>, EncodeError> {
 /// # Errors
 ///
 /// If it does not fit a frame.
-pub fn encode_inner_greeting(
-    me: &Identity,
-    greeting: &Greeting,
-    speaks: VersionRange,
-) -> Result<Vec<u8>, EncodeError> {
+pub fn encode_inner_greeting(me: &Identity, greeting: &Hello) -> Result<Vec<u8>, EncodeError> {
     let mut buffer = me.0.to_vec();
-    put_greeting(greeting, speaks, &mut buffer)?;
+    put(greeting, &mut buffer)?;
     Ok(buffer)
 }
 
@@ -137,11 +119,7 @@ pub fn encode_response(
 ) -> Result<(), EncodeError> {
     frame(buffer, |buffer| {
         buffer.put_u8(version.number());
-        if version < VERSION_11 {
-            put(&version_10::write_answer(response.clone()), buffer)
-        } else {
-            put(response, buffer)
-        }
+        put(response, buffer)
     })
 }
 
@@ -162,7 +140,7 @@ impl Opening<'_> {
     /// # Errors
     ///
     /// If the caller has sent anything else.
-    pub fn greeting(&self) -> Result<Greeting, DecodeError> {
+    pub fn greeting(&self) -> Result<Hello, DecodeError> {
         if self.is_sealed { Err(DecodeError::Magic) } else { take_greeting(self.said, self.speaks) }
     }
 }
@@ -193,14 +171,14 @@ pub fn decode_opening(frame: &[u8]) -> Result<Opening<'_>, DecodeError> {
 pub fn decode_inner_greeting(
     bytes: &[u8],
     speaks: VersionRange,
-) -> Result<(Identity, Greeting), DecodeError> {
+) -> Result<(Identity, Hello), DecodeError> {
     let (identity, hello) = bytes.split_first_chunk().ok_or(DecodeError::Magic)?;
     Ok((Identity(*identity), take_greeting(hello, speaks)?))
 }
 
 /// Removes and returns the responder's identity, which precedes its answer. None if `bytes` is too
 /// short.
-pub fn take_identity(bytes: &mut BytesMut) -> Option<Identity> {
+pub(crate) fn take_identity(bytes: &mut BytesMut) -> Option<Identity> {
     let identity = Identity(*bytes.first_chunk()?);
     bytes.advance(identity.0.len());
     Some(identity)
@@ -229,8 +207,5 @@ pub fn decode_response(
     // The first byte is the chosen version. It has to be one that this process has offered.
     let (chosen, answer) = frame.split_first().ok_or(DecodeError::Magic)?;
     let version = speaks.common(VersionRange::new(*chosen, *chosen)).ok_or(DecodeError::Magic)?;
-
-    let response =
-        if version < VERSION_11 { version_10::read_answer(whole(answer)?) } else { whole(answer)? };
-    Ok((version, response))
+    Ok((version, whole(answer)?))
 }

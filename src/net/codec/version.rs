@@ -80,7 +80,7 @@ impl fmt::Display for VersionRange {
     }
 }
 
-/// The range that a test has set for this process, such as `9-10`. Only test builds read it, to
+/// The range that a test has set for this process, such as `16-17`. Only test builds read it, to
 /// simulate a mix of releases.
 #[cfg(feature = "planted")]
 static PLANTED: std::sync::LazyLock<Option<VersionRange>> = std::sync::LazyLock::new(|| {

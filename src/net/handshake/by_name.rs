@@ -14,7 +14,7 @@ use crate::net::transport::Transport;
 use crate::proto::base::address::Addr;
 use crate::proto::machine::OpenError;
 use crate::proto::machine::interface::OpenFailure;
-use crate::proto::message::{Greeting, Purpose, Welcome};
+use crate::proto::message::{Hello, Purpose, Welcome};
 use crate::task::Tasks;
 
 /// Interval at which a dial looks its name up again while it waits for a busy process. That process
@@ -38,7 +38,7 @@ pub(super) async fn open_by_name(
     transport: &Transport,
     to: Addr,
     hints: Vec<SocketAddr>,
-    hello: &Greeting,
+    hello: &Hello,
     connect_by: Instant,
     patience: Duration,
     terms: Terms<'_>,
@@ -58,7 +58,7 @@ pub(super) async fn open_by_name(
         Some(opened) = without_dns => return Ok(opened),
     };
 
-    match looked_up.unwrap_or(Err(OpenError::Unresolved.into())) {
+    match looked_up.unwrap_or(Err(OpenError::Unresolved)) {
         // The addresses from DNS come first, and leave room for the hints.
         Ok(mut addresses) => {
             addresses.truncate(MAX_ADDRESSES - hints.len());
@@ -69,7 +69,7 @@ pub(super) async fn open_by_name(
         // Only the hints are left. If they fail too, the result is the error of the lookup.
         Err(lookup_error) => open_in_time(transport, to, hints, hello, connect_by, patience, terms)
             .await
-            .map_err(|_| lookup_error),
+            .map_err(|_| lookup_error.into()),
     }
 }
 
@@ -83,7 +83,7 @@ async fn open_in_time(
     transport: &Transport,
     to: Addr,
     addresses: Vec<SocketAddr>,
-    hello: &Greeting,
+    hello: &Hello,
     connect_by: Instant,
     patience: Duration,
     terms: Terms<'_>,
@@ -123,7 +123,7 @@ pub(super) async fn open_first(
     transport: &Transport,
     to: Addr,
     addresses: Vec<SocketAddr>,
-    hello: &Greeting,
+    hello: &Hello,
     connect_by: Instant,
     Terms { speaks, security, redials }: Terms<'_>,
 ) -> Result<(Established, Welcome), OpenFailure> {
@@ -184,7 +184,7 @@ pub(super) async fn open_first(
 /// listener.
 const fn evidence_rank(failure: &OpenFailure) -> u8 {
     match failure {
-        OpenFailure::Base(OpenError::Local | OpenError::Unresolved) | OpenFailure::NoSuchName => 0,
+        OpenFailure::Base(OpenError::Local | OpenError::Unresolved) => 0,
         OpenFailure::Base(OpenError::Unreachable) => 1,
         OpenFailure::Base(OpenError::Garbage) => 2,
         OpenFailure::Closed => 3,

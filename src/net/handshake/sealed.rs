@@ -14,22 +14,22 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::machine::OpenError;
 use crate::proto::machine::network::Network;
-use crate::proto::message::{Greeting, Purpose, Refusal, Refused, Role, Welcome};
+use crate::proto::message::{Hello, Purpose, Refusal, Refused, Role, Welcome};
 
 impl Incomplete {
     /// The called side of an encrypted handshake, after its first message has arrived in `opening`.
     /// Returns the connection with the caller's hello, or refuses the caller.
     ///
     /// The Noise handshake has three messages. This side sends the second, and the third carries
-    /// the caller's identity and hello. A probe only checks that this process runs. A *short probe*
-    /// has its hello in the first message, and skips the other two.
+    /// the caller's identity and hello. A probe only checks that this process runs. A short probe
+    /// (`secure::short_probe`) skips the second and the third message.
     pub(super) async fn read_sealed_hello(
         mut self,
         opening: Opening<'_>,
         version: ProtocolVersion,
         network: &Network,
         security: &Security,
-    ) -> Result<(Established, Greeting), AcceptError> {
+    ) -> Result<(Established, Hello), AcceptError> {
         let prologue = codec::prologue(opening.speaks);
         let (accepting, reply) = match Accepting::begin(security, &prologue, opening.said) {
             Ok(Heard::Reply(accepting, reply)) => (accepting, reply),
@@ -68,7 +68,7 @@ impl Incomplete {
         // seed's identity.
         let refused =
             objection(&hello, network).or_else(|| security.objection_to(&hello, &identity));
-        hello.base.identity = Some(identity);
+        hello.identity = Some(identity);
         let encryption = Encryption { session, own_identity: security.identity() };
         self.accept_or_refuse(version, hello, refused, Some(encryption)).await
     }
@@ -81,12 +81,12 @@ impl Incomplete {
     pub(super) async fn send_sealed_hello(
         mut self,
         to: Addr,
-        hello: &Greeting,
+        hello: &Hello,
         security: &Security,
         key_index: usize,
     ) -> Result<(Established, Welcome), DialError> {
         let prologue = codec::prologue(self.speaks);
-        let inner = codec::encode_inner_greeting(&security.identity(), hello, self.speaks)?;
+        let inner = codec::encode_inner_greeting(&security.identity(), hello)?;
 
         // A probe only checks that `to` runs. It also puts its hello into the first message, so
         // that one round trip is enough.

@@ -8,6 +8,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpSocket;
 
 use super::by_name::open_first;
+use super::over_tcp::{accept, open};
 use super::*;
 use crate::net::secure::{Dialling, KnownSeeds, NetworkKey, NetworkKeys, Secret};
 use crate::net::transport::connect;
@@ -72,15 +73,15 @@ async fn meet_on(
             Welcome { role, from, incarnation: 8, leaving: false, clock: 0, identity: None };
         let me = accepting.security.map(Security::identity);
         let mut bytes =
-            answer_bytes(me.as_ref(), &Answer::Welcome(welcome), opened.version).unwrap();
+            response_bytes(me.as_ref(), &Answer::Welcome(welcome).into(), opened.version).unwrap();
         if let Some((session, _)) = opened.session.as_deref_mut() {
             let plain = std::mem::take(&mut bytes);
             session.sealer.seal(&plain, &mut bytes).unwrap();
         }
         opened.stream.write_all(&bytes).await.unwrap();
-        Ok((opened.version, hello.base))
+        Ok((opened.version, hello))
     };
-    let hello = &hello.clone().into();
+    let hello = &hello.clone();
     let dial = timeout(
         TIMEOUT,
         dial_until_answered(&TCP, to, at, hello, Instant::now() + TIMEOUT, dialling),
@@ -101,11 +102,11 @@ async fn two_builds_agree_on_the_highest_common_version_or_refuse_cleanly() {
     let (ours, theirs) = (process(&key), process(&key));
     let hello = hello(Role::Peer, caller(), Purpose::Link);
     for (dials, accepts, expected) in [
-        ((8, 8), (8, 9), Some(8)),
-        ((8, 9), (8, 8), Some(8)),
-        ((8, 10), (7, 9), Some(9)),
-        ((8, 8), (9, 9), None),
-        ((9, 10), (8, 8), None),
+        ((16, 16), (16, 17), Some(16)),
+        ((16, 17), (16, 16), Some(16)),
+        ((16, 18), (15, 17), Some(17)),
+        ((16, 16), (17, 17), None),
+        ((17, 18), (16, 16), None),
     ] {
         for is_sealed in [false, true] {
             let [dials, accepts] = [dials, accepts].map(|(low, high)| VersionRange::new(low, high));
@@ -131,15 +132,15 @@ async fn two_builds_agree_on_the_highest_common_version_or_refuse_cleanly() {
     }
 }
 
-/// Relays bytes between two processes that support version 9, and changes the versions in the
+/// Relays bytes between two processes that support version 17, and changes the versions in the
 /// caller's hello. So the other side treats the caller as an older process.
 async fn carry_an_older_opening(listener: &TcpListener, to: SocketAddr) {
     let (mut caller, _) = listener.accept().await.unwrap();
     let mut called = TcpStream::connect(to).await.unwrap();
     let mut beginning = [0; codec::HEADER + 6];
     caller.read_exact(&mut beginning).await.unwrap();
-    assert_eq!(beginning[codec::HEADER + 4..], [8, 9]);
-    beginning[codec::HEADER + 5] = 8;
+    assert_eq!(beginning[codec::HEADER + 4..], [16, 17]);
+    beginning[codec::HEADER + 5] = 16;
     called.write_all(&beginning).await.unwrap();
     // The relay ends when either side closes the connection.
     let _ = tokio::io::copy_bidirectional(&mut caller, &mut called).await;
@@ -148,14 +149,14 @@ async fn carry_an_older_opening(listener: &TcpListener, to: SocketAddr) {
 #[tokio::test]
 async fn a_man_in_the_middle_cannot_downgrade_the_version() {
     let key = NetworkKey::fresh().unwrap();
-    let (ours, theirs, speaks) = (process(&key), process(&key), VersionRange::new(8, 9));
+    let (ours, theirs, speaks) = (process(&key), process(&key), VersionRange::new(16, 17));
     let [between, called] = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
     let [between, called] = [between, called].map(|listener| {
         listener.set_nonblocking(true).unwrap();
         TcpListener::from_std(listener).unwrap()
     });
     let (at, to) = (between.local_addr().unwrap(), called.local_addr().unwrap());
-    let hello = hello(Role::Peer, caller(), Purpose::Link).into();
+    let hello = hello(Role::Peer, caller(), Purpose::Link);
     let dials = dial(
         &TCP,
         at.into(),
@@ -257,7 +258,7 @@ async fn only_a_probe_may_use_the_short_handshake() {
     let asking = async {
         let speaks = VersionRange::ours();
         let link = hello(Role::Peer, caller(), Purpose::Link);
-        let link = codec::encode_inner_hello(&ours.identity(), &link).unwrap();
+        let link = codec::encode_inner_greeting(&ours.identity(), &link.clone()).unwrap();
         let (_, first) = Dialling::begin(&ours, &codec::prologue(speaks), Some(&link)).unwrap();
         let mut stream = TcpStream::connect(to).await.unwrap();
         let opening = codec::encode_sealed_opening(&first, speaks).unwrap();
@@ -321,7 +322,7 @@ async fn a_plaintext_answer_is_not_trusted_on_an_encrypted_link() {
     let key = NetworkKey::fresh().unwrap();
     let refusal = |reason| {
         let answer = Answer::Refused(Refusal { reason, others: Vec::new() });
-        answer_bytes(None, &answer, codec::HIGHEST).unwrap()
+        response_bytes(None, &answer.into(), codec::HIGHEST).unwrap()
     };
     for (said, expected) in [
         (refusal(Refused::NotMember), OpenError::Garbage),
@@ -360,7 +361,7 @@ async fn an_unproven_identity_is_refused() {
             .unwrap();
         let frame = read_opening(&mut stream, &mut BytesMut::new()).await.unwrap();
         let hello = hello(Role::Peer, caller(), Purpose::Link);
-        let inner = codec::encode_inner_hello(&victim.identity(), &hello).unwrap();
+        let inner = codec::encode_inner_greeting(&victim.identity(), &hello.clone()).unwrap();
         let reply = codec::sealed_reply(&frame).unwrap();
         let (third, _) = dialling.finish(reply, &inner).unwrap();
         stream.write_all(&codec::encode_sealed_hello(&third).unwrap()).await.unwrap();
@@ -377,7 +378,7 @@ async fn an_unproven_identity_is_refused() {
 #[tokio::test]
 async fn a_hello_is_accepted_byte_by_byte() {
     let mut bytes = Vec::new();
-    codec::encode_hello(
+    codec::encode_greeting(
         &hello(Role::Peer, caller(), Purpose::Link),
         VersionRange::ours(),
         &mut bytes,
@@ -401,7 +402,8 @@ async fn welcoming() -> SocketAddr {
             let (role, from) = (Role::Seed, seed());
             let welcome =
                 Welcome { role, from, incarnation: 0, leaving: false, clock: 0, identity: None };
-            let bytes = answer_bytes(None, &Answer::Welcome(welcome), opened.version).unwrap();
+            let bytes =
+                response_bytes(None, &Answer::Welcome(welcome).into(), opened.version).unwrap();
             opened.stream.write_all(&bytes).await.unwrap();
         }
     });
@@ -411,7 +413,7 @@ async fn welcoming() -> SocketAddr {
 #[tokio::test]
 async fn patience_is_only_for_a_connection_that_stays_open() {
     const WITHIN: Duration = Duration::from_millis(500);
-    let greeting = hello(Role::Peer, caller(), Purpose::Probe).into();
+    let greeting = hello(Role::Peer, caller(), Purpose::Probe);
     let dial = async |at: SocketAddr, patience| {
         let limits = DialLimits { within: WITHIN, patience, redials: true };
         let dial = greet(&TCP, at.into(), Vec::new(), &greeting, limits, None);
@@ -436,7 +438,7 @@ async fn patience_is_only_for_a_connection_that_stays_open() {
 async fn connections_of_a_dial(redials: bool) -> usize {
     let foreign = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = foreign.local_addr().unwrap();
-    let greeting = hello(Role::Peer, caller(), Purpose::Probe).into();
+    let greeting = hello(Role::Peer, caller(), Purpose::Probe);
     let limits = DialLimits { within: Duration::from_secs(1), patience: Duration::ZERO, redials };
 
     let mut count = 0;
@@ -477,7 +479,7 @@ async fn all_addresses_of_a_name_are_tried_without_blocking_each_other() {
     let hello = hello(Role::Peer, caller(), Purpose::Probe);
     let within = Duration::from_secs(3_600);
     let dial = async |addresses: Vec<SocketAddr>| {
-        let greeting = hello.clone().into();
+        let greeting = hello.clone();
         let dial = open_first(
             &TCP,
             name,
@@ -493,7 +495,7 @@ async fn all_addresses_of_a_name_are_tried_without_blocking_each_other() {
     assert_eq!(dial(vec![refused, refused]).await, Err(OpenError::Unreachable.into()));
     // At one of the addresses another network answers, which is reported. At the other one no
     // process listens.
-    let foreign = Hello { network: "other".to_owned(), ..hello.clone() }.into();
+    let foreign = Hello { network: "other".to_owned(), ..hello.clone() };
     let dial = open_first(
         &TCP,
         name,

@@ -30,7 +30,7 @@ impl Admission {
 
     /// The proof of this process's keys, without the key that opened the link. None if there is no
     /// other key, because the handshake has proved that one.
-    pub fn own_proof(&self, security: &Security) -> Option<Vec<[u8; HINT]>> {
+    pub(crate) fn own_proof(&self, security: &Security) -> Option<Vec<[u8; HINT]>> {
         let keys = security.keys();
         let others = keys.iter().filter(|key| **key != self.opened_with);
         let proof: Vec<_> = others.map(|key| self.proof_of(key, self.is_caller)).collect();
@@ -38,12 +38,12 @@ impl Admission {
     }
 
     /// Records a proof from the other side, in place of its last one.
-    pub fn proved(&mut self, proof: &[[u8; HINT]]) {
+    pub(crate) fn proved(&mut self, proof: &[[u8; HINT]]) {
         self.proof = proof.iter().take(MAX_KEYS).copied().collect();
     }
 
     /// Whether the other side has proved a key that this process accepts now.
-    pub fn holds(&self, security: &Security) -> bool {
+    pub(crate) fn holds(&self, security: &Security) -> bool {
         security.keys().iter().any(|key| self.is_proved(key))
     }
 

@@ -10,7 +10,7 @@ use crate::proto::base::hex::{self, Hex};
 use crate::proto::base::text::lines;
 
 /// Bytes of a key (Noise, section 9: a pre-shared key has 32 bytes).
-pub const KEY: usize = 32;
+pub(crate) const KEY: usize = 32;
 
 /// Size in bytes of a key hint, long enough to avoid collisions between keys.
 pub(super) const HINT: usize = 16;
@@ -20,7 +20,7 @@ const FINGERPRINT: usize = 8;
 
 /// Maximum number of keys in one file. Two are enough to rotate a key without downtime. Each extra
 /// key adds one hash per unauthenticated connection.
-pub const MAX_KEYS: usize = 16;
+pub(crate) const MAX_KEYS: usize = 16;
 
 /// One pre-shared key. It grants access to the network, so `Debug` hides it.
 ///
@@ -90,7 +90,7 @@ pub enum BadKeys {
     /// There is no key.
     #[error("it has no key; add one, which `peer --generate-key` makes")]
     Empty,
-    /// There are more keys than [`MAX_KEYS`].
+    /// There are more keys than `MAX_KEYS`.
     #[error("it has more than {MAX_KEYS} keys; remove the oldest")]
     TooMany,
 }

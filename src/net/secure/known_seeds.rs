@@ -12,7 +12,7 @@ use crate::proto::machine::network::Network;
 /// The identity of a seed could not be written to disk.
 ///
 /// Needs the feature `encryption`.
-pub type NotKept = io::Error;
+pub(crate) type NotKept = io::Error;
 
 /// Persists a seed's identity when it is first seen.
 type PersistFn = Box<dyn FnMut(Addr, &Identity) -> Result<(), NotKept> + Send>;
@@ -91,7 +91,6 @@ impl KnownSeeds {
     /// Checks the identity that answered at a seed's address, and pins it if none is known yet.
     /// Returns false on a mismatch. Also returns false if a new identity cannot be persisted,
     /// because a restart could then accept a different one.
-    #[doc(hidden)]
     pub fn answered(&self, seed: Addr, identity: &Identity) -> bool {
         let mut identities = self.lock();
         match identities.by_seed.get(&seed).copied().flatten() {

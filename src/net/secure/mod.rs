@@ -19,12 +19,13 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-pub use crate::os::{exposes_given, exposes_made};
 pub(crate) use admission::Admission;
-pub use keys::{BadKeys, KEY, MAX_KEYS, NetworkKey, NetworkKeys};
-pub use known_seeds::{KnownSeeds, NotKept};
-pub use noise::{Accepting, Dialling, Heard, MAX_RECORD, NoiseError, Opener, Sealer, Session};
-pub use secret::{Secret, SecretError};
+pub use keys::{BadKeys, NetworkKey, NetworkKeys};
+pub use known_seeds::KnownSeeds;
+pub(crate) use known_seeds::NotKept;
+pub use noise::{Accepting, Dialling, Heard, MAX_RECORD, Session};
+pub(crate) use noise::{Opener, Sealer};
+pub use secret::Secret;
 
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
@@ -38,25 +39,6 @@ use crate::proto::message::{Hello, Purpose, Refused, Role};
 ///
 /// Needs the feature `encryption`. The secret below is fresh, which suits only a peer without data.
 /// A seed has to keep its secret across restarts, as `Setup` does.
-///
-/// ```
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use rumormill::{KnownSeeds, NetworkKey, NetworkKeys, Secret, Security};
-/// # use rumormill::{Network, Peer, PeerConfig, Port, bind};
-///
-/// # let unused = bind("127.0.0.1:0".parse()?).await?;
-/// # let seed_address = unused.local_addr()?.into();
-/// let network = Network::new("example", [seed_address]);
-/// // All processes need the same key. `NetworkKeys::parse` reads a key file.
-/// let keys = NetworkKeys::of(NetworkKey::fresh()?);
-/// let security = Security::new(keys, Secret::fresh()?, KnownSeeds::of(&network));
-///
-/// let listener = bind("127.0.0.1:0".parse()?).await?;
-/// let config = PeerConfig::new(listener.local_addr()?.into(), network);
-/// let _peer = Peer::start(Port::from(listener).with_security(security), config)?;
-/// # Ok(()) }
-/// ```
 #[derive(Clone, Debug)]
 pub struct Security {
     shared: Arc<Shared>,
@@ -102,13 +84,13 @@ impl Security {
     }
 
     /// The fingerprints of the present network keys. Outgoing connections try them in this order.
-    pub fn fingerprints(&self) -> Vec<String> {
+    pub(crate) fn fingerprints(&self) -> Vec<String> {
         self.keys().fingerprints()
     }
 
     /// Replaces the network keys. An open link ends a second later, unless its other side has one
     /// of the new keys.
-    pub fn replace_keys(&self, keys: NetworkKeys) {
+    pub(crate) fn replace_keys(&self, keys: NetworkKeys) {
         // The open links are notified only if the keys differ.
         self.shared.keys.send_if_modified(|present| {
             let has_changed = *present != keys;
@@ -151,8 +133,7 @@ impl Security {
 
     /// Whether `identity` belongs to the seed at this address. `called` means that the address was
     /// dialled as a seed. Only then is the identity pinned, if none is known yet.
-    #[doc(hidden)]
-    pub fn is_the_seed(&self, address: Addr, identity: &Identity, called: bool) -> bool {
+    pub(crate) fn is_the_seed(&self, address: Addr, identity: &Identity, called: bool) -> bool {
         // The machine checks the identity after the handshake.
         if self.seed_checks == SeedChecks::Machine {
             return true;
@@ -168,7 +149,6 @@ impl Security {
     /// Refuses a caller that claims to be a seed but has the wrong identity. An unknown identity is
     /// refused only for seed-to-seed sessions, so probes pass. Identities are never learned from
     /// callers, because a member could impersonate a seed that was never reached.
-    #[doc(hidden)]
     pub fn objection_to(&self, hello: &Hello, identity: &Identity) -> Option<Refused> {
         if hello.role == Role::Peer || self.seed_checks == SeedChecks::Machine {
             return None;

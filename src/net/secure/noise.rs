@@ -7,7 +7,8 @@
 //!
 //! A record is a two-byte length prefix followed by at most [`MAX_RECORD`] bytes that Noise has
 //! encrypted. Both sides number the records. So a record that is lost, replayed, altered or
-//! reordered ends the link. To *seal* is to encrypt, and to *open* is to decrypt and check.
+//! reordered ends the link. The sender [seals](Sealer) each record, and the receiver
+//! [opens](Opener) it.
 
 use std::sync::Arc;
 
@@ -109,6 +110,7 @@ impl Dialling {
     /// # Errors
     ///
     /// If this process has no key or no randomness.
+    #[cfg(feature = "planted")]
     pub fn begin(
         security: &Security,
         prologue: &[u8],
@@ -305,7 +307,7 @@ enum Sealing {
     Over,
 }
 
-/// Encrypts the records of one direction of a link.
+/// *Seals* the records of one direction of a link: it encrypts them.
 #[derive(Debug)]
 pub struct Sealer {
     sealing: Sealing,
@@ -368,7 +370,7 @@ fn put_answer_record(
     Ok(())
 }
 
-/// Decrypts the records of one direction of a link.
+/// *Opens* the records of one direction of a link: it decrypts and checks them.
 #[derive(Debug)]
 pub struct Opener {
     /// None if no more records can arrive.

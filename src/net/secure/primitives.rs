@@ -31,7 +31,7 @@ pub(super) enum FastKey {
 }
 
 impl FastKey {
-    pub fn new(key: &SigningKey) -> Self {
+    pub(crate) fn new(key: &SigningKey) -> Self {
         #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
         if graviola::util::is_cpu_supported()
             && let Ok(key) = graviola::signing::eddsa::Ed25519SigningKey::from_bytes(key.as_bytes())
@@ -41,7 +41,7 @@ impl FastKey {
         Self::Portable(Arc::new(key.clone()))
     }
 
-    pub fn sign(&self, message: &[u8]) -> [u8; 64] {
+    pub(crate) fn sign(&self, message: &[u8]) -> [u8; 64] {
         match self {
             #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
             Self::Graviola(key) => key.sign(message),
@@ -65,7 +65,7 @@ mod fast {
     use super::TAG;
 
     /// The cipher and the key agreement of graviola. Everything else is from `snow`.
-    pub struct Fast;
+    pub(crate) struct Fast;
 
     impl CryptoResolver for Fast {
         fn resolve_rng(&self) -> Option<Box<dyn Random>> {

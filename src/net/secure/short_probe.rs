@@ -29,7 +29,8 @@ const NONCE: usize = 32;
 /// Fixed last bytes of the nonce. A request without this suffix is ignored.
 const NONCE_SUFFIX: [u8; 4] = *b"each";
 
-/// A request that this process has sent, or has to answer.
+/// A *short probe* that this process has sent, or has to answer. It has its hello in the first
+/// message of the handshake, and skips the other two.
 #[derive(Clone)]
 pub(super) struct ShortProbe {
     /// SHA-256 over the network key, the request's nonce and the handshake prologue.
@@ -61,7 +62,7 @@ impl ShortProbe {
 
     /// Creates a request for this hello, and the payload for the first handshake message. None if
     /// the random number generator fails.
-    pub fn ask(key: &NetworkKey, prologue: &[u8], hello: &[u8]) -> Option<(Self, Vec<u8>)> {
+    pub(crate) fn ask(key: &NetworkKey, prologue: &[u8], hello: &[u8]) -> Option<(Self, Vec<u8>)> {
         let mut nonce = [0; NONCE];
         let (random, suffix) = nonce.split_last_chunk_mut()?;
         SysRng.try_fill_bytes(random).ok()?;
@@ -74,7 +75,11 @@ impl ShortProbe {
 
     /// The request in the payload of the first message of a handshake, and its hello. None if the
     /// payload has no request.
-    pub fn receive(key: &NetworkKey, prologue: &[u8], payload: &[u8]) -> Option<(Self, Vec<u8>)> {
+    pub(crate) fn receive(
+        key: &NetworkKey,
+        prologue: &[u8],
+        payload: &[u8],
+    ) -> Option<(Self, Vec<u8>)> {
         let (nonce, sealed) = payload.split_first_chunk::<NONCE>()?;
         if !nonce.ends_with(&NONCE_SUFFIX) {
             return None;
@@ -96,7 +101,7 @@ impl ShortProbe {
     /// Returns the signature from `sign`, followed by the encrypted answer. The signature is mixed
     /// into the encryption key. Otherwise a replayed request could get two different answers
     /// encrypted with the same key and nonce.
-    pub fn answer(
+    pub(crate) fn answer(
         &self,
         answer: &[u8],
         sign: impl FnOnce(&Statement) -> Signature,
@@ -108,7 +113,7 @@ impl ShortProbe {
 
     /// Decrypts the answer, which begins with the identity of the process that gave it.
     /// `has_signed` checks its signature. None if it does not answer this request.
-    pub fn open_answer(
+    pub(crate) fn open_answer(
         &self,
         sealed: &[u8],
         has_signed: impl FnOnce(&Identity, &Statement, &Signature) -> bool,

@@ -46,7 +46,12 @@ pub(super) struct Verifier(Mutex<KeyTables>);
 
 impl Verifier {
     /// The same as [`has_signed`], and faster for a key that signs often.
-    pub fn has_signed(&self, who: &Identity, statement: &Statement, signature: &Signature) -> bool {
+    pub(crate) fn has_signed(
+        &self,
+        who: &Identity,
+        statement: &Statement,
+        signature: &Signature,
+    ) -> bool {
         // The lock is released before the check.
         let table = lock(&self.0).count_check(who);
         let Some(table) = table else { return has_signed(who, statement, signature) };

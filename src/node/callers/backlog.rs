@@ -93,7 +93,7 @@ fn bytes_of(tags: &TagMap) -> usize {
 
 /// Unread changes. A long backlog drops obsolete changes, so its reader still arrives at the
 /// present state. A full one drops the oldest.
-pub struct ChangeBacklog<C: Change> {
+pub(crate) struct ChangeBacklog<C: Change> {
     changes: SortedMap<u64, C>,
     /// The number of the latest unread change of each subject.
     latest: HashMap<C::Subject, u64>,
@@ -118,7 +118,7 @@ impl<C: Change> Default for ChangeBacklog<C> {
 impl<C: Change> ChangeBacklog<C> {
     /// Queues a change of a member for a subscriber, which may be slow. Each change that has to be
     /// dropped is counted in `missed`.
-    pub fn push(&mut self, change: C) {
+    pub(crate) fn push(&mut self, change: C) {
         self.numbers_used += 1;
         let previous = self.latest.insert(change.subject(), self.numbers_used);
 
@@ -141,7 +141,7 @@ impl<C: Change> ChangeBacklog<C> {
         }
     }
 
-    pub fn pop(&mut self) -> Option<C> {
+    pub(crate) fn pop(&mut self) -> Option<C> {
         let (number, change) = self.changes.pop_first()?;
         self.bytes -= change.bytes();
         if self.latest.get(&change.subject()) == Some(&number) {

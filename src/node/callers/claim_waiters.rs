@@ -24,7 +24,7 @@ pub struct Validity {
 
 impl Validity {
     /// The time that is left now.
-    pub fn left(&self) -> Duration {
+    pub(crate) fn left(&self) -> Duration {
         self.until.since(self.clock.now())
     }
 
@@ -80,7 +80,7 @@ pub struct ClaimWaiters {
 impl ClaimWaiters {
     /// Passes the machine's report about a lock to the caller that waits for it, or to the lock's
     /// holder. The log is written first, so that it has each event before a program sees it.
-    pub fn on_reply(&mut self, log: &mut HostLog, clock: Clock, reply: ClaimReply) {
+    pub(crate) fn on_reply(&mut self, log: &mut HostLog, clock: Clock, reply: ClaimReply) {
         log.flush();
         match reply {
             ClaimReply::Claimed { request, result } => self.answer(request, result),

@@ -15,7 +15,7 @@ use crate::proto::peer::PeerMachine;
 type Topic = Option<Arc<str>>;
 
 #[derive(Default)]
-pub struct History {
+pub(crate) struct History {
     /// The topics that have had a subscription, for as long as messages from before the join may be
     /// held.
     taken: SortedSet<Topic>,
@@ -28,7 +28,7 @@ impl History {
     /// They are the messages of others that were published before this peer was ready. The later
     /// ones of the same publishers are included, because the subscriber would not notice a gap
     /// between these and its live messages.
-    pub fn take(
+    pub(crate) fn take(
         &mut self,
         machine: &PeerMachine,
         topic: &Topic,
@@ -71,10 +71,14 @@ impl History {
             if message_topic == topic.as_deref() {
                 publishers.insert(origin.tag);
                 earlier.push(Delivered {
-                    message: Delivery { id: *message.id, gossip, from: Some(origin.addr) },
+                    message: Delivery {
+                        id: *message.id,
+                        gossip,
+                        from: Some(origin.addr),
+                        incomplete,
+                    },
                     at: now,
                     arrived: message.received(),
-                    mark: incomplete,
                     audience: Audience::All,
                 });
             }

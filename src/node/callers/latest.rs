@@ -34,20 +34,20 @@ fn wake_all<T>(mut state: MutexGuard<'_, State<T>>) {
 
 /// Changes the value. The receivers are notified when this is dropped.
 #[derive(Debug)]
-pub struct Sender<T>(Shared<T>);
+pub(crate) struct Sender<T>(Shared<T>);
 
 impl<T: Clone> Sender<T> {
-    pub fn new(value: T) -> Self {
+    pub(crate) fn new(value: T) -> Self {
         let waiting = SortedMap::new();
         let state = State { value, version: 0, is_closed: false, receivers_made: 0, waiting };
         Self(Arc::new(Mutex::new(state)))
     }
 
-    pub fn get(&self) -> T {
+    pub(crate) fn get(&self) -> T {
         lock(&self.0).value.clone()
     }
 
-    pub fn set(&self, value: T) {
+    pub(crate) fn set(&self, value: T) {
         self.update(|old| {
             *old = value;
             true
@@ -55,7 +55,7 @@ impl<T: Clone> Sender<T> {
     }
 
     /// Changes the value. The receivers are notified only if `change` returns true.
-    pub fn update(&self, change: impl FnOnce(&mut T) -> bool) {
+    pub(crate) fn update(&self, change: impl FnOnce(&mut T) -> bool) {
         let mut state = lock(&self.0);
         if change(&mut state.value) {
             state.version += 1;
@@ -64,12 +64,12 @@ impl<T: Clone> Sender<T> {
     }
 
     /// A receiver that has seen the present value.
-    pub fn subscribe(&self) -> Receiver<T> {
+    pub(crate) fn subscribe(&self) -> Receiver<T> {
         let seen = lock(&self.0).version;
         Receiver::new(&self.0, seen)
     }
 
-    pub fn has_receivers(&self) -> bool {
+    pub(crate) fn has_receivers(&self) -> bool {
         Arc::strong_count(&self.0) > 1
     }
 }
@@ -103,7 +103,7 @@ impl<T: Clone> Receiver<T> {
     }
 
     /// Whether the sender was dropped.
-    pub fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         lock(&self.shared).is_closed
     }
 

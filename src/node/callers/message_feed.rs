@@ -32,7 +32,7 @@ static OPENING_IN_PAST: Semaphore = Semaphore::const_new(4);
 
 /// How far a reader has come. As text it is the id of an event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Cursor {
+pub(crate) struct Cursor {
     /// Identifies the run of the peer, because positions begin anew at each start.
     run: u64,
     /// The number of the next delivery.
@@ -47,14 +47,14 @@ pub struct Cursor {
     read_before: ReadMarks,
     /// Number of messages that had not reached the peer, as last reported to the reader.
     unfetched: u64,
-    /// The reader's subscriber in the mailbox of this run. 0 if it is unknown.
+    /// The reader's subscriber in the mailbox of this run. 0 before it has one.
     subscriber: SubscriberId,
 }
 
 impl Cursor {
     /// For a reader that recognises messages by their ids. After a restart of the peer it gets all
     /// messages since it began, so that it misses none that arrive out of order.
-    pub fn with_repeats(self) -> Self {
+    pub(crate) fn with_repeats(self) -> Self {
         Self { read: ReadMarks::default(), read_before: ReadMarks::default(), ..self }
     }
 }
@@ -73,25 +73,24 @@ impl FromStr for Cursor {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
-        // The ids of earlier releases have only the first five or seven parts.
         let mut parts = text.split('-');
-        let mut next = |default| parts.next().unwrap_or(default);
+        let mut next = || parts.next().ok_or(());
         Ok(Self {
-            run: hex(next(""))?,
-            position: hex(next(""))?,
-            began: Time::from_micros(hex(next(""))?),
-            reached: Time::from_micros(hex(next(""))?),
-            read: next("").parse()?,
-            read_before: next("0").parse()?,
-            unfetched: hex(next("0"))?,
-            subscriber: hex(next("0"))?,
+            run: hex(next()?)?,
+            position: hex(next()?)?,
+            began: Time::from_micros(hex(next()?)?),
+            reached: Time::from_micros(hex(next()?)?),
+            read: next()?.parse()?,
+            read_before: next()?.parse()?,
+            unfetched: hex(next()?)?,
+            subscriber: hex(next()?)?,
         })
     }
 }
 
 /// Where a reader begins.
 #[derive(Clone, Debug)]
-pub enum Start {
+pub(crate) enum Start {
     /// With the messages that are published from now on.
     Now,
     /// With all that the peer holds or fetches.
@@ -184,8 +183,13 @@ fn listed_delivery(machine: &PeerMachine, position: u64) -> Option<Delivered> {
     let arrived = message.received();
 
     // The list does not keep the neighbour that has passed a message on, and no stream shows that.
-    let message = Delivery { id: *message.id, gossip: message.outgoing(arrived), from: None };
-    Some(Delivered { message, at: arrived, arrived, mark, audience: deliveries.audience(position) })
+    let message = Delivery {
+        id: *message.id,
+        gossip: message.outgoing(arrived),
+        from: None,
+        incomplete: mark,
+    };
+    Some(Delivered { message, at: arrived, arrived, audience: deliveries.audience(position) })
 }
 
 /// Counts the deliveries from a cursor up to the position `end` whose messages the message list no
@@ -218,7 +222,7 @@ struct Opening {
 }
 
 /// A message of a feed.
-pub struct FedMessage<'a> {
+pub(crate) struct FedMessage<'a> {
     pub message: &'a KeptMessage,
     /// The time of its arrival by the wall clock.
     pub received: Time,
@@ -227,7 +231,7 @@ pub struct FedMessage<'a> {
 }
 
 /// The messages of a peer for one client.
-pub struct MessageFeed {
+pub(crate) struct MessageFeed {
     subscriber: Subscriber,
     cursor: Cursor,
     /// Set until that gap is taken.
@@ -241,7 +245,7 @@ pub struct MessageFeed {
 impl MessageFeed {
     /// Opens a client's stream of the messages that match the filter, or of all, from `start` on.
     /// `room` returns the bytes that the HTTP clients leave of their budget.
-    pub async fn open(
+    pub(crate) async fn open(
         peer: &PeerHandle,
         start: Start,
         filter: Option<&TopicFilter>,
@@ -310,18 +314,18 @@ impl MessageFeed {
 
     /// The cursor behind all that was taken. None until a gap before the first message is taken,
     /// because a client that resumed with this cursor would not be notified of that gap.
-    pub fn cursor(&self) -> Option<&Cursor> {
+    pub(crate) fn cursor(&self) -> Option<&Cursor> {
         self.first_gap.is_none().then_some(&self.cursor)
     }
 
     /// Returns the time of the opening, once: when all that was delivered before it has been taken.
-    pub fn take_synced(&mut self) -> Option<Time> {
+    pub(crate) fn take_synced(&mut self) -> Option<Time> {
         let position = self.cursor()?.position;
         self.opening.take_if(|opening| opening.end <= position).map(|opening| opening.time)
     }
 
     /// Waits until there is something to [take](Self::take). Cancel safe.
-    pub async fn wait(&mut self) -> Result<(), Stopped> {
+    pub(crate) async fn wait(&mut self) -> Result<(), Stopped> {
         // After a first gap the cursor may still have to move past the messages of other topics.
         let position = self.cursor.position;
         let is_before_opening = self.opening.as_ref().is_some_and(|opening| position < opening.end);
@@ -335,7 +339,11 @@ impl MessageFeed {
 
     /// Takes the next gap, or else passes the next messages to `show`. Even without any, the cursor
     /// moves past the messages of other topics.
-    pub fn take(&mut self, portion: Portion, show: &mut dyn FnMut(FedMessage<'_>)) -> Missed {
+    pub(crate) fn take(
+        &mut self,
+        portion: Portion,
+        show: &mut dyn FnMut(FedMessage<'_>),
+    ) -> Missed {
         if let Some(FirstGap { missed, unfetched }) = self.first_gap.take() {
             self.cursor.unfetched = unfetched;
             return missed;

@@ -1,6 +1,6 @@
 //! Reads the mailbox for a subscription of the library.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -9,14 +9,11 @@ use super::mailbox::{Mail, Portion, Positioned, Selector, Subscriber};
 use super::waiters::PeerWaiters;
 use crate::proto::base::time::Time;
 use crate::proto::machine::commands::Delivery;
-use crate::proto::machine::delivery::{Audience, Delivered, Incomplete};
-use crate::proto::message::id::MessageId;
+use crate::proto::machine::delivery::{Audience, Delivered};
 
 /// The most that a subscription takes out of the mailbox before the program asks for it. So it
 /// seldom needs the lock, and keeps little memory of its own.
 const READ_AHEAD: Portion = Portion { messages: 32, bytes: 16 << 10 };
-/// Number of incomplete messages whose reason a subscription remembers after they were read.
-const MAX_MARKS: usize = 131_072;
 
 /// A message for a program, or the number of messages that it has missed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,55 +26,40 @@ pub enum Received {
     Missed(u64),
 }
 
-/// An item that the program gets next.
-struct Ready {
-    received: Received,
-    mark: Option<Incomplete>,
-}
-
 /// The messages of one subscription. Each payload has its topic in front.
-pub struct MessageReader {
+pub(crate) struct MessageReader {
     subscriber: Subscriber,
     /// Messages that were published before this time are left out.
     began: Time,
     /// The host counts this as a subscriber to new messages for as long as this value exists.
     _entry: Option<Arc<()>>,
-    ready: VecDeque<Ready>,
-    /// The last messages that were incomplete, with their reasons.
-    marks: HashMap<MessageId, Incomplete>,
-    /// The keys of `marks`, oldest first.
-    marked: VecDeque<MessageId>,
+    /// The items that the program gets next.
+    ready: VecDeque<Received>,
 }
 
 impl MessageReader {
     /// Subscribes to all messages that are delivered from now on. The `earlier` ones come first.
-    pub fn of_all(waiting: &mut PeerWaiters, selector: Selector, earlier: Vec<Delivered>) -> Self {
-        let ready = earlier.into_iter().map(|delivered| Ready {
-            received: Received::Message(delivered.message),
-            mark: delivered.mark,
-        });
+    pub(crate) fn of_all(
+        waiting: &mut PeerWaiters,
+        selector: Selector,
+        earlier: Vec<Delivered>,
+    ) -> Self {
+        let ready = earlier.into_iter().map(|delivered| Received::Message(delivered.message));
         Self { ready: ready.collect(), ..Self::new(waiting.mailbox.subscribe(vec![selector])) }
     }
 
     /// Subscribes to the messages that are published from now on.
-    pub fn of_new(waiting: &mut PeerWaiters, selectors: Vec<Selector>, now: Time) -> Self {
+    pub(crate) fn of_new(waiting: &mut PeerWaiters, selectors: Vec<Selector>, now: Time) -> Self {
         let _entry = Some(waiting.add_new_subscriber(now));
         Self { began: now, _entry, ..Self::new(waiting.mailbox.subscribe(selectors)) }
     }
 
     fn new(subscriber: Subscriber) -> Self {
-        Self {
-            subscriber,
-            began: Audience::WITH_HISTORY,
-            _entry: None,
-            ready: VecDeque::new(),
-            marks: HashMap::new(),
-            marked: VecDeque::new(),
-        }
+        Self { subscriber, began: Audience::WITH_HISTORY, _entry: None, ready: VecDeque::new() }
     }
 
     /// Polls for the next item. None once the peer has stopped and all items are read.
-    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Received>> {
+    pub(crate) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Received>> {
         loop {
             // Without this, a subscriber with a long backlog would keep other tasks from running.
             let budget = ready!(tokio::task::coop::poll_proceed(cx));
@@ -96,14 +78,9 @@ impl MessageReader {
     }
 
     /// The next item, if one has arrived.
-    pub fn try_next(&mut self) -> Option<Received> {
+    pub(crate) fn try_next(&mut self) -> Option<Received> {
         while self.ready.is_empty() && self.read_ahead() {}
         self.pop()
-    }
-
-    /// Why a message was incomplete. None if it was complete, or is forgotten.
-    pub fn mark_of(&self, id: &MessageId) -> Option<Incomplete> {
-        self.marks.get(id).copied()
     }
 
     /// Takes the next mail, which may have no wanted message. Returns whether there was any.
@@ -111,44 +88,27 @@ impl MessageReader {
         let messages = match self.subscriber.read(READ_AHEAD).mail {
             Mail::Messages(messages) => messages,
             Mail::Skipped(count) | Mail::Unfetched(count) => {
-                self.ready.push_back(Ready { received: Received::Missed(count), mark: None });
+                self.ready.push_back(Received::Missed(count));
                 return true;
             }
         };
 
         for Positioned { message, .. } in &messages {
             if message.is_for(self.began) && message.published_by_age() >= self.began {
-                let received = Received::Message(message.to_delivery());
-                self.ready.push_back(Ready { received, mark: message.mark() });
+                self.ready.push_back(Received::Message(message.to_delivery()));
             }
         }
         !messages.is_empty()
     }
 
     fn pop(&mut self) -> Option<Received> {
-        let Ready { received, mark } = self.ready.pop_front()?;
-        if let Received::Message(message) = &received
-            && let Some(mark) = mark
-        {
-            self.remember(message.id, mark);
-        }
+        let received = self.ready.pop_front()?;
 
         // The first subscription of a topic may have begun with a long history.
         if self.ready.is_empty() {
             self.ready.shrink_to(READ_AHEAD.messages);
         }
         Some(received)
-    }
-
-    /// Remembers why a message is incomplete, while it is among the last ones that were read.
-    fn remember(&mut self, id: MessageId, mark: Incomplete) {
-        self.marks.insert(id, mark);
-        self.marked.push_back(id);
-        if self.marked.len() > MAX_MARKS
-            && let Some(oldest) = self.marked.pop_front()
-        {
-            self.marks.remove(&oldest);
-        }
     }
 }
 

@@ -22,7 +22,7 @@ struct Mark {
 
 /// How far a reader has come in the messages of each origin.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReadMarks {
+pub(crate) struct ReadMarks {
     /// The latest marks, in ascending order.
     latest: Vec<Mark>,
     /// The latest mark of all other origins.
@@ -31,7 +31,7 @@ pub struct ReadMarks {
 
 /// Whether a reader has had a message.
 #[derive(Debug, PartialEq, Eq)]
-pub enum WasRead {
+pub(crate) enum WasRead {
     No,
     /// It has had this message, or a later one of its origin.
     Yes,
@@ -45,7 +45,7 @@ fn short(&[a, b, c, d, ..]: &Tag) -> u32 {
 
 impl ReadMarks {
     /// Records that the reader has had a message.
-    pub fn add(&mut self, origin: &Tag, published: Time) {
+    pub(crate) fn add(&mut self, origin: &Tag, published: Time) {
         let mut mark = Mark { published, origin: short(origin) };
         if let Some(index) = self.latest.iter().position(|old| old.origin == mark.origin) {
             let old = self.latest.remove(index);
@@ -60,7 +60,7 @@ impl ReadMarks {
         }
     }
 
-    pub fn was_read(&self, origin: &Tag, published: Time) -> WasRead {
+    pub(crate) fn was_read(&self, origin: &Tag, published: Time) -> WasRead {
         match self.latest.iter().find(|mark| mark.origin == short(origin)) {
             Some(mark) if published <= mark.published => WasRead::Yes,
             _ if published <= self.others => WasRead::Unknown,
@@ -102,7 +102,7 @@ impl FromStr for ReadMarks {
     }
 }
 
-pub fn hex(text: &str) -> Result<u64, ()> {
+pub(crate) fn hex(text: &str) -> Result<u64, ()> {
     u64::from_str_radix(text, 16).map_err(drop)
 }
 

@@ -97,12 +97,12 @@ impl<T> Clone for Recent<T> {
 
 impl<T> Recent<T> {
     /// Keeps at most `most` items with at most `most_bytes` bytes, but always the latest one.
-    pub fn new(most: usize, most_bytes: usize) -> Self {
+    pub(crate) fn new(most: usize, most_bytes: usize) -> Self {
         Self::numbered_by(crate::node::random_seed(), most, most_bytes)
     }
 
     /// As [`Recent::new`], with the random number from which the first sequence number is drawn.
-    pub fn numbered_by(random: u64, most: usize, most_bytes: usize) -> Self {
+    pub(crate) fn numbered_by(random: u64, most: usize, most_bytes: usize) -> Self {
         let before = random % FIRST_NUMBER_LIMIT;
         let kept = RecentItems { items: VecDeque::new(), bytes: 0, most, most_bytes };
         let newest = Arc::new(latest::Sender::new(before));
@@ -110,7 +110,7 @@ impl<T> Recent<T> {
     }
 
     /// Adds an item of this size.
-    pub fn add(&self, item: T, bytes: usize) {
+    pub(crate) fn add(&self, item: T, bytes: usize) {
         let mut kept = lock(&self.kept);
         let number = self.next();
         kept.bytes = kept.bytes.saturating_add(bytes);
@@ -123,24 +123,24 @@ impl<T> Recent<T> {
     }
 
     /// Skips `count` sequence numbers for items that were never stored. Followers see a gap.
-    pub fn skip(&self, count: u64) {
+    pub(crate) fn skip(&self, count: u64) {
         let _kept = lock(&self.kept);
         self.newest.set(self.newest.get() + count);
     }
 
     /// The number of the next item.
-    pub fn next(&self) -> u64 {
+    pub(crate) fn next(&self) -> u64 {
         self.newest.get() + 1
     }
 
     /// The items that are still kept, from this number on.
-    pub fn from(&self, first: u64) -> Vec<(u64, Arc<T>)> {
+    pub(crate) fn from(&self, first: u64) -> Vec<(u64, Arc<T>)> {
         lock(&self.kept).from(first).map(|entry| (entry.number, Arc::clone(&entry.item))).collect()
     }
 
     /// Follows the items from now on, or from after the one with the number `last`. If that number
     /// is from another run of the node, the follower gets everything that is still kept.
-    pub fn follow(&self, last: Option<u64>) -> Follower<T> {
+    pub(crate) fn follow(&self, last: Option<u64>) -> Follower<T> {
         let end = self.next();
         let next = last.map_or(end, |last| last.saturating_add(1));
         let is_lost = !(self.first..=end).contains(&next);
@@ -148,7 +148,7 @@ impl<T> Recent<T> {
     }
 
     /// Follows the items, starting with up to `many` of the most recent.
-    pub fn follow_newest(&self, many: u64) -> Follower<T> {
+    pub(crate) fn follow_newest(&self, many: u64) -> Follower<T> {
         let kept = lock(&self.kept);
         let end = self.next();
         let oldest = kept.items.front().map_or(end, |entry| entry.number);
@@ -361,7 +361,6 @@ mod tests {
         let last = recent.next();
         (0..3).for_each(|item| recent.add(item, 0));
         assert_eq!(told(&mut recent.follow(Some(last))).await, (Missed::Nothing, vec![1, 2]));
-        // The second value is a time in microseconds, where older versions started numbering.
         for other in [0, 1_798_000_000_000_000, u64::MAX] {
             let mut follower = recent.follow(Some(other));
             assert_eq!(told(&mut follower).await, (Missed::Unknown, vec![0, 1, 2]), "{other}");

@@ -22,7 +22,7 @@ const FULL: &str = "too many requests wait for the program at that peer; try aga
 
 /// A request that the program has not taken yet.
 #[derive(Debug)]
-pub struct QueuedRequest {
+pub(crate) struct QueuedRequest {
     pub reply_to: ReplyTo,
     pub from: Addr,
     pub payload: Bytes,
@@ -43,7 +43,7 @@ pub struct Reply {
 }
 
 /// The host's end of the queue.
-pub struct RequestQueue {
+pub(crate) struct RequestQueue {
     requests: mpsc::Sender<QueuedRequest>,
     /// A permit for each byte that may still be queued.
     room: Arc<Semaphore>,
@@ -53,7 +53,7 @@ pub struct RequestQueue {
 impl RequestQueue {
     /// Returns both ends of a queue. `refuse` gets each request that is not queued, with the
     /// reason.
-    pub fn new(
+    pub(crate) fn new(
         refuse: impl Fn(ReplyTo, Undelivered) + Send + 'static,
     ) -> (Self, mpsc::Receiver<QueuedRequest>) {
         let (requests, receiver) = mpsc::channel(MAX_REQUESTS);
@@ -64,7 +64,7 @@ impl RequestQueue {
     /// Queues another member's request for this peer's program. It is refused if too many requests
     /// or bytes wait, or if the program has dropped its end. `is_incomplete` means that this peer
     /// may lack writes that the sender had made before.
-    pub fn offer(&self, reply_to: ReplyTo, from: Addr, payload: Bytes, is_incomplete: bool) {
+    pub(crate) fn offer(&self, reply_to: ReplyTo, from: Addr, payload: Bytes, is_incomplete: bool) {
         let bytes = u32::try_from(payload.len()).unwrap_or(u32::MAX);
         let Ok(_room) = Arc::clone(&self.room).try_acquire_many_owned(bytes) else {
             return (self.refuse)(reply_to, Undelivered::Other(FULL.to_owned()));

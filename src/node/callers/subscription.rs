@@ -107,7 +107,7 @@ impl<C: Change> Subscription<C> {
     }
 
     /// Gives access to the changes that have arrived.
-    pub fn with_backlog<T>(&self, access: impl FnOnce(&mut ChangeBacklog<C>) -> T) -> T {
+    pub(crate) fn with_backlog<T>(&self, access: impl FnOnce(&mut ChangeBacklog<C>) -> T) -> T {
         access(&mut lock(&self.shared).backlog)
     }
 }

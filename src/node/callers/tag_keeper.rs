@@ -12,17 +12,40 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use crate::node::host::DISK_STALL;
 use crate::node::library::handle::{Handle, Stopped};
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::machine::commands::{PeerCommand, ToPeerMachine};
+use crate::proto::machine::commands::PeerCommand;
 use crate::proto::machine::config::{InvalidConfig, check_tags};
 use crate::proto::membership::tags::TagMap;
 use crate::proto::peer::PeerMachine;
 use crate::task::{AbortOnDrop, Task};
 
-/// When each tag with a time to live ends.
-type Ends = SortedMap<Arc<str>, Instant>;
+/// The time to live of a tag.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Lifetime {
+    end: Instant,
+    /// The value of the lasting tag that it covers, which returns at the end.
+    covered: Option<Arc<str>>,
+}
+
+/// The lifetimes of the tags that have one, by their names.
+type Ends = SortedMap<Arc<str>, Lifetime>;
+
+/// The tags that remain when those have ended for which `has_ended` holds.
+fn without_ended(
+    tags: &TagMap,
+    ends: &Ends,
+    has_ended: impl Fn(&str, &Lifetime) -> bool,
+) -> TagMap {
+    let remaining = tags.iter().filter_map(|(name, value)| match ends.get(name) {
+        Some(lifetime) if has_ended(name, lifetime) => {
+            Some((name.clone(), lifetime.covered.clone()?))
+        }
+        _ => Some((name.clone(), value.clone())),
+    });
+    remaining.collect()
+}
 
 #[derive(Default)]
-pub struct TagKeeper {
+pub(crate) struct TagKeeper {
     /// The file of the tags, if the peer has a data directory.
     #[cfg(feature = "durable")]
     file: Option<crate::storage::TagsFile>,
@@ -35,21 +58,36 @@ pub struct TagKeeper {
 }
 
 impl TagKeeper {
+    /// Returns the keeper of a file, and the tags with which the peer starts.
     #[cfg(feature = "durable")]
-    pub fn of(file: crate::storage::TagsFile) -> Self {
-        Self { file: Some(file), ..Self::default() }
+    pub(crate) fn of(file: crate::storage::TagsFile) -> (Self, TagMap) {
+        let mut tags = file.tags().clone();
+        let mut ends = Ends::new();
+        for cover in file.covers() {
+            let name = &cover.name;
+            let covered = tags.insert(name.clone(), cover.value.clone());
+            ends.insert(name.clone(), Lifetime { end: Instant::now() + cover.left(), covered });
+        }
+        (Self { file: Some(file), ends, ..Self::default() }, tags)
     }
 
     /// Writes the tags to their file, if there is one, and waits for the disk.
     #[cfg(feature = "durable")]
-    async fn store(&mut self, tags: &TagMap) -> std::io::Result<()> {
+    async fn store(&mut self, tags: &TagMap, ends: &Ends) -> std::io::Result<()> {
+        let lasting = without_ended(tags, ends, |_, _| true);
+        let covers = tags.iter().filter_map(|(name, value)| {
+            let lifetime = ends.get(name).filter(|lifetime| lifetime.covered.is_some())?;
+            let left = lifetime.end.saturating_duration_since(Instant::now());
+            Some(crate::storage::Cover::new(name.clone(), value.clone(), left))
+        });
+        let covers = covers.collect();
+
         // An earlier write may have outlasted its time limit. Its caller has had its answer, so
         // only wait for it.
         let _ = self.written().await;
 
         if let Some(file) = self.file.clone() {
-            let tags = tags.clone();
-            self.writing = Some(crate::task::spawn_blocking(|| file.replaced(tags)));
+            self.writing = Some(crate::task::spawn_blocking(|| file.replaced(lasting, covers)));
         }
         self.written().await
     }
@@ -66,14 +104,14 @@ impl TagKeeper {
     }
 
     #[cfg(not(feature = "durable"))]
-    async fn store(&mut self, _: &TagMap) -> std::io::Result<()> {
+    async fn store(&mut self, _: &TagMap, _: &Ends) -> std::io::Result<()> {
         Ok(())
     }
 }
 
 /// Why the tags were not changed.
 #[derive(Debug, thiserror::Error)]
-pub enum TagError {
+pub(crate) enum TagError {
     #[error(transparent)]
     Invalid(#[from] InvalidConfig),
     #[error(
@@ -89,13 +127,15 @@ pub enum TagError {
 }
 
 /// A change of the tags.
-pub enum TagEdit {
+pub(crate) enum TagEdit {
     Replace(TagMap),
     /// Sets each tag with a value, for `ttl` if there is one, and removes the others.
     Patch {
         patch: SortedMap<Arc<str>, Option<Arc<str>>>,
         ttl: Option<Duration>,
     },
+    /// Sets the timed tags that this process had at an earlier address.
+    Resume(Vec<TimedTag>),
 }
 
 impl TagEdit {
@@ -111,12 +151,18 @@ impl TagEdit {
             }
             Self::Patch { patch, ttl } => {
                 for (name, value) in patch {
-                    tags.remove(&name);
-                    ends.remove(&name);
+                    let before = tags.remove(&name);
+                    let covered = ends.remove(&name).map_or(before, |lifetime| lifetime.covered);
                     let Some(value) = value else { continue };
                     if let Some(ttl) = ttl {
-                        ends.insert(name.clone(), now + ttl);
+                        ends.insert(name.clone(), Lifetime { end: now + ttl, covered });
                     }
+                    tags.insert(name, value);
+                }
+            }
+            Self::Resume(timed) => {
+                for (name, value, lifetime) in timed {
+                    ends.insert(name.clone(), lifetime);
                     tags.insert(name, value);
                 }
             }
@@ -124,15 +170,14 @@ impl TagEdit {
     }
 }
 
-/// A tag with a time to live: its name, its value and its end.
-#[cfg(feature = "programs")]
-pub type TimedTag = (Arc<str>, Arc<str>, Instant);
+/// A tag with a time to live: its name, its value and its lifetime.
+pub(crate) type TimedTag = (Arc<str>, Arc<str>, Lifetime);
 
 /// How long a change lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::node) enum Lasting {
     ThisRun,
-    /// Also the next start has it, except for tags with a time to live.
+    /// Also the next start has it, except for tags with a time to live that cover no other.
     Stored,
 }
 
@@ -160,38 +205,51 @@ impl Handle<PeerMachine> {
         // The lock lets only one change run at a time.
         let keeper = self.with_waiters(|waiting| Arc::clone(&waiting.tag_keeper)).await?;
         let mut keeper = keeper.lock().await;
-        let mut tags = self.own_tags().await?;
+        let before = self.own_tags().await?;
         let mut ends = keeper.ends.clone();
 
         let now = Instant::now();
-        let count = tags.len();
-        tags.retain(|name, _| ends.get(name).is_none_or(|end| now < *end));
-        ends.retain(|name, _| tags.contains_key(name));
-        if tags.len() < count {
+        let mut tags = without_ended(&before, &ends, |_, lifetime| lifetime.end <= now);
+        ends.retain(|name, lifetime| now < lifetime.end && tags.contains_key(name));
+        if tags != before {
             // No program has ended these tags, so their removal is published unordered: it waits
             // for no write.
             self.publish_tags(tags.clone(), false).await?;
         }
 
         edit.apply(&mut tags, &mut ends);
-        check_tags(&tags)?;
 
-        // Tags with a time to live do not outlast this run.
+        // The tags also have to fit when the covered ones return.
+        let covers_longer = |name: &str, lifetime: &Lifetime| {
+            lifetime.covered.as_deref().map(str::len) > tags.get(name).map(|value| value.len())
+        };
+        check_tags(&without_ended(&tags, &ends, covers_longer))?;
+
         if lasting == Lasting::Stored {
-            let mut untimed = tags.clone();
-            untimed.retain(|name, _| !ends.contains_key(name));
-            let stored = timeout_at(stalls_at, keeper.store(&untimed)).await;
+            let stored = timeout_at(stalls_at, keeper.store(&tags, &ends)).await;
             stored.map_err(|_| TagError::Stalled)??;
         }
 
         self.publish_tags(tags.clone(), self.is_ordered).await?;
-        keeper.expiry = ends.values().min().map(|end| self.expire_at(*end));
+        keeper.expiry = self.expire_first_of(&ends);
         keeper.ends = ends;
         Ok(tags)
     }
 
-    /// Starts a task that makes an empty edit at `end`, which removes the tags that have expired.
-    fn expire_at(&self, end: Instant) -> AbortOnDrop {
+    /// Lets this keeper make all changes of the tags from now on.
+    #[cfg(feature = "durable")]
+    pub(in crate::node) fn set_tag_keeper(&self, mut keeper: TagKeeper) {
+        keeper.expiry = self.expire_first_of(&keeper.ends);
+        self.post(|waiting| {
+            waiting.tag_keeper = Arc::new(keeper.into());
+            None
+        });
+    }
+
+    /// Starts a task that makes an empty edit at the first end, which removes the tags that have
+    /// expired.
+    fn expire_first_of(&self, ends: &Ends) -> Option<AbortOnDrop> {
+        let end = ends.values().map(|lifetime| lifetime.end).min()?;
         let peer = self.clone();
         let expire = async move {
             sleep_until(end).await;
@@ -199,7 +257,7 @@ impl Handle<PeerMachine> {
             let nothing = TagEdit::Patch { patch: SortedMap::new(), ttl: None };
             drop(peer.spawn_edit(nothing, Lasting::ThisRun));
         };
-        self.spawn(expire).abort_on_drop()
+        Some(self.spawn(expire).abort_on_drop())
     }
 
     /// The tags of this peer. A peer that is leaving counts as stopped.
@@ -212,11 +270,8 @@ impl Handle<PeerMachine> {
     }
 
     async fn publish_tags(&self, tags: TagMap, is_ordered: bool) -> Result<(), Stopped> {
-        let command = if is_ordered {
-            PeerCommand::Tag(tags).into()
-        } else {
-            ToPeerMachine::TagUnordered(tags)
-        };
+        let command =
+            if is_ordered { PeerCommand::Tag(tags) } else { PeerCommand::TagUnordered(tags) };
         self.command(|_| Some(command)).await
     }
 
@@ -229,8 +284,8 @@ impl Handle<PeerMachine> {
 
         let mut timed = Vec::new();
         for (name, value) in tags {
-            if let Some(end) = keeper.ends.get(&name) {
-                timed.push((name, value, *end));
+            if let Some(lifetime) = keeper.ends.get(&name) {
+                timed.push((name, value, lifetime.clone()));
             }
         }
         Ok(timed)
@@ -239,11 +294,9 @@ impl Handle<PeerMachine> {
     /// Sets the timed tags that this process had at an earlier address.
     #[cfg(feature = "programs")]
     pub(crate) async fn resume_timed_tags(&self, tags: Vec<TimedTag>) {
-        for (name, value, end) in tags {
-            let ttl = Some(end.saturating_duration_since(Instant::now()));
-            let edit = TagEdit::Patch { patch: [(name, Some(value))].into(), ttl };
-            // The result is ignored, because these tags have fitted beside the other ones before.
-            let _ = self.apply_edit(edit, Lasting::ThisRun).await;
+        // The result is ignored, because these tags have fitted beside the other ones before.
+        if !tags.is_empty() {
+            let _ = self.apply_edit(TagEdit::Resume(tags), Lasting::ThisRun).await;
         }
     }
 }

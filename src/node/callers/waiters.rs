@@ -30,7 +30,7 @@ use crate::proto::kv::request::{KeyChange, Reply};
 use crate::proto::machine::RequestId;
 use crate::proto::machine::calls::{CallError, CallReply};
 use crate::proto::machine::commands::{
-    LeaveReport, MemberEvent, PeerCommand, PublishError, ToHost, ToPeerMachine,
+    LeaveReport, MemberEvent, PeerCommand, PublishError, ToHost,
 };
 use crate::proto::machine::delivery::Delivered;
 use crate::proto::machine::event::{Event, Severity};
@@ -86,7 +86,6 @@ pub struct PeerWaiters {
     /// Whether the peer has got the command to stop, so that no message is added to `posted`.
     pub is_stopping: bool,
     pub left: Option<oneshot::Sender<LeaveReport>>,
-    pub copied: SortedMap<RequestId, oneshot::Sender<usize>>,
     pub stored: SortedMap<RequestId, oneshot::Sender<Reply>>,
     pub operated: SortedMap<RequestId, oneshot::Sender<OperatorReply>>,
     pub replied: SortedMap<RequestId, oneshot::Sender<Result<request_queue::Reply, CallError>>>,
@@ -126,7 +125,7 @@ pub struct PeerWaiters {
 impl PeerWaiters {
     /// Registers a subscriber that wants the messages from `began` on, so that those do not wait
     /// for earlier ones. The subscriber counts until the result is dropped.
-    pub fn add_new_subscriber(&mut self, began: Time) -> Arc<()> {
+    pub(crate) fn add_new_subscriber(&mut self, began: Time) -> Arc<()> {
         let subscriber = Arc::new(());
         self.new_subscribers.retain(|(_, subscriber)| subscriber.strong_count() > 0);
         self.new_subscribers.push((began, Arc::downgrade(&subscriber)));
@@ -140,7 +139,7 @@ impl PeerWaiters {
         payload: Bytes,
         is_ordered: bool,
         answer: Option<oneshot::Sender<Published>>,
-    ) -> ToPeerMachine {
+    ) -> PeerCommand {
         let request = self.next_request();
         if let Some(answer) = answer {
             self.published.insert(request, answer);
@@ -148,14 +147,14 @@ impl PeerWaiters {
 
         let RequestId(token) = request;
         if is_ordered {
-            PeerCommand::Publish { token, payload }.into()
+            PeerCommand::Publish { token, payload }
         } else {
-            ToPeerMachine::PublishUnordered { token, payload }
+            PeerCommand::PublishUnordered { token, payload }
         }
     }
 
     /// The queue for the direct requests of this kind.
-    pub fn queue_of(&mut self, kind: CallKind) -> &mut Option<RequestQueue> {
+    pub(crate) fn queue_of(&mut self, kind: CallKind) -> &mut Option<RequestQueue> {
         match kind {
             CallKind::Program => &mut self.calls,
             CallKind::Query => &mut self.queries,
@@ -198,11 +197,11 @@ impl Hosted for PeerMachine {
     const ROLE: Role = Role::Peer;
     type Waiters = PeerWaiters;
 
-    fn stop(waiting: &mut PeerWaiters) -> ToPeerMachine {
+    fn stop(waiting: &mut PeerWaiters) -> PeerCommand {
         // A message whose caller still waits was not accepted.
         waiting.posted.retain(|posted| posted.answer.is_none());
         waiting.is_stopping = true;
-        ToPeerMachine::Leave { posted: waiting.posted.len() as u64 }
+        PeerCommand::Leave { posted: waiting.posted.len() as u64 }
     }
 
     fn network(&self) -> &Network {
@@ -239,9 +238,9 @@ impl Hosted for PeerMachine {
 
     /// Returns the next command that the callers have left for the machine: first a new start time
     /// of the subscribers, and then the oldest posted message, if the peer has room for it.
-    fn take_deferred(&self, waiting: &mut PeerWaiters, now: Time) -> Option<ToPeerMachine> {
+    fn take_deferred(&self, waiting: &mut PeerWaiters, now: Time) -> Option<PeerCommand> {
         if let Some(time) = waiting.new_since.take() {
-            return Some(ToPeerMachine::NewSince(time));
+            return Some(PeerCommand::NewSince(time));
         }
 
         // The message of a caller that has given up is not published.
@@ -286,7 +285,6 @@ impl Hosted for PeerMachine {
                     queue.offer(reply_to, from, payload, is_incomplete);
                 }
             }
-            ToHost::Copied { request, copies } => answer(&mut waiting.copied, log, request, copies),
             ToHost::Accepted { request, ids, rest } => {
                 answer(&mut waiting.accepted, log, request, Accepted { ids, rest })
             }

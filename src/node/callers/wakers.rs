@@ -12,9 +12,9 @@ use crate::proto::base::sorted::SortedMap;
 
 /// Number of items after which all streams are woken, so that each sends its position. It is a
 /// sixteenth of the items that are kept, so a client that resumes at once has missed nothing.
-pub const MAX_PASSED_ITEMS: u64 = 1_024;
+pub(crate) const MAX_PASSED_ITEMS: u64 = 1_024;
 /// Bytes of items after which all streams are woken: a sixteenth of the bytes that are kept.
-pub const MAX_PASSED_BYTES: usize = 1 << 20;
+pub(crate) const MAX_PASSED_BYTES: usize = 1 << 20;
 
 /// The streams of one list of items.
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ pub struct Wakers {
 
 impl Wakers {
     /// Adds a stream of the items with a prefix. `end` is the number of the next item.
-    pub fn add_stream(&mut self, prefix: Arc<str>, end: u64) -> Wakeup {
+    pub(crate) fn add_stream(&mut self, prefix: Arc<str>, end: u64) -> Wakeup {
         self.remove_unused();
         self.end.fetch_max(end, Ordering::SeqCst);
 
@@ -42,7 +42,7 @@ impl Wakers {
     }
 
     /// Wakes the streams of each prefix of a changed key.
-    pub fn add_change(&mut self, key: &str, end: u64, bytes: usize) {
+    pub(crate) fn add_change(&mut self, key: &str, end: u64, bytes: usize) {
         for streams in self.prefixes.at_prefixes_of(key) {
             streams.set(end);
         }
@@ -50,7 +50,7 @@ impl Wakers {
     }
 
     /// Wakes all streams, because unknown items before `end` are missing.
-    pub fn add_gap(&mut self, end: u64) {
+    pub(crate) fn add_gap(&mut self, end: u64) {
         for streams in self.prefixes.values() {
             streams.set(end);
         }
@@ -82,7 +82,7 @@ impl Wakers {
 
 /// One stream's end of [`Wakers`].
 #[derive(Debug)]
-pub struct Wakeup {
+pub(crate) struct Wakeup {
     /// The number after that of the last item with its prefix.
     matched: latest::Receiver<u64>,
     end: Arc<AtomicU64>,
@@ -91,13 +91,13 @@ pub struct Wakeup {
 impl Wakeup {
     /// Waits for a matching item or a gap, or for many other items. False once the node has
     /// stopped. Cancel safe.
-    pub async fn wait(&mut self) -> bool {
+    pub(crate) async fn wait(&mut self) -> bool {
         self.matched.next().await.is_some()
     }
 
     /// The position to which a stream can move without reading. None if a matching item may come
     /// before it.
-    pub fn skip_from(&self, position: u64) -> Option<u64> {
+    pub(crate) fn skip_from(&self, position: u64) -> Option<u64> {
         let end = self.end.load(Ordering::SeqCst);
         let has_read_all_matches = self.matched.get() <= position;
         has_read_all_matches.then_some(end.max(position))

@@ -119,7 +119,7 @@ pub(super) struct Connection<M: Hosted> {
 
 impl<M: Hosted> Connection<M> {
     /// Takes over an open connection. Nothing is read from it before [`Connection::listen`].
-    pub fn new(
+    pub(crate) fn new(
         conn: Conn,
         peer: Addr,
         opened: Established,
@@ -139,7 +139,7 @@ impl<M: Hosted> Connection<M> {
             admission = session.admission;
         }
 
-        let source = ByteSource { read, decryption, version, peer };
+        let source = ByteSource { read, decryption, version };
         Self {
             conn,
             write: Arc::new(write),
@@ -161,7 +161,7 @@ impl<M: Hosted> Connection<M> {
     }
 
     /// Starts the task that reads from the connection, unless it was started before.
-    pub fn listen(&mut self) {
+    pub(crate) fn listen(&mut self) {
         let Some(Unread { source, buffer }) = self.unread.take() else { return };
         let (reader, closed) = oneshot::channel();
         task::spawn(run_reader(self.conn, source, buffer, self.inbox.clone(), closed));
@@ -170,17 +170,17 @@ impl<M: Hosted> Connection<M> {
 
     /// Marks the connection to be flushed at the end of the turn. Returns true if it was not marked
     /// before.
-    pub fn mark_dirty(&mut self) -> bool {
+    pub(crate) fn mark_dirty(&mut self) -> bool {
         !std::mem::replace(&mut self.dirty, true)
     }
 
     /// Number of bytes in the send queue.
-    pub fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.queue.len()
     }
 
     /// Whether a frame fits only if some of the queue is written first.
-    pub fn is_full_for(&self, frame: &Frame<'_>) -> bool {
+    pub(crate) fn is_full_for(&self, frame: &Frame<'_>) -> bool {
         !self.overfull && !self.has_room_for(frame)
     }
 
@@ -190,7 +190,7 @@ impl<M: Hosted> Connection<M> {
 
     /// Queues a frame, if there is room. Otherwise the frame is lost, and the next flush reports
     /// the connection as broken.
-    pub fn queue(&mut self, frame: &Frame<'_>, priority: Priority) {
+    pub(crate) fn queue(&mut self, frame: &Frame<'_>, priority: Priority) {
         self.sent = SentSoFar::More;
 
         if self.is_full_for(frame) {
@@ -206,7 +206,7 @@ impl<M: Hosted> Connection<M> {
     }
 
     /// Queues the answer to the handshake. `welcome` is whether it accepts the caller.
-    pub fn queue_answer(&mut self, answer: &[u8], welcome: bool) {
+    pub(crate) fn queue_answer(&mut self, answer: &[u8], welcome: bool) {
         // A refused caller may have sent more than its hello. Those bytes have to be read before
         // the connection closes. Otherwise it would be reset, and the caller would lose the answer.
         self.sent = if welcome { SentSoFar::Answer } else { SentSoFar::More };
@@ -215,7 +215,7 @@ impl<M: Hosted> Connection<M> {
 
     /// Writes as much of the send queue as the socket accepts. Returns whether the connection has
     /// thereby failed, become congested, or stopped being congested.
-    pub fn flush(&mut self) -> Flushed {
+    pub(crate) fn flush(&mut self) -> Flushed {
         self.dirty = false;
         let is_writable = self.blocked.is_none();
         if is_writable && self.write_out().is_err() {
@@ -268,18 +268,18 @@ impl<M: Hosted> Connection<M> {
     }
 
     /// Records that the connection accepts bytes again.
-    pub fn writable(&mut self) {
+    pub(crate) fn writable(&mut self) {
         self.blocked = None;
     }
 
     /// Whether this side has sent nothing since the connection was opened.
-    pub fn is_silent(&self) -> bool {
+    pub(crate) fn is_silent(&self) -> bool {
         self.sent == SentSoFar::Nothing
     }
 
     /// Closes the connection after sending the queue. If that cannot finish immediately, returns a
     /// future that completes it within a time limit.
-    pub fn close(mut self) -> Option<impl Future<Output = ()> + Send + 'static> {
+    pub(crate) fn close(mut self) -> Option<impl Future<Output = ()> + Send + 'static> {
         let mut rest = std::mem::take(&mut self.queue);
         let write = self.write;
         match rest.write_to(&write) {
@@ -357,8 +357,6 @@ struct ByteSource {
     decryption: Option<Decryption>,
     /// The protocol version of its messages.
     version: ProtocolVersion,
-    /// The process that sends them.
-    peer: Addr,
 }
 
 impl ByteSource {
@@ -510,7 +508,7 @@ fn decode_batch(
             Ok(None) => break,
             Err(error) => return Decoded { messages, error: Some(error.to_string()) },
         };
-        let message = match codec::decode_envelope(&frame, source.version, Some(source.peer)) {
+        let message = match codec::decode_envelope(&frame, source.version) {
             Ok(message) => message,
             Err(error) => return Decoded { messages, error: Some(error.to_string()) },
         };

@@ -31,7 +31,7 @@ pub(super) type ConnectionSlots = Vec<CountedConnection>;
 
 impl ConnectionCounter {
     /// Counts one more connection of this caller. None if it has `most` already.
-    pub fn acquire(&self, caller: Caller, most: usize) -> Option<CountedConnection> {
+    pub(crate) fn acquire(&self, caller: Caller, most: usize) -> Option<CountedConnection> {
         let mut counts = self.counts();
         let count = counts.entry(caller).or_default();
         if *count >= most {

@@ -17,11 +17,10 @@ use crate::net::handshake::{self, Established};
 use crate::net::secure::Security;
 use crate::net::transport::Transport;
 use crate::proto::base::address::Addr;
-use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::Conn;
 use crate::proto::machine::interface::{DialLimits, Input, OpenFailure};
-use crate::proto::message::{Envelope, Greeting, Hello, Purpose, Response, Role, Welcome};
+use crate::proto::message::{Envelope, Hello, Purpose, Response, Role, Welcome};
 use crate::task::{self, Tasks};
 
 /// An incoming connection that the machine has not answered yet.
@@ -59,7 +58,7 @@ pub(super) struct Conns<M: Hosted> {
 impl<M: Hosted> Conns<M> {
     /// Creates an empty connection table, which will accept up to `max_open` lasting connections.
     /// Reader tasks will deliver their messages to `inbox`.
-    pub fn new(
+    pub(crate) fn new(
         inbox: mpsc::Sender<Inbound<M>>,
         transport: Transport,
         security: Option<Security>,
@@ -83,27 +82,27 @@ impl<M: Hosted> Conns<M> {
     }
 
     /// Whether a connection is open.
-    pub fn is_open(&self, conn: Conn) -> bool {
+    pub(crate) fn is_open(&self, conn: Conn) -> bool {
         self.open.contains_key(&conn)
     }
 
     /// The protocol version of a connection. None if it is not open.
-    pub fn version(&self, conn: Conn) -> Option<ProtocolVersion> {
+    pub(crate) fn version(&self, conn: Conn) -> Option<ProtocolVersion> {
         self.open.get(&conn).map(|connection| connection.version)
     }
 
     /// The address of the other side. None if the connection is not open.
-    pub fn peer(&self, conn: Conn) -> Option<Addr> {
+    pub(crate) fn peer(&self, conn: Conn) -> Option<Addr> {
         self.open.get(&conn).map(|connection| connection.peer)
     }
 
     /// Number of bytes in each open connection's send queue.
-    pub fn waiting(&self) -> SortedMap<Conn, usize> {
+    pub(crate) fn waiting(&self) -> SortedMap<Conn, usize> {
         self.open.iter().map(|(conn, connection)| (*conn, connection.waiting())).collect()
     }
 
     /// Accepts an incoming connection, and gives it a number. None if there is no room.
-    pub fn accept(
+    pub(crate) fn accept(
         &mut self,
         opened: Established,
         hello: &Hello,
@@ -125,7 +124,7 @@ impl<M: Hosted> Conns<M> {
 
     /// Handles the result of a dial. Returns the input for the machine. None if the machine has
     /// given up the attempt.
-    pub fn dialled(
+    pub(crate) fn dialled(
         &mut self,
         conn: Conn,
         result: Result<(Established, Welcome), OpenFailure>,
@@ -156,7 +155,7 @@ impl<M: Hosted> Conns<M> {
 
     /// Starts to read from a connection, if the machine has kept it open. Most probes are already
     /// closed at this point, and starting a reader would cost more than the probe.
-    pub fn listen(&mut self, conn: Conn) {
+    pub(crate) fn listen(&mut self, conn: Conn) {
         if let Some(connection) = self.open.get_mut(&conn) {
             connection.listen();
         }
@@ -165,12 +164,12 @@ impl<M: Hosted> Conns<M> {
     /// Opens a connection in a task of its own, which reports the result to the inbox. `hints` are
     /// addresses to try after those from DNS. The TCP connection has to be accepted `within` that
     /// time. A busy process then gets the extra time `patience` to answer the hello.
-    pub fn open(
+    pub(crate) fn open(
         &mut self,
         conn: Conn,
         to: Addr,
         hints: Vec<SocketAddr>,
-        hello: Greeting,
+        hello: Hello,
         limits: DialLimits,
     ) {
         debug_assert!(
@@ -191,7 +190,7 @@ impl<M: Hosted> Conns<M> {
 
     /// Answers an incoming connection. If the answer is a refusal, the connection is closed after
     /// it.
-    pub fn answer(&mut self, log: &mut HostLog, conn: Conn, answer: &Response) {
+    pub(crate) fn answer(&mut self, log: &mut HostLog, conn: Conn, answer: &Response) {
         let Some(Unanswered { opened, peer, role, slots }) = self.unanswered.remove(&conn) else {
             return;
         };
@@ -216,7 +215,11 @@ impl<M: Hosted> Conns<M> {
 
     /// Restores the names of replicas in a received message that has their numbers. Other messages
     /// stay as they are.
-    pub fn restore(&mut self, conn: Conn, message: Envelope) -> Result<Envelope, DecodeError> {
+    pub(crate) fn restore(
+        &mut self,
+        conn: Conn,
+        message: Envelope,
+    ) -> Result<Envelope, DecodeError> {
         let Envelope::Numbered(_) = message else { return Ok(message) };
         match self.open.get_mut(&conn) {
             Some(connection) => {
@@ -232,7 +235,7 @@ impl<M: Hosted> Conns<M> {
     ///
     /// If the message cannot be encoded in one of these versions. Then no connection of that
     /// version gets it.
-    pub fn send(
+    pub(crate) fn send(
         &mut self,
         log: &mut HostLog,
         conns: &[Conn],
@@ -249,21 +252,17 @@ impl<M: Hosted> Conns<M> {
         Ok(())
     }
 
-    /// Queues a message of the store in its short form, if the other side can read that. The short
-    /// form replaces each replica's name by a number, which the first message with that name
-    /// assigns for this connection.
+    /// Queues a message of the store in its short form. That replaces each replica's name by a
+    /// number, which the first message with that name assigns for this connection.
     fn send_numbered(
         &mut self,
         log: &mut HostLog,
         conn: Conn,
         message: &Envelope,
     ) -> Result<(), EncodeError> {
-        let numbered = match self.open.get_mut(&conn) {
-            Some(link) if link.version.has(Ability::ReadsNumberedReplicas) => {
-                link.numbers.get_or_insert_default().sent.shorten(message)
-            }
-            _ => None,
-        };
+        let link = self.open.get_mut(&conn);
+        let numbered =
+            link.and_then(|link| link.numbers.get_or_insert_default().sent.shorten(message));
         let result = self.send_as_it_is(log, &[conn], numbered.as_ref().unwrap_or(message));
 
         // A message that could not be encoded is not sent, so the other side never learns the
@@ -318,7 +317,7 @@ impl<M: Hosted> Conns<M> {
     }
 
     /// Marks a connection to be flushed at the end of the turn.
-    pub fn mark(&mut self, conn: Conn) {
+    pub(crate) fn mark(&mut self, conn: Conn) {
         if let Some(connection) = self.open.get_mut(&conn)
             && connection.mark_dirty()
         {
@@ -327,7 +326,7 @@ impl<M: Hosted> Conns<M> {
     }
 
     /// Records that a blocked connection accepts bytes again.
-    pub fn writable(&mut self, conn: Conn) {
+    pub(crate) fn writable(&mut self, conn: Conn) {
         if let Some(connection) = self.open.get_mut(&conn) {
             connection.writable();
             self.mark(conn);
@@ -335,7 +334,7 @@ impl<M: Hosted> Conns<M> {
     }
 
     /// Flushes one connection that has new bytes. None if there is no such connection.
-    pub fn flush_next(&mut self) -> Option<(Conn, Flushed)> {
+    pub(crate) fn flush_next(&mut self) -> Option<(Conn, Flushed)> {
         while let Some(conn) = self.dirty.pop() {
             if let Some(connection) = self.open.get_mut(&conn) {
                 return Some((conn, connection.flush()));
@@ -345,7 +344,7 @@ impl<M: Hosted> Conns<M> {
     }
 
     /// Closes a connection after its queue is sent, or gives up opening it.
-    pub fn close(&mut self, log: &mut HostLog, conn: Conn) {
+    pub(crate) fn close(&mut self, log: &mut HostLog, conn: Conn) {
         if let Some(task) = self.dialling.remove(&conn) {
             task.abort();
         }
@@ -355,7 +354,7 @@ impl<M: Hosted> Conns<M> {
     }
 
     /// Drops a connection that has ended. Returns false if it was not open.
-    pub fn remove_ended(&mut self, log: &mut HostLog, conn: Conn) -> bool {
+    pub(crate) fn remove_ended(&mut self, log: &mut HostLog, conn: Conn) -> bool {
         let Some(connection) = self.open.remove(&conn) else { return false };
         // Flush first, so that the reason is logged by the time the other side sees the close.
         log.flush();
@@ -375,12 +374,12 @@ impl<M: Hosted> Conns<M> {
     }
 
     /// Reaps the finished tasks of closed connections.
-    pub fn reap_closing_tasks(&mut self) {
+    pub(crate) fn reap_closing_tasks(&mut self) {
         self.closing_tasks.forget_ended();
     }
 
     /// Closes all open connections, and gives up those that are being opened.
-    pub fn close_all(&mut self, log: &mut HostLog) {
+    pub(crate) fn close_all(&mut self, log: &mut HostLog) {
         self.abort_dials();
         for connection in std::mem::take(&mut self.open).into_values() {
             self.close_after_queue(log, *connection);
@@ -388,7 +387,7 @@ impl<M: Hosted> Conns<M> {
     }
 
     /// Waits until the last messages of all closed connections are sent.
-    pub async fn wait_until_closed(&mut self) {
+    pub(crate) async fn wait_until_closed(&mut self) {
         while self.closing_tasks.join_next().await.is_some() {}
     }
 

@@ -54,14 +54,14 @@ type AnyWriter = Box<dyn Send>;
 
 impl Heir {
     /// Returns a receiver that gets the writer when the host is dropped.
-    pub fn ask_for_writer(&self) -> oneshot::Receiver<AnyWriter> {
+    pub(crate) fn ask_for_writer(&self) -> oneshot::Receiver<AnyWriter> {
         let (heir, writer) = oneshot::channel();
         *lock(&self.0) = Some(heir);
         writer
     }
 
     /// Passes the writer on if it was asked for, and otherwise drops it.
-    pub fn leave(&self, writer: AnyWriter) {
+    pub(crate) fn leave(&self, writer: AnyWriter) {
         if let Some(heir) = lock(&self.0).take() {
             let _ = heir.send(writer);
         }
@@ -73,7 +73,7 @@ mod durable {
     use super::{Batch, DiskRoom, DiskWriter, Finished, fmt};
     use crate::proto::kv::request::StoreChange;
     use crate::proto::kv::store::StoreState;
-    use crate::proto::machine::commands::SeedWrite;
+    use crate::proto::machine::commands::SeedChange;
     use crate::storage::{
         Directory, MemoryWriter, OpenReplica, OpenStore, RegistryState, StorageError, Writer,
         WriterEnd,
@@ -98,7 +98,7 @@ mod durable {
 
     impl Disk<StoreState, StoreChange> {
         /// Reads a peer's replica. This blocks.
-        pub fn open_replica(dir: &Directory) -> Result<Self, StorageError> {
+        pub(crate) fn open_replica(dir: &Directory) -> Result<Self, StorageError> {
             match dir {
                 Directory::Path(path) => OpenReplica::open(path).map(Self::from),
                 Directory::Memory(disk) => {
@@ -109,9 +109,9 @@ mod durable {
         }
     }
 
-    impl Disk<RegistryState, SeedWrite> {
+    impl Disk<RegistryState, SeedChange> {
         /// Reads a seed's registry. This blocks.
-        pub fn open_registry(dir: &Directory) -> Result<Self, StorageError> {
+        pub(crate) fn open_registry(dir: &Directory) -> Result<Self, StorageError> {
             match dir {
                 Directory::Path(path) => OpenStore::open(path).map(Self::from),
                 Directory::Memory(disk) => {
@@ -140,13 +140,13 @@ mod durable {
         }
     }
 
-    impl From<OpenStore> for Disk<RegistryState, SeedWrite> {
+    impl From<OpenStore> for Disk<RegistryState, SeedChange> {
         fn from(mut store: OpenStore) -> Self {
             Self {
                 dir: store.directory().into(),
                 state: store.take_state(),
                 start_writer: Box::new(|DiskReports { durable, failed }| {
-                    Ok(Box::new(store.start_writer(durable, failed)?))
+                    Ok(Box::new(store.start(durable, failed)?))
                 }),
             }
         }
@@ -161,8 +161,8 @@ mod durable {
         fn finish(mut self: Box<Self>) -> Finished {
             let end = self.end();
             let left_undone = (end == WriterEnd::WithJournal).then_some(
-                "the volume is full, so the store still needs its journal and has format 6; no write is lost, but \
-                 before a return to 0.1.2 or a copy of store.redb alone, free some space and start and stop this peer",
+                "the volume is full, so the store still needs its journal; no write is lost, but \
+                 before a copy of store.redb alone, free some space and start and stop this peer",
             );
             Finished { is_written: end != WriterEnd::Failed, left_undone }
         }

@@ -13,10 +13,10 @@ use crate::proto::machine::Conn;
 use crate::proto::machine::commands::AboutSeeds;
 use crate::proto::machine::interface::{OpenFailure, StateMachine};
 use crate::proto::machine::network::Network;
-use crate::proto::message::{Envelope, Greeting, Role, Welcome};
+use crate::proto::message::{Envelope, Hello, Role, Welcome};
 
 /// The sending ends of a host's two inboxes.
-pub struct Inboxes<M: Hosted> {
+pub(crate) struct Inboxes<M: Hosted> {
     /// For the network, the disk, claims, and the program that has the node in its process.
     pub urgent: mpsc::Sender<Inbound<M>>,
     /// For the requests of HTTP clients, which may be thousands. They get only a moment of each
@@ -26,9 +26,9 @@ pub struct Inboxes<M: Hosted> {
 }
 
 /// An input for the host of a machine.
-pub enum Inbound<M: Hosted> {
+pub(crate) enum Inbound<M: Hosted> {
     /// Another process has connected, and has sent its hello.
-    Incoming { opened: Established, hello: Greeting, slots: ConnectionSlots },
+    Incoming { opened: Established, hello: Hello, slots: ConnectionSlots },
     /// An attempt to open a connection is over.
     Dialled { conn: Conn, result: Result<(Established, Welcome), OpenFailure> },
     /// Messages have arrived over a connection. Its reader may deliver one more batch once `permit`
@@ -73,18 +73,18 @@ pub enum Inbound<M: Hosted> {
 
 /// A closure that registers its caller in `Waiters` and returns the command for the machine. It
 /// cannot touch the machine, and returns None if it only updates `Waiters`, as when subscribing.
-pub type AskFn<M> =
+pub(crate) type AskFn<M> =
     Box<dyn FnOnce(&mut <M as Hosted>::Waiters) -> Option<<M as StateMachine>::Command> + Send>;
 
 /// A function that reads a machine at the given time.
-pub type LookFn<M> = Box<dyn FnOnce(&M, Time) + Send>;
+pub(crate) type LookFn<M> = Box<dyn FnOnce(&M, Time) + Send>;
 
 /// A function that reads a machine at the given time, and may change its `Waiters`.
-pub type VisitFn<M> = Box<dyn FnOnce(&M, &mut <M as Hosted>::Waiters, Time) + Send>;
+pub(crate) type VisitFn<M> = Box<dyn FnOnce(&M, &mut <M as Hosted>::Waiters, Time) + Send>;
 
 /// A function that checks a caller's condition. It returns true once the condition holds or the
 /// caller has given up.
-pub type UntilFn<M> = Box<dyn FnMut(&M) -> bool + Send>;
+pub(crate) type UntilFn<M> = Box<dyn FnMut(&M) -> bool + Send>;
 
 /// A machine that a host can run, with everything that the host needs in addition to
 /// [`StateMachine`]. Only the two machines of this crate implement it. Its module is private, so

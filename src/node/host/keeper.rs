@@ -46,7 +46,7 @@ impl<M: Hosted> KeptFile<M> {
     /// number from `revision` changes, `content` reads that state, and `write` stores it. While
     /// `content` returns None, the file stays as it is. `stored` is the content on disk, if it is
     /// known.
-    pub fn new<T: Clone + PartialEq + Send + 'static>(
+    pub(crate) fn new<T: Clone + PartialEq + Send + 'static>(
         revision: fn(&M, &M::Waiters) -> u64,
         mut stored: Option<T>,
         content: fn(&M) -> Option<T>,
@@ -106,7 +106,7 @@ pub(super) struct Keeper<M: Hosted> {
 }
 
 impl<M: Hosted> Keeper<M> {
-    pub fn new(
+    pub(crate) fn new(
         files: Vec<KeptFile<M>>,
         platform: Platform,
         inbox: mpsc::Sender<Inbound<M>>,
@@ -123,14 +123,14 @@ impl<M: Hosted> Keeper<M> {
     }
 
     /// The time at which [`Self::write_changed_files`] has a write to begin.
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.files.iter().filter_map(Progress::next_write).min()
     }
 
     /// Keeps the files up to date, after the machine has handled inputs. A file whose revision
     /// number has changed becomes due after its delay. Each due write runs in a task, and its end
     /// arrives as [`Inbound::FileWritten`].
-    pub fn write_changed_files(&mut self, machine: &M, waiters: &M::Waiters, now: Time) {
+    pub(crate) fn write_changed_files(&mut self, machine: &M, waiters: &M::Waiters, now: Time) {
         for (index, kept) in self.files.iter_mut().enumerate() {
             let revision = (kept.file.revision)(machine, waiters);
             if revision != kept.seen {
@@ -159,7 +159,7 @@ impl<M: Hosted> Keeper<M> {
     }
 
     /// Records the end of a write. A failed one is repeated after `RETRY_TIME`.
-    pub fn write_ended(&mut self, now: Time, index: usize, is_written: bool) {
+    pub(crate) fn write_ended(&mut self, now: Time, index: usize, is_written: bool) {
         let Some(kept) = self.files.get_mut(index) else { return };
         debug_assert!(kept.writing.is_some(), "a write has ended that was not begun");
         kept.writing = None;
@@ -172,7 +172,7 @@ impl<M: Hosted> Keeper<M> {
 
     /// Writes the last content of all files at a stop, once the inbox is closed. All together may
     /// take up to `limit`. Returns the warnings of the files that could not be written.
-    pub async fn finish(&mut self, machine: &mut M, limit: Duration) -> Vec<&'static str> {
+    pub(crate) async fn finish(&mut self, machine: &mut M, limit: Duration) -> Vec<&'static str> {
         let mut warnings = Vec::new();
         let deadline = Instant::now() + limit;
         for mut kept in std::mem::take(&mut self.files) {

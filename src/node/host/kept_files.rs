@@ -10,6 +10,8 @@ use super::keeper::KeptFile;
 use crate::net::secure::Security;
 use crate::proto::machine::network::notes::SeedNotes;
 #[cfg(feature = "durable")]
+use crate::{proto::seed::SeedMachine, storage::AddressesFile};
+#[cfg(feature = "durable")]
 pub(in crate::node) use of_peer::{lineage, logged, neighbours};
 
 /// Stores notes, and returns once they are on disk.
@@ -37,12 +39,27 @@ pub(in crate::node) fn seed_notes<M: Hosted>(
         }
     };
 
-    // Revision 0 means that the notes have not changed since the start.
-    let notes = |node: &M| (node.network().revision() > 0).then(|| node.network().notes());
+    // Revision 0 means that the notes have not changed since the start. The stored notes also show
+    // which network the data is of, so they stay while that is in doubt.
+    let notes = |node: &M| {
+        let network = node.network();
+        (network.revision() > 0 && !network.needs_descent()).then(|| network.notes())
+    };
     let mut kept = KeptFile::new(|node: &M, _| node.network().revision(), None, notes, write);
     kept.if_unwritten =
         Some("the list of seeds could not be stored, so the next start uses an older one");
     Some(kept)
+}
+
+/// A seed's list of the members that have the data on their disks.
+#[cfg(feature = "durable")]
+pub(in crate::node) fn data_disks(file: AddressesFile) -> KeptFile<SeedMachine> {
+    KeptFile::<SeedMachine>::new(
+        |seed, ()| seed.data_disks_revision(),
+        None,
+        |seed| Some(seed.data_disks().to_vec()),
+        move |members| file.write(members),
+    )
 }
 
 #[cfg(feature = "durable")]
@@ -51,7 +68,7 @@ mod of_peer {
 
     use super::KeptFile;
     use crate::proto::peer::PeerMachine;
-    use crate::storage::{LineageFile, LoggedFile, NeighboursFile};
+    use crate::storage::{AddressesFile, LineageFile, LoggedFile};
 
     /// Time between a delivery and the write of the logged messages. After a crash, the messages of
     /// this time may be logged again.
@@ -72,7 +89,7 @@ mod of_peer {
 
     /// The numbers of the messages that a peer has logged, so that its next run does not log them
     /// again.
-    pub fn logged(file: LoggedFile) -> KeptFile<PeerMachine> {
+    pub(crate) fn logged(file: LoggedFile) -> KeptFile<PeerMachine> {
         let text = |peer: &PeerMachine| Some(peer.logged_text());
         let write = move |text: &String| file.write(text);
         let mut kept = KeptFile::<PeerMachine>::new(
@@ -87,7 +104,7 @@ mod of_peer {
 
     /// The lineage of a peer without seeds, so that it can tell its own network from others after a
     /// restart. It changes when members join, and when the peer catches up.
-    pub fn lineage(file: LineageFile, stored: String) -> KeptFile<PeerMachine> {
+    pub(crate) fn lineage(file: LineageFile, stored: String) -> KeptFile<PeerMachine> {
         let mut kept = KeptFile::<PeerMachine>::new(
             |peer, waiters| peer.members_revision() + waiters.own_events,
             Some(stored),
@@ -103,7 +120,7 @@ mod of_peer {
     /// The neighbours of a peer without seeds. If all links are lost, the last ones stay in the
     /// file, because the peer dials them after a restart. So do those from before its leave, which
     /// ends the links to the members that stay first.
-    pub fn neighbours(file: NeighboursFile) -> KeptFile<PeerMachine> {
+    pub(crate) fn neighbours(file: AddressesFile) -> KeptFile<PeerMachine> {
         let mut kept = KeptFile::<PeerMachine>::new(
             |_, waiters| waiters.own_events,
             None,

@@ -27,7 +27,6 @@ use crate::net::handshake::{self, AcceptError, Established};
 use crate::net::secure::Security;
 use crate::net::stream::Stream;
 use crate::net::transport::Listener;
-use crate::node::library::event_log::EventLog;
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::mutex::lock;
@@ -35,7 +34,7 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::log_dedup::LogDedup;
 use crate::proto::machine::network::Network;
-use crate::proto::message::{Greeting, Hello, Purpose, Role};
+use crate::proto::message::{Hello, Purpose, Role};
 #[cfg(feature = "durable")]
 use crate::storage::GivenSeedsFile;
 use crate::task;
@@ -85,7 +84,7 @@ const LIMITS: MaxConnections = MaxConnections {
     in_all: MAX_CONNECTIONS,
 };
 
-/// The port at which a node listens.
+/// The port at which a node listens, for [`Setup::on`](crate::Setup::on).
 #[derive(Debug)]
 pub struct Port {
     listener: Listener,
@@ -125,26 +124,18 @@ impl Port {
         }
     }
 
-    /// Also adds all lines of the node's log to this event log, from the first line on.
-    #[must_use]
-    pub fn with_log(mut self, log: EventLog) -> Self {
-        self.log.followed = Some(log);
-        self
+    pub(crate) fn local_addr(&self) -> std::io::Result<std::net::SocketAddr> {
+        match &self.listener {
+            Listener::Tcp(listener) => listener.local_addr(),
+            Listener::Memory(_) => Err(std::io::ErrorKind::Unsupported.into()),
+        }
     }
 
-    /// Writes the node's log to this sink instead of the logger of the process.
+    /// Writes the node's log to this sink instead of the logger of the process. The sink also gets
+    /// the events that show the payload of a message.
     #[must_use]
     pub fn with_sink(mut self, sink: Arc<dyn Sink>) -> Self {
         self.log.sink = sink;
-        self
-    }
-
-    /// Encrypts all links, incoming ones and those that the node opens. Needs the feature
-    /// `encryption`.
-    #[cfg(feature = "encryption")]
-    #[must_use]
-    pub fn with_security(mut self, security: Security) -> Self {
-        self.security = Some(security);
         self
     }
 
@@ -180,8 +171,8 @@ impl Port {
 
     /// Lets the other protocol of a shared port, such as HTTP, be served while the node is still
     /// starting. The future accepts connections, and passes those of that protocol to its server.
-    /// Connections from other nodes (*links*) are closed, and their callers dial again. Drop the
-    /// future once the node has started.
+    /// Connections from other nodes are closed, and their callers dial again. Drop the future once
+    /// the node has started.
     #[cfg(feature = "programs")]
     pub(crate) fn pass_on_others(&self) -> std::io::Result<impl Future<Output = ()> + use<>> {
         let listener = self.copy_of_socket()?;
@@ -470,7 +461,7 @@ impl<M: Hosted> Acceptor<M> {
     }
 
     /// Passes a link to the host, or closes it and logs the reason.
-    async fn admit(&self, from: Addr, greeting: Result<(Established, Greeting), AcceptError>) {
+    async fn admit(&self, from: Addr, greeting: Result<(Established, Hello), AcceptError>) {
         match greeting {
             Ok((opened, hello)) => match self.acquire_slots(from, &hello) {
                 Ok(slots) => {

@@ -14,12 +14,10 @@ use crate::clock::Clock;
 use crate::logging::{LogCrate, Sink};
 use crate::node::library::event_log::EventLog;
 use crate::proto::base::address::Addr;
-use crate::proto::base::advice;
 use crate::proto::base::limits::{Drops, Limit};
 use crate::proto::base::mutex::lock;
 use crate::proto::base::time::Time;
 use crate::proto::machine::event::{Event, Severity};
-use crate::proto::machine::readiness::Readiness;
 use crate::proto::message::Role;
 
 /// Time for which routine lines are gathered while there are many. One write then serves all of
@@ -62,7 +60,7 @@ impl Dropped {
     }
 
     /// Number of things dropped of each kind.
-    pub fn all(&self) -> Vec<(Limit, u64)> {
+    pub(crate) fn all(&self) -> Vec<(Limit, u64)> {
         lock(&self.0).all().collect()
     }
 }
@@ -91,7 +89,7 @@ pub(crate) struct NodeLog {
 
 impl NodeLog {
     /// A log for the lines of the node at `me`.
-    pub fn new(log: Log, role: Role, me: Addr) -> Self {
+    pub(crate) fn new(log: Log, role: Role, me: Addr) -> Self {
         Self { log, role, me }
     }
 
@@ -124,40 +122,36 @@ impl NodeLog {
     }
 
     /// Writes one line immediately, without waiting for the end of a turn.
-    pub fn write_one(&self, event: Event) {
+    pub(crate) fn write_one(&self, event: Event) {
         self.write(&mut vec![(self.log.clock.wall(), event)]);
     }
 
     /// Counts something that was dropped because of a limit. Logs at most one line per limit per
     /// hour.
-    pub fn over_limit(&self, limit: Limit, from: Option<Addr>) {
+    pub(crate) fn over_limit(&self, limit: Limit, from: Option<Addr>) {
         self.write_one(Event::OverLimit { limit, from, times: 1 });
     }
 
     /// Number of things dropped because of each limit.
-    pub fn dropped(&self) -> Vec<(Limit, u64)> {
+    pub(crate) fn dropped(&self) -> Vec<(Limit, u64)> {
         self.log.dropped.all()
     }
 
-    /// Rewords the reason of an embedded node's readiness, so that its advice names the library's
-    /// settings instead of the programs'.
-    pub fn worded(&self, mut state: Readiness) -> Readiness {
-        if !self.log.is_of_program {
-            state.reason = advice::for_library(&state.reason);
-        }
-        state
-    }
-
-    pub fn clock(&self) -> Clock {
+    pub(crate) fn clock(&self) -> Clock {
         self.log.clock
     }
 
-    pub fn dropped_lines(&self) -> u64 {
+    pub(crate) fn dropped_lines(&self) -> u64 {
         self.log.sink.dropped_lines()
     }
 
     /// Writes a note immediately.
-    pub fn note(&self, severity: Severity, what: &'static str, keys: Vec<(&'static str, String)>) {
+    pub(crate) fn note(
+        &self,
+        severity: Severity,
+        what: &'static str,
+        keys: Vec<(&'static str, String)>,
+    ) {
         self.write_one(Event::Note { severity, what, keys });
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::node::library::handle::{Handle, Stopped};
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Backoff;
-use crate::proto::machine::commands::ToPeerMachine;
+use crate::proto::machine::commands::PeerCommand;
 use crate::proto::machine::config::Membership;
 use crate::proto::peer::PeerMachine;
 use crate::task;
@@ -31,7 +31,7 @@ async fn follow(peer: Handle<PeerMachine>, name: Addr) -> Result<(), Stopped> {
         // A failed lookup sends no command, so a name server that is down changes nothing.
         let found = peer.platform().transport.look_up(name).await;
         let addresses = found.ok().map(|sockets| sockets.into_iter().map(Addr::from).collect());
-        let resolved = addresses.map(|addresses| ToPeerMachine::Resolved { name, addresses });
+        let resolved = addresses.map(|addresses| PeerCommand::Resolved { name, addresses });
         peer.command(|_| resolved).await?;
 
         tokio::time::sleep(LOOK_AGAIN.after(round)).await;

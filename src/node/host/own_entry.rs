@@ -43,7 +43,7 @@ impl StoredEntry {
     /// Reads the entry. It is empty if the seed has no data directory, or if that does not exist
     /// yet.
     #[cfg(feature = "durable")]
-    pub fn read(dir: Option<&Directory>) -> Result<Self, StorageError> {
+    pub(crate) fn read(dir: Option<&Directory>) -> Result<Self, StorageError> {
         let Some(dir) = dir else { return Ok(Self::default()) };
         if matches!(dir, Directory::Path(path) if !path.is_dir()) {
             return Ok(Self::default());
@@ -55,14 +55,14 @@ impl StoredEntry {
     }
 
     /// The stored name, if CONFIG lists it and not the address `me`.
-    pub fn name_in(&self, network: &Network, me: Addr) -> Option<Addr> {
+    pub(crate) fn name_in(&self, network: &Network, me: Addr) -> Option<Addr> {
         let is_listed = |seed: &Addr| network.seeds().contains(seed);
         self.name.filter(|name| name.port() == me.port() && is_listed(name) && !is_listed(&me))
     }
 
     /// The entry of this seed in its last list. The other seeds need this seed to agree on a list
     /// without it.
-    pub fn former_entry(&self, me: Addr) -> Option<Addr> {
+    pub(crate) fn former_entry(&self, me: Addr) -> Option<Addr> {
         let own = [me].into_iter().chain(self.name.filter(|name| name.port() == me.port()));
         own.into_iter().find(|entry| self.seeds.contains(entry))
     }

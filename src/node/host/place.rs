@@ -16,7 +16,8 @@ struct NamedPlace {
     lock: Weak<AsyncMutex<()>>,
 }
 
-/// A data directory, an address, or a machine of a test. Clones are the same place.
+/// A node's *place*: its machine in a test, its data directory, or else its address. Clones are the
+/// same place.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Place(Arc<AsyncMutex<()>>);
 
@@ -25,7 +26,7 @@ pub(crate) type PlaceGuard = OwnedMutexGuard<()>;
 
 impl Place {
     /// The place with this name. It is created if none is in use.
-    pub fn named(name: String) -> Self {
+    pub(crate) fn named(name: String) -> Self {
         let mut places = lock(&PLACES);
         places.retain(|place| place.lock.strong_count() > 0);
 
@@ -40,12 +41,12 @@ impl Place {
         Self(lock)
     }
 
-    pub async fn lock(&self) -> PlaceGuard {
+    pub(crate) async fn lock(&self) -> PlaceGuard {
         Arc::clone(&self.0).lock_owned().await
     }
 
     /// None while a start has the lock. That start finds the place taken, and fails.
-    pub fn try_lock(&self) -> Option<PlaceGuard> {
+    pub(crate) fn try_lock(&self) -> Option<PlaceGuard> {
         Arc::clone(&self.0).try_lock_owned().ok()
     }
 }

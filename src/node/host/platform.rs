@@ -40,7 +40,7 @@ struct Simulated {
 }
 
 impl Platform {
-    pub fn simulated(switch: Switch, at: SocketAddr, clock: Clock, rng_seed: u64) -> Self {
+    pub(crate) fn simulated(switch: Switch, at: SocketAddr, clock: Clock, rng_seed: u64) -> Self {
         let rng = Mutex::new(SmallRng::seed_from_u64(rng_seed));
         let in_memory = InMemory { switch, host: at.ip() };
         Self {
@@ -56,22 +56,22 @@ impl Platform {
     }
 
     /// The same machine, for a node that counts its bytes from zero.
-    pub fn for_new_node(&self) -> Self {
+    pub(crate) fn for_new_node(&self) -> Self {
         let transport = Transport { traffic: Arc::default(), ..self.transport.clone() };
         Self { transport, syncs: Arc::default(), ..self.clone() }
     }
 
     /// The place of a simulated machine, which has one port and one disk.
-    pub fn place(&self) -> Option<Place> {
+    pub(crate) fn place(&self) -> Option<Place> {
         self.simulated.as_ref().map(|machine| machine.place.clone())
     }
 
-    pub fn clock(&self) -> Clock {
+    pub(crate) fn clock(&self) -> Clock {
         self.simulated.as_ref().map_or_else(Clock::start, |machine| machine.clock)
     }
 
     /// A random number for jitter and choices. It is no secret.
-    pub fn random(&self) -> u64 {
+    pub(crate) fn random(&self) -> u64 {
         match &self.simulated {
             Some(machine) => lock(&machine.rng).next_u64(),
             None => crate::node::random_seed(),
@@ -79,7 +79,7 @@ impl Platform {
     }
 
     /// Takes a port. Also returns its address, because port 0 stands for any free one.
-    pub async fn listen(&self, at: SocketAddr) -> io::Result<(Listener, SocketAddr)> {
+    pub(crate) async fn listen(&self, at: SocketAddr) -> io::Result<(Listener, SocketAddr)> {
         if let Some(InMemory { switch, .. }) = &self.transport.in_memory {
             return Ok((Listener::Memory(switch.listen(at)?), at));
         }
@@ -90,7 +90,7 @@ impl Platform {
 
     /// Runs work that may block on another thread. A simulated machine has no slow disk, and does
     /// it at once.
-    pub async fn unblock<T: Send + 'static>(
+    pub(crate) async fn unblock<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Aborted> {
@@ -98,14 +98,14 @@ impl Platform {
     }
 
     /// Notes the task that a [`crash`](Self::crash) ends.
-    pub fn set_running(&self, host: AbortHandle) {
+    pub(crate) fn set_running(&self, host: AbortHandle) {
         if let Some(machine) = &self.simulated {
             *lock(&machine.running) = Some(host);
         }
     }
 
     /// Ends the node of a simulated machine at once.
-    pub fn crash(&self) {
+    pub(crate) fn crash(&self) {
         let Some(machine) = &self.simulated else { return };
         let running = lock(&machine.running).take();
         if let Some(host) = running {

@@ -4,9 +4,9 @@
 //! such as a list of a thousand members, is shared by their queues. When many peers register,
 //! copies of it would take more memory than all other messages.
 //!
-//! Frames wait in two lanes. Messages about liveness and membership overtake data. Otherwise a
+//! Frames wait in two bands. Messages about liveness and membership overtake data. Otherwise a
 //! neighbour that reads slowly would seem dead, because its pong waits behind megabytes. Within
-//! each lane, bytes leave in the order in which they were queued. An urgent frame waits for at most
+//! each band, bytes leave in the order in which they were queued. An urgent frame waits for at most
 //! one data frame, the one that is being written.
 
 use std::collections::VecDeque;
@@ -21,10 +21,10 @@ use crate::net::stream::WriteHalf;
 /// Maximum number of buffers in one vectored write. It covers a shared member list between two
 /// small frames, with room to spare.
 const MAX_PIECES: usize = 8;
-/// Bytes of memory that an empty lane keeps.
+/// Bytes of memory that an empty band keeps.
 const KEPT_CAPACITY: usize = 64 << 10;
 
-/// Bytes that wait in one lane.
+/// Bytes that wait in one band.
 #[derive(Debug, Default)]
 struct Unsent {
     /// Finished buffers, oldest first. Bytes already sent are removed from the front.
@@ -119,7 +119,8 @@ impl Unsent {
     }
 }
 
-/// The lane that a frame waits in.
+/// The *band* that a frame waits in: one of the two parts of a send queue. Each band keeps its
+/// order, but the urgent one overtakes the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Priority {
     /// Overtakes data.
@@ -147,17 +148,17 @@ pub(super) struct SendQueue {
 
 impl SendQueue {
     /// A queue that encrypts its bytes.
-    pub fn sealed(sealer: Sealer) -> Self {
+    pub(crate) fn sealed(sealer: Sealer) -> Self {
         Self { sealer: Some(sealer), ..Self::default() }
     }
 
     /// Number of bytes that wait.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.urgent.len + self.data.len + self.record.len() - self.record_sent
     }
 
     /// Adds a frame. Copies a small shared part, and shares a large one.
-    pub fn push(&mut self, frame: &Frame<'_>, priority: Priority) {
+    pub(crate) fn push(&mut self, frame: &Frame<'_>, priority: Priority) {
         match priority {
             Priority::Urgent => self.urgent.push(frame),
             Priority::Data => {
@@ -167,13 +168,13 @@ impl SendQueue {
         }
     }
 
-    /// Adds a copy of these bytes, which are whole frames, to the urgent lane.
-    pub fn push_bytes(&mut self, bytes: &[u8]) {
+    /// Adds a copy of these bytes, which are whole frames, to the urgent band.
+    pub(crate) fn push_bytes(&mut self, bytes: &[u8]) {
         self.urgent.push_bytes(bytes);
     }
 
     /// Frees the memory of sent bytes while the connection is blocked.
-    pub fn compact(&mut self) {
+    pub(crate) fn compact(&mut self) {
         self.urgent.compact();
         self.data.compact();
     }
@@ -183,11 +184,11 @@ impl SendQueue {
     /// # Errors
     ///
     /// The error of the system. It is [`io::ErrorKind::WouldBlock`] if the connection is blocked.
-    pub fn write_to(&mut self, write: &WriteHalf) -> io::Result<()> {
+    pub(crate) fn write_to(&mut self, write: &WriteHalf) -> io::Result<()> {
         if self.sealer.is_some() { self.write_sealed(write) } else { self.write_plain(write) }
     }
 
-    /// The lane to write from, and how many of its bytes to write before the lanes are checked
+    /// The band to write from, and how many of its bytes to write before the bands are checked
     /// again. None if nothing waits.
     fn next(&self) -> Option<(Priority, usize)> {
         if self.urgent.len == 0 {
@@ -201,7 +202,7 @@ impl SendQueue {
         Some((Priority::Urgent, self.urgent.len))
     }
 
-    fn lane(&self, priority: Priority) -> &Unsent {
+    fn band(&self, priority: Priority) -> &Unsent {
         match priority {
             Priority::Urgent => &self.urgent,
             Priority::Data => &self.data,
@@ -232,16 +233,16 @@ impl SendQueue {
     /// many small frames share one record, and waiting pieces can be shared with other queues.
     fn seal_record(&mut self, priority: Priority, most: usize) -> io::Result<()> {
         let Some(sealer) = &mut self.sealer else { return Ok(()) };
-        let lane = if priority == Priority::Urgent { &self.urgent } else { &self.data };
+        let band = if priority == Priority::Urgent { &self.urgent } else { &self.data };
         let most = most.min(MAX_RECORD);
 
         // The sealer takes one slice, so several pieces have to be copied together.
-        let taken = if lane.pieces.is_empty() {
-            let next = lane.first(most).next().unwrap_or_default();
+        let taken = if band.pieces.is_empty() {
+            let next = band.first(most).next().unwrap_or_default();
             sealer.seal(next, &mut self.record).map_err(io::Error::other)?;
             next.len()
         } else {
-            let next: Vec<u8> = lane.first(most).collect::<Vec<_>>().concat();
+            let next: Vec<u8> = band.first(most).collect::<Vec<_>>().concat();
             sealer.seal(&next, &mut self.record).map_err(io::Error::other)?;
             next.len()
         };
@@ -252,13 +253,13 @@ impl SendQueue {
 
     fn write_plain(&mut self, write: &WriteHalf) -> io::Result<()> {
         while let Some((priority, most)) = self.next() {
-            let written = self.lane(priority).write_to(write, most)?;
+            let written = self.band(priority).write_to(write, most)?;
             self.advance(priority, written);
         }
         Ok(())
     }
 
-    /// Removes bytes from the front of a lane, because they were written or encrypted.
+    /// Removes bytes from the front of a band, because they were written or encrypted.
     fn advance(&mut self, priority: Priority, written: usize) {
         match priority {
             Priority::Urgent => self.urgent.advance(written),

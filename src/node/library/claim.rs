@@ -171,11 +171,12 @@ impl Claim {
     /// is lost or dropped. So a read finds each write of the last holders that a member still has,
     /// and no write follows the next holder's grant.
     ///
+    /// A write needs two copies whenever the network has a second member, and fails with
+    /// [`StoreError::FewCopies`] if no other peer takes it. [`Store::copies`] changes that.
+    ///
     /// ```
     #[doc = include_str!("../../example_setup.txt")]
     /// let claim = peer.claim("counter").await?;
-    /// // With one copy, a step is lost if this machine is cut off or loses its disk.
-    /// // `Store::copies` prevents that.
     /// let store = claim.store();
     /// let count = store.find("counter", None).await?
     ///     .map_or(0, |found| found.versions[0].value.json().as_u64().unwrap_or(0));
@@ -470,7 +471,6 @@ impl PeerHandle {
         &self,
         name: Arc<str>,
         token: Option<u64>,
-        by: crate::proto::machine::claims::Releaser,
     ) -> Result<bool, Stopped> {
         let token = token.map(FencingToken);
         self.ask(move |waiting, answer| {
@@ -479,7 +479,7 @@ impl PeerHandle {
             if let Some(token) = token {
                 waiting.claims.end(&name, token);
             }
-            Some(ClaimCommand::End { request, name, token, by }.into())
+            Some(ClaimCommand::End { request, name, token }.into())
         })
         .await
     }

@@ -28,13 +28,11 @@ pub struct Logged {
 ///
 /// ```
 #[doc = include_str!("../../example_setup.txt")]
-/// use rumormill::{EventLog, Peer, PeerConfig, Port, bind};
+/// use rumormill::{EventLog, Setup};
 ///
-/// let listener = bind("127.0.0.1:0".parse()?).await?;
-/// let config = PeerConfig::new(listener.local_addr()?.into(), network.clone());
 /// let log = EventLog::default();
 /// let mut lines = log.follow(None);
-/// let _peer = Peer::start(Port::from(listener).with_log(log), config)?;
+/// let _peer = Setup::at("127.0.0.1:0").seeds(seeds).with_log(log).peer().await?;
 /// for (_, line) in lines.next().await.ok_or("the log has ended")?.items {
 ///     println!("{} {}", line.me, line.event);
 /// }

@@ -221,8 +221,7 @@ impl<M: Hosted> Handle<M> {
     /// # Errors
     ///
     /// If the node has stopped.
-    #[doc(hidden)]
-    pub async fn look<T: Send + 'static>(
+    pub(crate) async fn look<T: Send + 'static>(
         &self,
         look: impl FnOnce(&M) -> T + Send + 'static,
     ) -> Result<T, Stopped> {
@@ -484,15 +483,6 @@ impl<M: Hosted> Node<M> {
     /// A handle, which queries the node from any task.
     pub fn handle(&self) -> Handle<M> {
         self.handle.clone()
-    }
-
-    /// As `Handle::look`.
-    #[doc(hidden)]
-    pub async fn look<T: Send + 'static>(
-        &self,
-        look: impl FnOnce(&M) -> T + Send + 'static,
-    ) -> Result<T, Stopped> {
-        self.handle.look(look).await
     }
 
     /// Sends the stop command, and waits until the node has ended. Returns the reason if it has

@@ -10,11 +10,11 @@ type BoxedFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// At most one future that has not completed. The mutex is never locked: it only makes the owner
 /// `Sync`.
 #[derive(Default)]
-pub struct InFlight<T>(Mutex<Option<BoxedFuture<T>>>);
+pub(crate) struct InFlight<T>(Mutex<Option<BoxedFuture<T>>>);
 
 impl<T> InFlight<T> {
     /// Polls the future. If there is none, `start` makes it.
-    pub fn poll<F>(&mut self, cx: &mut Context<'_>, start: impl FnOnce() -> F) -> Poll<T>
+    pub(crate) fn poll<F>(&mut self, cx: &mut Context<'_>, start: impl FnOnce() -> F) -> Poll<T>
     where
         F: Future<Output = T> + Send + 'static,
     {
@@ -25,7 +25,7 @@ impl<T> InFlight<T> {
     }
 
     /// Drops the future, if there is one.
-    pub fn cancel(&mut self) {
+    pub(crate) fn cancel(&mut self) {
         self.0 = Mutex::new(None);
     }
 }

@@ -16,7 +16,7 @@ use crate::node::callers::latest;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
-use crate::proto::machine::commands::ToPeerMachine;
+use crate::proto::machine::commands::PeerCommand;
 use crate::proto::machine::members::MemberDiff;
 use crate::proto::membership::tags::TagMap;
 use crate::proto::peer::PeerMachine;
@@ -103,21 +103,21 @@ pub(in crate::node) struct MemberValues {
 }
 
 impl MemberValues {
-    pub fn apply(&mut self, now: Time, diff: &MemberDiff) {
+    pub(crate) fn apply(&mut self, now: Time, diff: &MemberDiff) {
         for value in &mut self.values {
             value.apply(now, diff);
         }
     }
 
     /// The earliest end of a wait for tags.
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.values.iter().flat_map(|value| value.awaited.values()).map(|wait| wait.until).min()
     }
 
     /// Updates the member list behind each [`Members`] stream, after the machine has handled
     /// inputs. Each new caller of `members()` gets a list of its own. `was_ready` is whether the
     /// peer is ready, or has been.
-    pub fn end_turn(&mut self, machine: &PeerMachine, now: Time, was_ready: bool) {
+    pub(crate) fn end_turn(&mut self, machine: &PeerMachine, now: Time, was_ready: bool) {
         self.values.retain(|value| value.listed.has_receivers());
 
         let mut answers = Vec::new();
@@ -305,7 +305,7 @@ also_on_node!(
         pub async fn members(&self) -> Result<Members, Stopped> {
             self.ask(|waiting, caller| {
                 waiting.member_values.callers.push(caller);
-                Some(ToPeerMachine::FollowMembers)
+                Some(PeerCommand::FollowMembers)
             })
             .await
         }

@@ -197,7 +197,7 @@ fn gauges_of_peer(peer: &PeerMachine, mailbox: &Mailbox, now: Time) -> Vec<Metri
         ),
         Gauge.metric("members", "Members as this peer knows them", number(peer.members().size())),
         Gauge.metric("neighbours", "Links of the overlay", number(neighbours.len())),
-        // These are *contacts*: peers that this one is given, to find a network without seeds.
+        // These are the contacts of a peer without seeds (`Membership::Open`).
         Gauge.metric(
             "contacts_apart",
             "Peers given to this one as contacts that belong to another network",
@@ -256,9 +256,9 @@ fn gauges_of_peer(peer: &PeerMachine, mailbox: &Mailbox, now: Time) -> Vec<Metri
             "Time since the deadline of the oldest expired value that is not deleted yet",
             peer.replica().expiry_lag(now).as_secs(),
         ),
-        // The last three are about the store's version vector. It has an entry for each *life*, or
-        // run, of a replica that has written, until that entry is dropped after the run's end. Two
-        // replicas exchange the vector whenever they compare their stores.
+        // The last three are about the store's version vector. It has an entry for each run of a
+        // replica that has written, until that entry is dropped after the run's end. Two replicas
+        // exchange the vector whenever they compare their stores.
         Gauge.metric(
             "store_context_replicas",
             "Entries of the store's version vector: the runs of replicas that have written",

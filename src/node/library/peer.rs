@@ -25,11 +25,13 @@ use crate::proto::kv::store::StoreState;
 use crate::proto::machine::commands::LeaveReport;
 use crate::proto::machine::config::{InvalidConfig, PeerConfig};
 use crate::proto::machine::network::notes::SeedNotes;
+#[cfg(feature = "durable")]
+use crate::proto::machine::network::{Network, notes::Descent};
 use crate::proto::membership::tags::TagMap;
 use crate::proto::peer::PeerMachine;
 #[cfg(feature = "durable")]
 use crate::storage::{
-    LineageFile, LoggedFile, NeighboursFile, OpenReplica, SeedNotesFile, TagsFile,
+    AddressesFile, Directory, LineageFile, LoggedFile, SeedNotesFile, TagsFile, foreign_data,
 };
 
 /// A running peer.
@@ -77,7 +79,7 @@ pub(crate) struct CarriedState {
 impl CarriedState {
     /// Reads all of this state except the store. Call it before the peer ends, because its tags and
     /// links end with a leave.
-    pub fn of(machine: &PeerMachine, me: Addr) -> Self {
+    pub(crate) fn of(machine: &PeerMachine, me: Addr) -> Self {
         Self {
             store: None,
             tags: machine.tags_of(&me).cloned(),
@@ -89,7 +91,7 @@ impl CarriedState {
     }
 
     /// Adds the store of the peer that has ended, so that it has each confirmed write.
-    pub fn with_store_of(self, machine: &PeerMachine) -> Self {
+    pub(crate) fn with_store_of(self, machine: &PeerMachine) -> Self {
         Self { store: Some(machine.replica().store().clone()), ..self }
     }
 }
@@ -114,25 +116,44 @@ fn machine(
     if has_seeds { machine.recalling(notes, pins) } else { machine }
 }
 
-impl Peer {
-    /// Starts a peer on the current tokio runtime. `config.me` is the address that other processes
-    /// dial. It equals the listen address, unless that is a wildcard such as `0.0.0.0`.
-    ///
-    /// The usual way is [`Setup::peer`](crate::Setup::peer).
-    ///
-    /// # Errors
-    ///
-    /// If a peer cannot run with these settings.
-    ///
-    /// # Panics
-    ///
-    /// Outside of a tokio runtime.
-    pub fn start(port: impl Into<Port>, config: PeerConfig) -> Result<Self, InvalidConfig> {
-        Self::start_with(port.into(), config, CarriedState::default())
+/// Whether the stored notes are older than the last run. Up to 0.1.8 a peer without seeds left
+/// those of an earlier run with seeds in place, beside its lineage.
+#[cfg(feature = "durable")]
+fn are_outdated(notes: &SeedNotes, network: &Network, dir: &Directory) -> Result<bool, StartError> {
+    let has_lost_seeds = !network.has_seeds() && !notes.all_seeds().is_empty();
+    Ok(has_lost_seeds && !LineageFile::open(dir)?.1.is_empty())
+}
+
+/// Fails if the data in `dir`, which was stored with these `notes`, is of another network. If only
+/// the seeds can show that, the peer starts and asks them.
+#[cfg(feature = "durable")]
+fn check_network(
+    network: &mut Network,
+    notes: &SeedNotes,
+    dir: &Directory,
+) -> Result<(), StartError> {
+    if notes.network() != network.name {
+        let difference = format!("which is named {:?} and not {:?}", notes.network(), network.name);
+        return Err(StartError::Setup(foreign_data(dir, &difference)));
     }
 
-    /// As [`Peer::start`], with the state that this process's peer had at another address. The
-    /// default is no state.
+    // A network without seeds may get some.
+    let former_seeds = notes.all_seeds();
+    if former_seeds.is_empty() || network.seeds().iter().any(|seed| former_seeds.contains(seed)) {
+        return Ok(());
+    }
+
+    let refusal = foreign_data(dir, &format!("which has the seeds {}", Addr::join(&former_seeds)));
+    if !network.has_seeds() {
+        return Err(StartError::Setup(refusal));
+    }
+    network.require_descent(Descent { former_seeds, refusal, is_refuted: false });
+    Ok(())
+}
+
+impl Peer {
+    /// Starts a peer without a disk, with the state that this process's peer had at another
+    /// address. The default is no state.
     pub(crate) fn start_with(
         port: Port,
         mut config: PeerConfig,
@@ -158,29 +179,6 @@ impl Peer {
         Ok(peer)
     }
 
-    /// Starts a peer that keeps its replica of the store on disk, and resumes from the stored
-    /// state. Needs the feature `durable`.
-    ///
-    /// The usual way is [`Setup::peer`](crate::Setup::peer), which does not block while it reads
-    /// the disk.
-    ///
-    /// # Errors
-    ///
-    /// If a peer cannot run with these settings, or the disk writer cannot be started.
-    ///
-    /// # Panics
-    ///
-    /// Outside of a tokio runtime.
-    #[cfg(feature = "durable")]
-    pub fn start_durable(
-        port: impl Into<Port>,
-        config: PeerConfig,
-        replica: OpenReplica,
-    ) -> Result<Self, StartError> {
-        let port = port.into();
-        Self::load(config, &port.platform, port.security.as_ref(), replica.into())?(port)
-    }
-
     /// The part of a start that reads the disk, and so blocks. Returns the rest of the start, which
     /// needs the port.
     #[cfg(feature = "durable")]
@@ -194,14 +192,21 @@ impl Peer {
 
         // The tags that an operator has stored are combined with those of the settings, so the
         // result is checked again.
-        let tags = TagsFile::open(&dir, config.tags)?;
-        config.tags = tags.tags().clone();
+        let (tag_keeper, tags) = TagKeeper::of(TagsFile::open(&dir, config.tags)?);
+        config.tags = tags;
         config.check()?;
+
+        let (mut notes_file, notes) = SeedNotesFile::open(&dir)?;
+        if let Some(notes) = &notes
+            && !state.context().is_empty()
+            && !are_outdated(notes, &config.network, &dir)?
+        {
+            check_network(&mut config.network, notes, &dir)?;
+        }
 
         let me = config.me;
         let network = config.network.clone();
         let membership = config.membership.clone();
-        let (notes_file, notes) = SeedNotesFile::open(&dir)?;
         let (logged_file, logged) = LoggedFile::open(&dir);
         let mut files = vec![kept_files::logged(logged_file)];
         let mut machine = machine(config, platform, security, notes)
@@ -211,8 +216,12 @@ impl Peer {
         // Without seeds, a peer recognises its network by its lineage, and dials its last
         // neighbours.
         if !network.has_seeds() {
+            // Its notes have only the name of the network, and never change. A full disk must not
+            // stop the start.
+            let _ = notes_file.keep(&network.notes());
+
             let (lineage_file, lineage) = LineageFile::open(&dir)?;
-            let neighbours_file = NeighboursFile::of(&dir);
+            let neighbours_file = AddressesFile::neighbours(&dir);
             machine = machine.with_lineage(&lineage).linked_before(neighbours_file.read()?);
             files.extend([
                 kept_files::lineage(lineage_file, lineage),
@@ -233,10 +242,7 @@ impl Peer {
             )?;
 
             // An operator's changes of the tags go to their file from now on.
-            peer.handle.post(|waiting| {
-                waiting.tag_keeper = Arc::new(TagKeeper::of(tags).into());
-                None
-            });
+            peer.handle.set_tag_keeper(tag_keeper);
             follow_names(&peer.handle, &membership);
             Ok(peer)
         }))
@@ -276,20 +282,29 @@ impl Peer {
         report.await.map_err(|_| Stopped)
     }
 
-    /// As [`Peer::leave`]. The error is that of a disk that has failed meanwhile, and is in the log
-    /// too.
+    /// As [`Peer::leave`]. It fails if the disk has failed meanwhile, or if members stay that may
+    /// lack writes or messages. The log has both too.
     #[cfg(feature = "programs")]
     pub(crate) async fn leave_checked(self) -> Result<(), String> {
-        let (_report, ended) = self.begin_leave();
-        ended.await
+        let (report, ended) = self.begin_leave();
+        ended.await?;
+
+        let LeaveReport { writes, messages, may_others_stay } = report.await.unwrap_or_default();
+        if may_others_stay && (writes > 0 || messages > 0) {
+            return Err(format!(
+                "stopped with {writes} writes and {messages} messages that no other member is known to have; \
+                 to pass the writes on, start this peer again with its data directory where it reaches the others"
+            ));
+        }
+        Ok(())
     }
 
-    /// As `leave_checked`, for a peer that starts again at another address with its store. So it
-    /// warns of no writes that are left.
+    /// As [`Peer::leave`], for a peer that starts again at another address with its store. So it
+    /// warns of no writes that are left. It fails if the disk has failed meanwhile.
     #[cfg(feature = "programs")]
     pub(crate) async fn leave_to_move(self) -> Result<(), String> {
-        self.handle.post(|_| Some(crate::proto::machine::commands::ToPeerMachine::KeepStore));
-        self.leave_checked().await
+        self.handle.post(|_| Some(crate::proto::machine::commands::PeerCommand::KeepStore));
+        self.begin_leave().1.await
     }
 
     /// Makes the peer leave. Returns a receiver for the report of the hand-over, and a future for
@@ -349,7 +364,7 @@ impl PeerHandle {
     /// Ends a hand-over at once, and waits until its warnings are logged.
     pub(crate) async fn leave_now(self) {
         let _ =
-            self.command(|_| Some(crate::proto::machine::commands::ToPeerMachine::LeaveNow)).await;
+            self.command(|_| Some(crate::proto::machine::commands::PeerCommand::LeaveNow)).await;
         // The host flushes its log before each look.
         let _ = self.look(|_| ()).await;
     }

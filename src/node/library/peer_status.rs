@@ -52,7 +52,7 @@ also_on_node!(
         ///
         /// # Errors
         ///
-        /// If the peer has stopped.
+        /// If the peer has stopped. The log and [`Peer::wait`] have the reason.
         pub async fn ready(&self) -> Result<(), Stopped> {
             self.until(PeerMachine::is_ready).await
         }
@@ -63,7 +63,7 @@ also_on_node!(
         ///
         /// If the peer has stopped.
         pub async fn readiness(&self) -> Result<Readiness, Stopped> {
-            Ok(self.log().worded(self.look(PeerMachine::readiness).await?))
+            self.look(PeerMachine::readiness).await
         }
 
         /// The present state of the peer.
@@ -117,7 +117,7 @@ also_on_node!(
             self.ask(|waiting, answer| {
                 let id = waiting.next_request();
                 waiting.operated.insert(id, answer);
-                Some(PeerCommand::Operate { token: id.0, order }.into())
+                Some(PeerCommand::Operate { token: id.0, order })
             })
             .await
         }

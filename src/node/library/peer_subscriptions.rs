@@ -17,8 +17,7 @@ use crate::node::callers::message_reader::{MessageReader, Received};
 use crate::node::callers::subscription::Subscription;
 use crate::node::callers::waiters::PeerWaiters;
 use crate::proto::base::address::Addr;
-use crate::proto::machine::commands::{Delivery, MemberEvent, ToPeerMachine};
-use crate::proto::machine::delivery::Incomplete;
+use crate::proto::machine::commands::{MemberEvent, PeerCommand};
 #[cfg(feature = "http")]
 use crate::proto::machine::members::MemberDiff;
 use crate::proto::membership::tags::TagMap;
@@ -28,7 +27,7 @@ use crate::proto::message::topic::topic_of;
 ///
 /// The messages of one member come in the order in which it has published them, and after its
 /// earlier writes. So a read of the store finds those writes, unless the message [is
-/// incomplete](Self::is_incomplete).
+/// incomplete](crate::Delivery::incomplete).
 ///
 /// The peer keeps each message until its subscriptions have read it, so a program may be at least
 /// 64 MiB behind. All subscriptions share that memory. When it runs out, the one that is furthest
@@ -54,21 +53,6 @@ impl Messages {
     /// The next message. None once the peer has stopped.
     pub async fn next(&mut self) -> Option<Received> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
-    }
-
-    /// Whether a message of this stream was delivered although earlier writes or messages of its
-    /// publisher were missing. It has waited for those until they stopped arriving
-    /// ([`PeerConfig::delivery_wait`](crate::PeerConfig::delivery_wait)). A message that comes too
-    /// late for its turn is incomplete too. The stream remembers that for the last 65,536 messages
-    /// that were read.
-    pub fn is_incomplete(&self, message: &Delivery) -> bool {
-        self.why_incomplete(message).is_some()
-    }
-
-    /// Why a message [is incomplete](Self::is_incomplete). A program that only reads the store need
-    /// not mind any reason but [`Incomplete::Writes`].
-    pub fn why_incomplete(&self, message: &Delivery) -> Option<Incomplete> {
-        self.0.mark_of(&message.id)
     }
 
     /// Waits for one message, and takes all that have arrived by then, up to `limit`. Returns their
@@ -190,7 +174,7 @@ pub(crate) struct MemberDiffs(Subscription<Arc<MemberDiff>>);
 impl MemberDiffs {
     /// The next change, or the number of changes in a gap. The changes after a gap are all newer
     /// than it. None once the peer has stopped. Cancel safe.
-    pub async fn next(&mut self) -> Option<Result<Arc<MemberDiff>, u64>> {
+    pub(crate) async fn next(&mut self) -> Option<Result<Arc<MemberDiff>, u64>> {
         let diff = self.0.next().await?;
         self.0.with_backlog(|backlog| {
             let missed = std::mem::take(&mut backlog.missed);
@@ -211,7 +195,7 @@ also_on_node!(
         /// Subscribes to the messages without a topic that arrive from now on. A peer that joins
         /// fetches those of the last hour from its neighbours. The first subscription gets them,
         /// also if it is made after [`Peer::ready`]. Its earliest messages then name their
-        /// publisher in [`Delivery::from`].
+        /// publisher in [`Delivery::from`](crate::Delivery::from).
         ///
         /// # Errors
         ///
@@ -262,15 +246,6 @@ also_on_node!(
             self.follow_members(|waiting| MemberEvents(waiting.watchers.subscribe())).await
         }
 
-        /// Short for [`Peer::member_events`].
-        ///
-        /// # Errors
-        ///
-        /// If the peer has stopped.
-        pub async fn events(&self) -> Result<MemberEvents, Stopped> {
-            self.member_events().await
-        }
-
         /// Subscribes to future changes of members' tags. The usual way to follow them is
         /// [`Peer::members`].
         ///
@@ -296,7 +271,7 @@ impl PeerHandle {
     ) -> Result<T, Stopped> {
         self.ask(move |waiting, answer| {
             let _ = answer.send(subscribe(waiting));
-            Some(ToPeerMachine::FollowMembers)
+            Some(PeerCommand::FollowMembers)
         })
         .await
     }

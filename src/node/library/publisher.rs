@@ -9,7 +9,7 @@ use super::peer::{Peer, PeerHandle};
 use crate::node::callers::waiters::{PeerWaiters, Posted};
 use crate::node::host::inbox::Inbound;
 use crate::proto::gossip::MAX_PAYLOAD;
-use crate::proto::machine::commands::{PublishError, ToPeerMachine, TopicError};
+use crate::proto::machine::commands::{PeerCommand, PublishError, TopicError};
 use crate::proto::message::id::MessageId;
 use crate::proto::message::topic::with_topic;
 
@@ -31,39 +31,7 @@ const POSTED_BYTES: u32 = MAX_POSTED >> 14;
 pub struct Publisher(PeerHandle);
 
 impl Publisher {
-    /// As [`Peer::publish`]. The usual way is [`Publisher::publish_to_waiting`].
-    ///
-    /// # Errors
-    ///
-    /// If the payload is too long, or the peer is busy, is leaving or has stopped.
-    pub async fn publish(&self, payload: impl Into<Bytes>) -> Result<MessageId, PublishError> {
-        let payload = payload.into();
-        let is_ordered = self.0.is_ordered;
-        let publish = move |waiting: &mut PeerWaiters, answer| {
-            // Dropping `answer` makes the caller get `Leaving`.
-            if waiting.is_stopping {
-                return None;
-            }
-            Some(waiting.publish(payload, is_ordered, Some(answer)))
-        };
-        self.0.ask(publish).await.unwrap_or(Err(PublishError::Leaving))
-    }
-
-    /// As [`Peer::publish_to`]. The usual way is [`Publisher::publish_to_waiting`].
-    ///
-    /// # Errors
-    ///
-    /// As [`Publisher::publish`], and if the topic is empty or has more than 255 bytes.
-    pub async fn publish_to(
-        &self,
-        topic: &str,
-        payload: impl AsRef<[u8]>,
-    ) -> Result<MessageId, TopicError> {
-        let payload = with_topic(topic, payload.as_ref()).ok_or(TopicError::Length)?;
-        Ok(self.publish(payload).await?)
-    }
-
-    /// As [`Publisher::publish`], but waits for as long as the peer is [`PublishError::Busy`]. A
+    /// As [`Peer::publish`], but waits for as long as the peer is [`PublishError::Busy`]. A
     /// loop of these calls publishes as fast as the network passes the messages on. Callers are
     /// served in order. With a topic, use [`Publisher::publish_to_waiting`].
     ///
@@ -138,7 +106,7 @@ impl Publisher {
             waiting.posted.push_back(Posted { payload, is_ordered, answer: None, _room });
             // The command to stop gives the machine the number of posted messages that it still has
             // to publish. If that command has overtaken this message, a second one adds it.
-            waiting.is_stopping.then_some(ToPeerMachine::Leave { posted: 1 })
+            waiting.is_stopping.then_some(PeerCommand::Leave { posted: 1 })
         });
         self.0.inbox.try_send(Inbound::Ask(publish)).map_err(|error| match error {
             TrySendError::Full(_) => PublishError::Busy,
@@ -174,7 +142,7 @@ impl Publisher {
                 }
                 let request = waiting.next_request();
                 waiting.accepted.insert(request, answer);
-                Some(ToPeerMachine::PublishAll { request, payloads, is_ordered })
+                Some(PeerCommand::PublishAll { request, payloads, is_ordered })
             };
 
             // The peer may accept only the start of a burst. The next round begins with the rest.
@@ -231,7 +199,16 @@ also_on_node!(
         ///
         /// If the payload is too long, or the peer is busy, is leaving or has stopped.
         pub async fn publish(&self, payload: impl Into<Bytes>) -> Result<MessageId, PublishError> {
-            self.publisher().publish(payload).await
+            let payload = payload.into();
+            let is_ordered = self.is_ordered;
+            let publish = move |waiting: &mut PeerWaiters, answer| {
+                // Dropping `answer` makes the caller get `Leaving`.
+                if waiting.is_stopping {
+                    return None;
+                }
+                Some(waiting.publish(payload, is_ordered, Some(answer)))
+            };
+            self.ask(publish).await.unwrap_or(Err(PublishError::Leaving))
         }
 
         /// Publishes a payload under a topic. All peers relay it, but only subscribers to the topic
@@ -246,7 +223,8 @@ also_on_node!(
             topic: &str,
             payload: impl AsRef<[u8]>,
         ) -> Result<MessageId, TopicError> {
-            self.publisher().publish_to(topic, payload).await
+            let payload = with_topic(topic, payload.as_ref()).ok_or(TopicError::Length)?;
+            Ok(self.publish(payload).await?)
         }
     }
 );

@@ -34,12 +34,33 @@ pub enum RequestError {
     /// The request is longer than a message may be.
     #[error("a request has at most {MAX_PAYLOAD} bytes, and this one has {0}")]
     TooLong(usize),
-    /// The member has not replied, for this reason.
+    /// The request was never sent, or it was refused, for this reason.
+    #[error("no reply: {0}; the request was not delivered")]
+    Undelivered(String),
+    /// The member has not replied, for this reason. Its program may have acted on the request.
     #[error("no reply: {0}")]
     NoReply(String),
     /// This peer has stopped.
     #[error("the peer has stopped")]
     Stopped,
+}
+
+impl RequestError {
+    /// Whether the request has certainly not reached the other program: it was never sent, or it
+    /// was refused. Then it is safe to send it again. Otherwise that program may have acted on it.
+    pub fn is_undelivered(&self) -> bool {
+        matches!(self, Self::TooLong(_) | Self::Undelivered(_))
+    }
+}
+
+#[doc(hidden)]
+impl From<CallError> for RequestError {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Undelivered(why) => Self::Undelivered(why.to_string()),
+            CallError::Unanswered(why) => Self::NoReply(why),
+        }
+    }
 }
 
 fn input_of(command: CallCommand) -> Inbound<PeerMachine> {

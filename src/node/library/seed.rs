@@ -14,13 +14,15 @@ use crate::net::secure::Security;
 #[cfg(feature = "durable")]
 use crate::node::host::disk::Disk;
 use crate::node::host::inbox::Hosted;
+#[cfg(feature = "durable")]
+use crate::node::host::kept_files;
 use crate::node::host::listener::Port;
 use crate::node::host::log::HostLog;
 use crate::node::host::platform::Platform;
 use crate::proto::base::address::Addr;
 #[cfg(feature = "durable")]
-use crate::proto::machine::commands::SeedWrite;
-use crate::proto::machine::commands::{SeedCommand, ToSeedMachine};
+use crate::proto::machine::commands::SeedChange;
+use crate::proto::machine::commands::SeedCommand;
 use crate::proto::machine::config::{InvalidConfig, SeedConfig};
 use crate::proto::machine::network::Network;
 use crate::proto::machine::network::notes::SeedNotes;
@@ -31,7 +33,7 @@ use crate::proto::membership::topology::Topology;
 use crate::proto::message::Role;
 use crate::proto::seed::SeedMachine;
 #[cfg(feature = "durable")]
-use crate::storage::{OpenStore, RegistryState, SeedNotesFile};
+use crate::storage::{AddressesFile, RegistryState, SeedNotesFile};
 
 /// A running seed.
 ///
@@ -41,12 +43,9 @@ use crate::storage::{OpenStore, RegistryState, SeedNotesFile};
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use rumormill::{Network, Seed, SeedConfig, bind};
-///
-/// let listener = bind("127.0.0.1:0".parse()?).await?;
-/// let address = listener.local_addr()?.into();
-/// let network = Network::new("example", [address]);
-/// let seed = Seed::start(listener, SeedConfig::new(address, network))?;
+/// let listener = rumormill::bind("127.0.0.1:0".parse()?).await?;
+/// let seeds = [listener.local_addr()?];
+/// let seed = rumormill::Setup::on(listener)?.seeds(seeds).ephemeral().seed().await?;
 /// assert_eq!(seed.status().await?.members, 0);
 /// seed.stop().await;
 /// # Ok(()) }
@@ -85,8 +84,8 @@ impl Hosted for SeedMachine {
     const ROLE: Role = Role::Seed;
     type Waiters = ();
 
-    fn stop((): &mut ()) -> ToSeedMachine {
-        SeedCommand::Stop.into()
+    fn stop((): &mut ()) -> SeedCommand {
+        SeedCommand::Stop
     }
 
     fn network(&self) -> &Network {
@@ -115,49 +114,14 @@ fn machine(
 }
 
 impl Seed {
-    /// Starts a seed on the current tokio runtime. `config.me` is the address that other processes
-    /// dial, and has to be one of the network's seeds.
-    ///
-    /// The usual way is [`Setup::seed`](crate::Setup::seed).
-    ///
-    /// # Errors
-    ///
-    /// If a seed cannot run with these settings, in particular if `config.me` is not one of the
-    /// seeds.
-    ///
-    /// # Panics
-    ///
-    /// Outside of a tokio runtime.
-    pub fn start(port: impl Into<Port>, config: SeedConfig) -> Result<Self, InvalidConfig> {
+    /// Starts a seed without a disk.
+    pub(crate) fn start_ephemeral(port: Port, config: SeedConfig) -> Result<Self, InvalidConfig> {
         config.check()?;
+
         let me = config.me;
         let network = config.network.clone();
-        let port = port.into();
         let machine = machine(config, &port.platform, port.security.as_ref(), None);
         Ok(Self::run(machine, port, me, network))
-    }
-
-    /// Starts a seed that keeps its registry on disk, and resumes from the stored state. Needs the
-    /// feature `durable`.
-    ///
-    /// The usual way is [`Setup::seed`](crate::Setup::seed), which does not block while it reads
-    /// the disk.
-    ///
-    /// # Errors
-    ///
-    /// If a seed cannot run with these settings, or the disk writer cannot be started.
-    ///
-    /// # Panics
-    ///
-    /// Outside of a tokio runtime.
-    #[cfg(feature = "durable")]
-    pub fn start_durable(
-        port: impl Into<Port>,
-        config: SeedConfig,
-        store: OpenStore,
-    ) -> Result<Self, StartError> {
-        let port = port.into();
-        Self::load(config, &port.platform, port.security.as_ref(), store.into())?(port)
     }
 
     /// The part of a start that reads the disk, and so blocks. Returns the rest of the start, which
@@ -167,7 +131,7 @@ impl Seed {
         config: SeedConfig,
         platform: &Platform,
         security: Option<&Security>,
-        Disk { dir, state, start_writer }: Disk<RegistryState, SeedWrite>,
+        Disk { dir, state, start_writer }: Disk<RegistryState, SeedChange>,
     ) -> Result<Loaded<SeedMachine>, StartError> {
         let RegistryState {
             standing,
@@ -197,8 +161,12 @@ impl Seed {
             .with_last_holders(last_holders, missed_holders)
             .with_lists(lists);
 
+        let disks_file = AddressesFile::data_disks(&dir);
+        let machine = machine.with_data_disks(disks_file.read()?);
+        let files = vec![kept_files::data_disks(disks_file)];
+
         Ok(Box::new(move |port| {
-            Ok(Self::run_durable(machine, port, me, network, Some(file), Vec::new(), start_writer)?)
+            Ok(Self::run_durable(machine, port, me, network, Some(file), files, start_writer)?)
         }))
     }
 
@@ -234,7 +202,7 @@ also_on_node!(
         ///
         /// If the seed has stopped.
         pub async fn readiness(&self) -> Result<Readiness, Stopped> {
-            Ok(self.log().worded(self.look(SeedMachine::readiness).await?))
+            self.look(SeedMachine::readiness).await
         }
 
         /// All records by address, including those of members that are gone.

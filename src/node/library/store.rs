@@ -1,10 +1,9 @@
 //! The handle for the key-value store at one peer. It passes requests to the machine of the peer.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use super::handle::Stopped;
 use super::peer::{Peer, PeerHandle};
@@ -12,13 +11,16 @@ use crate::node::callers::recent::{Follower, Recent};
 use crate::node::callers::waiters::PeerWaiters;
 use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::condition::{Condition, ETag};
-use crate::proto::kv::request::{Done, KeyChange, Reply, Request, StoreError};
+use crate::proto::kv::request::{
+    ClientRequest, Copies, Done, KeyChange, Reply, Request, StoreError,
+};
 use crate::proto::kv::store::{Entry, Listing};
 use crate::proto::kv::value::Value;
 use crate::proto::kv::view::View;
 use crate::proto::kv::write::{Edit, Edited, Version};
-use crate::proto::machine::claims::{HeldName, MissingWrites};
-use crate::proto::machine::commands::{PeerCommand, ToPeerMachine};
+use crate::proto::machine::RequestId;
+use crate::proto::machine::claims::{Fence, HeldName, MissingWrites};
+use crate::proto::machine::commands::PeerCommand;
 use crate::proto::machine::config::MAX_WAIT;
 use crate::proto::peer::PeerMachine;
 
@@ -31,15 +33,16 @@ const MAX_CHANGE_BYTES: usize = 16 << 20;
 /// it does not hold up the peer.
 const MAX_LISTED: usize = 1_000;
 
-/// Longest time for which the machine waits for copies without a sign that the caller still does.
-const COPIES_ROUND: Duration = Duration::from_secs(10);
-
 /// The store at one peer. Cheap to clone.
 ///
 /// Each operation takes a `Seen`, the writes that the client has observed, and returns an updated
 /// one. The client passes that value to its next operation, at any peer. So it never reads an older
 /// state than before (causal consistency). `None` treats the client as having seen all of this
-/// peer's writes. If the peer has a disk, a write is durable before it is answered.
+/// peer's writes.
+///
+/// A write is answered once this peer and a second one have it on disk, so it outlasts the loss of
+/// this machine. While no neighbour takes it, it is answered with one copy, which
+/// [`Written::copies`] shows. [`Store::copies`] chooses another rule.
 ///
 /// If the client has seen a write that has not reached this peer, the operation waits for it, at
 /// most for [`PeerConfig::causal_wait`](crate::proto::machine::config::PeerConfig::causal_wait).
@@ -60,18 +63,31 @@ const COPIES_ROUND: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub struct Store {
     pub(crate) peer: PeerHandle,
-    copies: Option<Copies>,
+    copies: Copies,
     /// The grants on which each request depends.
-    grants: Vec<HeldName>,
+    fences: Vec<Fence>,
     /// Whether a write that was applied and not confirmed fails with [`StoreError::Unconfirmed`].
     reports_unconfirmed: bool,
 }
 
-/// The number of replicas that need a write before it is answered, and the time to wait for them.
-#[derive(Clone, Copy, Debug)]
-struct Copies {
-    count: usize,
-    within: Duration,
+/// Ends the machine's wait for the copies of a write whose caller has given up. The caller may have
+/// chosen a wait of days.
+struct CancelCopies<'a> {
+    peer: &'a PeerHandle,
+    /// The number that the host gives to the request. None once the request is answered.
+    token: Option<Arc<OnceLock<u64>>>,
+}
+
+impl Drop for CancelCopies<'_> {
+    fn drop(&mut self) {
+        if let Some(token) = self.token.take() {
+            self.peer.post(move |waiting| {
+                let token = *token.get()?;
+                waiting.stored.remove(&RequestId(token));
+                Some(PeerCommand::StopAwaitingCopies(token))
+            });
+        }
+    }
 }
 
 /// Ends the watch of a prefix when its follower is dropped.
@@ -84,13 +100,14 @@ struct Watcher {
 impl Drop for Watcher {
     fn drop(&mut self) {
         if let Some(prefix) = self.prefix.take() {
-            self.peer.post(|_| Some(ToPeerMachine::Unwatch(prefix)));
+            self.peer.post(|_| Some(PeerCommand::Unwatch(prefix)));
         }
     }
 }
 
 /// The result of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Written {
     /// Whether the key did not exist before.
     pub created: bool,
@@ -99,6 +116,8 @@ pub struct Written {
     /// Identifies the version that was written. A later write can use it as a condition: it then
     /// fails if the key has changed.
     pub tag: ETag,
+    /// Number of replicas that are known to have the write on disk, this one included.
+    pub copies: usize,
     /// The client's updated causal context, to pass to its next operation.
     pub seen: Seen,
 }
@@ -116,7 +135,12 @@ pub struct Found {
 impl PeerHandle {
     /// The key-value store at this peer.
     pub fn store(&self) -> Store {
-        Store { peer: self.clone(), copies: None, grants: Vec::new(), reports_unconfirmed: false }
+        Store {
+            peer: self.clone(),
+            copies: Copies::Default,
+            fences: Vec::new(),
+            reports_unconfirmed: false,
+        }
     }
 }
 
@@ -129,8 +153,8 @@ impl Peer {
 
 impl Store {
     /// The same store, whose writes and deletes end only once `copies` replicas have them on disk,
-    /// this one included. Such a write outlasts the loss of this machine. Only neighbours confirm a
-    /// write, so ask for 2 or 3.
+    /// this one included. 1 is the fast way for bulk writers. Only neighbours confirm a write, so
+    /// ask for at most 3.
     ///
     /// After `within`, a write fails with [`StoreError::FewCopies`]. It is not taken back.
     ///
@@ -144,8 +168,11 @@ impl Store {
     /// ```
     #[must_use]
     pub fn copies(&self, copies: usize, within: Duration) -> Self {
-        let wanted = Copies { count: copies, within: within.min(MAX_WAIT) };
-        Self { copies: (copies > 1).then_some(wanted), ..self.clone() }
+        let copies = match copies {
+            0 | 1 => Copies::One,
+            count => Copies::Exactly { count, within: within.min(MAX_WAIT) },
+        };
+        Self { copies, ..self.clone() }
     }
 
     /// The same store, whose errors distinguish a refused write from one that may have taken
@@ -156,15 +183,15 @@ impl Store {
     }
 
     /// The same store, whose requests also depend on this grant.
-    pub(crate) fn for_holder(mut self, held: HeldName) -> Self {
-        self.grants.push(held);
+    pub(crate) fn for_holder(mut self, fence: impl Into<Fence>) -> Self {
+        self.fences.push(fence.into());
         self
     }
 
     /// The first grant for which this store refuses, with the writes of its last holders that are
     /// missing.
     pub(crate) async fn missing_for_holder(&self) -> Option<(HeldName, MissingWrites)> {
-        let mut grants = self.grants.clone().into_iter();
+        let mut grants = self.fences.clone().into_iter().map(|fence| fence.held);
         let first = move |peer: &PeerMachine| {
             grants.find_map(|held| peer.missing_for_holder(&held).map(|missing| (held, missing)))
         };
@@ -174,98 +201,14 @@ impl Store {
     /// Lets the holder of this store go on without the writes that no member has. An outer lock
     /// keeps refusing, because that is its own holder's decision.
     pub(crate) async fn give_up_lost_writes(&self) -> Result<(), StoreError> {
-        if let Some(held) = self.grants.last().cloned() {
-            self.exchange(false, |token| ToPeerMachine::GiveUpLostWrites { held, token }).await?;
+        if let Some(Fence { held, .. }) = self.fences.last().cloned() {
+            self.exchange(false, |token| PeerCommand::GiveUpLostWrites { held, token }).await?;
         }
         Ok(())
     }
 
     pub(crate) async fn give_up_all_lost_writes(&self) -> Result<(), StoreError> {
-        self.exchange(false, |token| ToPeerMachine::GiveUpAllLostWrites { token }).await.map(drop)
-    }
-
-    /// Holds the reply to a write back until enough replicas have that write, if this store asks
-    /// for copies. Returns that reply, or an error if the copies were too few or too late. The
-    /// write is not taken back.
-    async fn copied(&self, reply: Reply) -> Reply {
-        let Some(Copies { count, within }) = self.copies else { return reply };
-
-        // A delete that finds no key makes no write. But it may repeat an earlier delete that still
-        // lacks its copies, so it waits for all writes that the client has seen. Otherwise the last
-        // write stands for all, because a replica applies them in order.
-        let (writes, seen) = match &reply {
-            Ok(Done { edited, seen, .. }) if edited.contains(&Edited::Absent) => {
-                (seen.bound(), seen)
-            }
-            Err(StoreError::NotFound(seen)) => (seen.bound(), seen),
-            Ok(Done { edited, seen, .. }) => {
-                let last = edited.last().and_then(Edited::dot);
-                (last.map(|dot| (dot.replica.clone(), dot.count)).into_iter().collect(), seen)
-            }
-            Err(_) => return reply,
-        };
-        if writes.is_empty() {
-            return reply;
-        }
-
-        let start = Instant::now();
-        let confirmed = self.count_copies(writes, count, within).await;
-        if confirmed >= count {
-            // A write under a lock fails even so if the next holder may have begun before the
-            // copies were made.
-            return self.check_copied_in_time().await.and(reply);
-        }
-
-        // A stop of the peer ends the wait early, so the error names the real wait, rounded up to
-        // milliseconds.
-        let waited = Duration::from_millis(start.elapsed().as_millis() as u64 + 1).min(within);
-        Err(StoreError::FewCopies { copies: confirmed, waited, seen: seen.clone() })
-    }
-
-    /// Fails if the next holder may have begun before the copies of this holder's write were made.
-    async fn check_copied_in_time(&self) -> Result<(), StoreError> {
-        let grants = self.grants.clone();
-        if grants.is_empty() {
-            return Ok(());
-        }
-
-        let are_in_time =
-            self.peer.look(move |peer| grants.iter().all(|held| peer.are_copies_in_time(held)));
-        match are_in_time.await {
-            Ok(true) => Ok(()),
-            Ok(false) | Err(Stopped) => Err(StoreError::CopiedLate),
-        }
-    }
-
-    /// Waits until `copies` replicas have these writes, at most for the time `left`. Returns the
-    /// number of replicas that have them. The machine waits in rounds, so that it soon forgets a
-    /// caller that has given up.
-    async fn count_copies(
-        &self,
-        writes: VersionVector,
-        copies: usize,
-        mut left: Duration,
-    ) -> usize {
-        loop {
-            let writes = writes.clone();
-            let within = left.min(COPIES_ROUND);
-            let began = Instant::now();
-            let ask = move |waiting: &mut PeerWaiters, answer| {
-                let request = waiting.next_request();
-                waiting.copied.insert(request, answer);
-                Some(ToPeerMachine::AwaitCopies { request, writes, copies, within })
-            };
-            // If the peer has stopped, only its own copy is known.
-            let confirmed = self.peer.ask(ask).await.unwrap_or(1);
-            left -= within;
-
-            // With too few copies a round takes its whole time, unless the peer is stopping. Then a
-            // further round is useless.
-            let has_ended_early = began.elapsed() < within / 2;
-            if confirmed >= copies || left.is_zero() || has_ended_early {
-                return confirmed;
-            }
-        }
+        self.exchange(false, |token| PeerCommand::GiveUpAllLostWrites { token }).await.map(drop)
     }
 
     /// Executes a client request with the causal context `seen`.
@@ -274,30 +217,31 @@ impl Store {
         request: Request,
         seen: Option<Seen>,
     ) -> Result<Done, StoreError> {
-        let is_write = request.writes();
-
-        if !self.grants.is_empty() && seen.is_some() {
+        if !self.fences.is_empty() && seen.is_some() {
             // The request of a holder cannot wait in the machine, because the claim may end
             // meanwhile. So an empty list without the grants waits for the writes in `seen` first.
-            let nothing = Listing { limit: Some(0), ..Listing::default() };
-            self.send(Vec::new(), Request::List(nothing), seen.clone()).await?;
+            let nothing = Request::List(Listing { limit: Some(0), ..Listing::default() });
+            let seen = seen.clone();
+            self.exchange(false, |token| ClientRequest::plain(token, nothing, seen).into()).await?;
         }
 
-        let reply = self.send(self.grants.clone(), request, seen).await;
-        if is_write { self.copied(reply).await } else { reply }
-    }
+        let is_write = request.writes();
+        let copies = self.copies;
+        let fences = self.fences.clone();
 
-    /// Passes a request to the machine. It fails unless this peer still has all the grants in
-    /// `held`.
-    async fn send(&self, held: Vec<HeldName>, request: Request, seen: Option<Seen>) -> Reply {
-        self.exchange(request.writes(), |token| {
-            if held.is_empty() {
-                PeerCommand::Store { token, request, seen }.into()
-            } else {
-                ToPeerMachine::StoreAsHolder { held, token, request, seen }
+        let may_wait_long = is_write && matches!(copies, Copies::Exactly { .. });
+        let number = may_wait_long.then(Arc::<OnceLock<u64>>::default);
+        let mut guard = CancelCopies { peer: &self.peer, token: number.clone() };
+        let command = move |token| {
+            if let Some(number) = number {
+                let _ = number.set(token);
             }
-        })
-        .await
+            ClientRequest { token, request, seen, copies, fences }.into()
+        };
+
+        let reply = self.exchange(is_write, command).await;
+        guard.token = None;
+        reply
     }
 
     /// Sends a request of the store to the machine, and waits for the reply. `command` builds it
@@ -305,7 +249,7 @@ impl Store {
     async fn exchange(
         &self,
         is_write: bool,
-        command: impl FnOnce(u64) -> ToPeerMachine + Send + 'static,
+        command: impl FnOnce(u64) -> PeerCommand + Send + 'static,
     ) -> Reply {
         let was_running = !self.peer.inbox.is_closed();
         let ask = |waiting: &mut PeerWaiters, answer| {
@@ -328,18 +272,6 @@ impl Store {
         // `Unconfirmed`. A program gets the inner error.
         let is_reported = is_write && self.reports_unconfirmed;
         Err(if is_reported { StoreError::Unconfirmed(Box::new(error)) } else { error })
-    }
-
-    /// Writes values of a backup, all or none. With `adds` they become siblings of the present
-    /// values.
-    #[cfg(feature = "http")]
-    pub(crate) async fn restore(
-        &self,
-        values: Vec<(Arc<str>, Value)>,
-        adds: bool,
-    ) -> Result<(), StoreError> {
-        let restore = move |token| ToPeerMachine::Restore { token, values, adds };
-        self.exchange(true, restore).await.map(drop)
     }
 
     /// Writes a value. It replaces all values of the key that the client has seen.
@@ -374,7 +306,13 @@ impl Store {
         let done = self.ask(Request::Edit(edit, condition), seen).await?;
         let created = matches!(done.edited.as_slice(), [Edited::Created(_)]);
         let tag = ETag::of_dots(done.edited.iter().filter_map(Edited::dot));
-        Ok(Written { created, siblings: !done.beside.is_empty(), tag, seen: done.seen })
+        Ok(Written {
+            created,
+            siblings: !done.beside.is_empty(),
+            tag,
+            copies: done.copies,
+            seen: done.seen,
+        })
     }
 
     /// Reads a key, or returns `None` if there is no such key.
@@ -497,6 +435,13 @@ impl Store {
         self.ask(Request::List(nothing), seen).await.map(|done| done.seen)
     }
 
+    /// Waits until this replica serves reads, which one that has never had the data does not.
+    #[cfg(feature = "http")]
+    pub(crate) async fn wait_for_data(&self) -> Result<(), StoreError> {
+        let first_key = Listing { limit: Some(1), ..Listing::default() };
+        self.ask(Request::List(first_key), None).await.map(drop)
+    }
+
     /// The whole store at one moment, with everything in `seen`. It is on disk, like any answer.
     pub(crate) async fn view(&self, seen: Option<Seen>) -> Result<View, StoreError> {
         self.settle(seen).await?;
@@ -585,7 +530,7 @@ impl Store {
             let watcher = Watcher { peer, prefix: prefix.clone() };
             let follower = changes.follow(last).owning(watcher);
             let _ = answer.send(finish(follower, waiting));
-            Some(ToPeerMachine::Watch { prefix, resumes: last.is_some() })
+            Some(PeerCommand::Watch { prefix, resumes: last.is_some() })
         };
         self.peer.ask(follow).await
     }

@@ -10,8 +10,6 @@ use super::handle::{Stopped, also_on_node};
 use super::peer::{Peer, PeerHandle};
 use crate::node::callers::mailbox::Selector;
 use crate::node::callers::message_reader::{MessageReader, Received};
-use crate::proto::machine::commands::Delivery;
-use crate::proto::machine::delivery::Incomplete;
 use crate::proto::message::topic::{TopicFilter, topic_of};
 
 /// A [`Stream`] of the messages of several topics, each with its topic. It has the order and the
@@ -42,11 +40,6 @@ impl TopicMessages {
     /// has stopped.
     pub async fn next(&mut self) -> Option<(String, Received)> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
-    }
-
-    /// Why a message [is incomplete](crate::Messages::is_incomplete), if it is.
-    pub fn why_incomplete(&self, message: &Delivery) -> Option<Incomplete> {
-        self.0.mark_of(&message.id)
     }
 }
 

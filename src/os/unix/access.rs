@@ -2,13 +2,19 @@
 
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, lchown};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, lchown};
 use std::path::Path;
 
 use nix::unistd::{getegid, geteuid};
 
 /// Mode of a file that only its owner reads and writes.
 const PRIVATE: u32 = 0o600;
+/// Mode of a directory that only its owner enters.
+const PRIVATE_DIR: u32 = 0o700;
+/// Mode of a new log, which the owner's group may read.
+const LOG: u32 = 0o640;
+/// The sticky bit, which marks a directory that many users share, such as `/tmp`.
+const SHARED_DIR: u32 = 0o1000;
 /// Permission masks for secret files. A file that other users can access is refused. The process's
 /// own groups may have access, because Kubernetes grants access by group.
 const OTHERS: u32 = 0o007;
@@ -49,30 +55,43 @@ impl Process {
 /// Whether other users can access a file that this program created. Access by one of the process's
 /// groups is allowed. With `fsGroup`, Kubernetes grants that group access to all files in a volume
 /// at each pod start.
-pub fn exposes_made(file: &Metadata) -> bool {
+pub(crate) fn exposes_made(file: &Metadata) -> bool {
     Process::this().exposes_made(file.gid(), file.mode())
 }
 
 /// Whether other users can access a file that the operator supplied. One of the process's groups
 /// may have read access, but only if another user owns the file. That is how Kubernetes mounts a
 /// secret in a pod with `fsGroup`.
-pub fn exposes_given(file: &Metadata) -> bool {
+pub(crate) fn exposes_given(file: &Metadata) -> bool {
     Process::this().exposes_given(file.uid(), file.gid(), file.mode())
 }
 
 /// The permission bits of a file, for an error.
-pub fn mode_of(file: &Metadata) -> u32 {
+pub(crate) fn mode_of(file: &Metadata) -> u32 {
     file.mode() & 0o7777
 }
 
 /// Creates a new file that other users cannot access.
-pub fn create_private(path: &Path) -> io::Result<File> {
+pub(crate) fn create_private(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).create_new(true).mode(PRIVATE).open(path)
+}
+
+/// Closes a directory to other users, unless it is a shared one.
+pub(crate) fn make_private(dir: &Path) -> io::Result<()> {
+    if fs::metadata(dir)?.mode() & SHARED_DIR != 0 {
+        return Ok(());
+    }
+    fs::set_permissions(dir, fs::Permissions::from_mode(PRIVATE_DIR))
+}
+
+/// Opens a log for appending. Other users cannot read one that this call creates.
+pub(crate) fn open_log(path: &Path) -> io::Result<File> {
+    OpenOptions::new().append(true).create(true).mode(LOG).open(path)
 }
 
 /// If this process runs as root, gives `path` to the owner of `dir`. A service that runs as that
 /// user could not use it otherwise.
-pub fn give_to_owner_of(dir: &Path, path: &Path) -> io::Result<()> {
+pub(crate) fn give_to_owner_of(dir: &Path, path: &Path) -> io::Result<()> {
     let owner = fs::metadata(dir)?;
     let is_needed = geteuid().is_root() && owner.uid() != 0;
     if is_needed { lchown(path, Some(owner.uid()), Some(owner.gid())) } else { Ok(()) }
@@ -80,7 +99,7 @@ pub fn give_to_owner_of(dir: &Path, path: &Path) -> io::Result<()> {
 
 /// The step that gives this process access to a path, if another user has caused the error. That
 /// user owns the path, or the closest directory above it that this process can see.
-pub fn access_advice(path: &Path, error: &io::Error) -> Option<String> {
+pub(crate) fn access_advice(path: &Path, error: &io::Error) -> Option<String> {
     let (path, found) =
         path.ancestors().find_map(|above| Some((above, fs::metadata(above).ok()?)))?;
     let owner = found.uid();

@@ -1,14 +1,14 @@
 //! Linux, macOS and other Unix systems.
 
-pub mod access;
-pub mod files;
-pub mod net;
+pub(crate) mod access;
+pub(crate) mod files;
+pub(crate) mod net;
 #[cfg(feature = "programs")]
-pub mod process;
-pub mod runtime;
+pub(crate) mod process;
+pub(crate) mod runtime;
 #[cfg(feature = "programs")]
-pub mod service;
+pub(crate) mod service;
 #[cfg(target_os = "linux")]
 mod tcp_state;
 #[cfg(feature = "programs")]
-pub mod terminal;
+pub(crate) mod terminal;

@@ -13,17 +13,17 @@ use crate::os::{InterfaceAddress, OwnIpv6};
 
 /// Time after which a pending connect to this machine counts as refused. None if the system reports
 /// a refusal at once.
-pub const LOCAL_REFUSAL_TIME: Option<Duration> = None;
+pub(crate) const LOCAL_REFUSAL_TIME: Option<Duration> = None;
 
 /// Lets a restarted node bind its port while connections of its previous run are still closing. A
 /// second listener at the same address is still refused.
-pub fn allow_rebinding(socket: &TcpSocket) -> io::Result<()> {
+pub(crate) fn allow_rebinding(socket: &TcpSocket) -> io::Result<()> {
     socket.set_reuseaddr(true)
 }
 
 /// Delays TCP ACKs, so that they are piggybacked on data. Only Linux has that option.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
-pub fn delay_acks(socket: &TcpSocket) {
+pub(crate) fn delay_acks(socket: &TcpSocket) {
     // A failure is ignored: the option only saves packets.
     #[cfg(target_os = "linux")]
     let _ = socket2::SockRef::from(socket).set_tcp_quickack(false);
@@ -35,7 +35,7 @@ pub fn delay_acks(socket: &TcpSocket) {
 /// The option also ends a connection whose other side is there, but whose buffer has been full for
 /// that time.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
-pub fn limit_unacknowledged(stream: &TcpStream, time: Option<Duration>) {
+pub(crate) fn limit_unacknowledged(stream: &TcpStream, time: Option<Duration>) {
     // After a failure the system's own limit applies.
     #[cfg(target_os = "linux")]
     let _ = socket2::SockRef::from(stream).set_tcp_user_timeout(time);
@@ -45,7 +45,7 @@ pub fn limit_unacknowledged(stream: &TcpStream, time: Option<Duration>) {
 /// has to repeat this call well within the time. The limit is also off if the kernel does not
 /// report pauses, as in some sandboxes.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
-pub fn limit_retransmission(stream: &TcpStream, time: Duration) {
+pub(crate) fn limit_retransmission(stream: &TcpStream, time: Duration) {
     #[cfg(target_os = "linux")]
     {
         let is_reading = super::tcp_state::is_paused(stream) == Some(false);
@@ -56,39 +56,22 @@ pub fn limit_retransmission(stream: &TcpStream, time: Duration) {
 /// Bounds the bytes that wait in the system for the other side to read. Linux would take megabytes
 /// for each connection, and then drop the packets of all. Other systems have small buffers.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
-pub fn limit_unsent(stream: &TcpStream, bytes: u32) {
+pub(crate) fn limit_unsent(stream: &TcpStream, bytes: u32) {
     // After a failure the system's own limit applies.
     #[cfg(target_os = "linux")]
     let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(bytes);
 }
 
 /// Whether a connect has failed with EHOSTDOWN, which has no `ErrorKind`.
-pub fn is_host_down(error: &io::Error) -> bool {
+pub(crate) fn is_host_down(error: &io::Error) -> bool {
     error.raw_os_error() == Some(Errno::EHOSTDOWN as i32)
 }
 
 /// Whether the lookup of a name has failed because no name server has answered (EAI_AGAIN).
-pub fn is_lookup_temporary(error: &io::Error) -> bool {
+pub(crate) fn is_lookup_temporary(error: &io::Error) -> bool {
     // The error has only the text of the code. musl's text differs from that of glibc and macOS.
     let text = error.to_string();
     text.ends_with("Temporary failure in name resolution") || text.ends_with("Try again")
-}
-
-/// Whether a lookup has shown that a name does not exist or has no address (EAI_NONAME,
-/// EAI_NODATA).
-pub fn is_name_unknown(error: &io::Error) -> bool {
-    /// The texts of these codes in glibc, musl and macOS.
-    const TEXTS: [&str; 6] = [
-        "Name or service not known",
-        "No address associated with hostname",
-        "Name does not resolve",
-        "Name has no usable address",
-        "nodename nor servname provided, or not known",
-        "No address associated with nodename",
-    ];
-
-    let text = error.to_string();
-    TEXTS.iter().any(|known| text.ends_with(known))
 }
 
 /// The addresses of the interfaces that are up.
@@ -96,7 +79,7 @@ pub fn is_name_unknown(error: &io::Error) -> bool {
 /// # Errors
 ///
 /// On Linux, if a sandbox forbids AF_NETLINK.
-pub fn interface_addresses() -> io::Result<Vec<InterfaceAddress>> {
+pub(crate) fn interface_addresses() -> io::Result<Vec<InterfaceAddress>> {
     let up = getifaddrs()?.filter(|interface| interface.flags.contains(InterfaceFlags::IFF_UP));
 
     let addresses = up.filter_map(|interface| {
@@ -112,7 +95,7 @@ pub fn interface_addresses() -> io::Result<Vec<InterfaceAddress>> {
 }
 
 /// The IPv6 addresses of this machine that can be used. Only Linux has this list.
-pub fn ipv6_addresses() -> Vec<OwnIpv6> {
+pub(crate) fn ipv6_addresses() -> Vec<OwnIpv6> {
     let text = std::fs::read_to_string("/proc/self/net/if_inet6").unwrap_or_default();
     text.lines().filter_map(parse_ipv6_address).collect()
 }

@@ -1,7 +1,7 @@
 //! The processes that this one has started, and all that those have started.
 //!
-//! A program never runs an operator's command itself. It starts a *guard*, whose only child is the
-//! command.
+//! A program never runs an operator's command itself. It starts a guard for it
+//! (`programs::cli::supervisor::Guard`).
 
 use std::io;
 use std::net::TcpStream;
@@ -22,7 +22,7 @@ use super::terminal::{is_ignored, number_of};
 use crate::os::signal::Signal;
 
 /// Whether a signal reports that a child has ended.
-pub const SIGNALS_CHILD_END: bool = true;
+pub(crate) const SIGNALS_CHILD_END: bool = true;
 
 /// Least number of the descriptor by which a command inherits a connection. Scripts redirect lower
 /// ones, which would close it.
@@ -34,29 +34,29 @@ const SAME_STOP: Duration = Duration::from_secs(1);
 const GUARD_ARGUMENT: &[u8] = b"--guard-";
 
 /// Whether a file is a program that this user may run.
-pub fn is_runnable(file: &Path) -> bool {
+pub(crate) fn is_runnable(file: &Path) -> bool {
     file.is_file() && access(file, AccessFlags::X_OK).is_ok()
 }
 
 /// The file of this program. An upgrade may have replaced it since the start.
-pub fn own_program() -> io::Result<PathBuf> {
+pub(crate) fn own_program() -> io::Result<PathBuf> {
     let file = std::env::current_exe()?;
     Ok(if file.exists() { file } else { "/proc/self/exe".into() })
 }
 
 /// Whether this process has a controlling terminal, whatever its streams are.
-pub fn has_terminal() -> bool {
+pub(crate) fn has_terminal() -> bool {
     std::fs::File::open("/dev/tty").is_ok()
 }
 
 /// Receives SIGINT without a handler, so that this process can still end by it.
-pub struct Interrupts(mpsc::UnboundedReceiver<Signal>);
+pub(crate) struct Interrupts(mpsc::UnboundedReceiver<Signal>);
 
 impl Interrupts {
     /// Blocks the interrupts, and starts a thread that receives them. Must be called before other
     /// threads are started. A guard inherits the blocked signals, so none ends it before it has its
     /// handlers. Nothing is received if this process was started with SIGINT ignored.
-    pub fn new() -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         interrupts().thread_block()?;
         let (sender, received) = mpsc::unbounded_channel();
         if is_ignored(Signal::Interrupt) == Some(true) {
@@ -74,13 +74,13 @@ impl Interrupts {
     }
 
     /// Waits for `Interrupt` or `TerminalInterrupt`. Cancel safe.
-    pub async fn recv(&mut self) -> Option<Signal> {
+    pub(crate) async fn recv(&mut self) -> Option<Signal> {
         self.0.recv().await
     }
 
     /// Ends this process by SIGINT, because a shell leaves its loop only then. Returns if the
     /// signal is ignored.
-    pub fn end_process(&self) {
+    pub(crate) fn end_process(&self) {
         let _ = SigSet::from(UnixSignal::SIGINT).thread_unblock();
         let _ = raise(UnixSignal::SIGINT);
     }
@@ -122,7 +122,7 @@ fn next_interrupt() -> nix::Result<Signal> {
 /// Starts a guard in a process group of its own. So a signal to the group of this process, such as
 /// that of `timeout`, does not reach it. If this process `adopts`, it gets the processes that a
 /// killed guard leaves behind.
-pub fn start_guard(command: &mut Command, adopts: bool) -> io::Result<Descendants> {
+pub(crate) fn start_guard(command: &mut Command, adopts: bool) -> io::Result<Descendants> {
     // A shell may have left children to this process, as for `> >(gzip)`. They are not the guard's.
     let unrelated = if adopts { processes_below(&[], &|_| false) } else { Vec::new() };
 
@@ -132,24 +132,24 @@ pub fn start_guard(command: &mut Command, adopts: bool) -> io::Result<Descendant
 }
 
 /// The process that has started this guard.
-pub struct GuardedParent(Pid);
+pub(crate) struct GuardedParent(Pid);
 
 impl GuardedParent {
     /// Prepares the signals of a guard whose parent has this `id`. The guard must have installed
     /// its handlers of signals, because the interrupts are unblocked here.
-    pub fn new(id: i32) -> io::Result<Self> {
+    pub(crate) fn new(id: i32) -> io::Result<Self> {
         // The guard is in the background of a terminal, which may stop it for printing an error.
         SigSet::from(UnixSignal::SIGTTOU).thread_block()?;
         interrupts().thread_unblock()?;
         Ok(Self(Pid::from_raw(id)))
     }
 
-    pub fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         getppid() != self.0
     }
 
     /// Lets later commands inherit a connection, which then stays open while one of them runs.
-    pub fn pass_on(&self, socket: &TcpStream) -> io::Result<()> {
+    pub(crate) fn pass_on(&self, socket: &TcpStream) -> io::Result<()> {
         // A duplicate of the descriptor stays open across `exec`. If no high number is available,
         // any is taken.
         fcntl(socket, FcntlArg::F_DUPFD(INHERITED_FD))
@@ -160,7 +160,7 @@ impl GuardedParent {
     /// Starts an operator's command from a guard, the helper process that supervises it. The
     /// command runs in the process group of the guard's parent if it `shares` that, and otherwise
     /// in its own. The guard adopts the orphans below the command.
-    pub fn spawn(&self, command: &mut Command, shares: bool) -> io::Result<Descendants> {
+    pub(crate) fn spawn(&self, command: &mut Command, shares: bool) -> io::Result<Descendants> {
         let shared_group = if shares { Some(getpgid(Some(self.0))?) } else { None };
         // The number 0 gives a process a new group.
         let group = shared_group.map_or(0, Pid::as_raw);
@@ -211,7 +211,7 @@ fn started() -> MutexGuard<'static, Vec<Started>> {
 
 /// Reaps all children that have ended, also adopted orphans, without blocking. It records the exit
 /// status of those that this process has started. Returns whether any child is left.
-pub fn collect_children() -> bool {
+pub(crate) fn collect_children() -> bool {
     let mut started = started();
     loop {
         let (pid, status) = match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
@@ -238,7 +238,7 @@ pub fn collect_children() -> bool {
 /// A child, and the processes below it. On Linux this process can adopt their orphans, so none
 /// escapes by a double fork or a new session. macOS shows only the direct child, and its process
 /// group.
-pub struct Descendants {
+pub(crate) struct Descendants {
     child: Pid,
     /// The child's exit code, as a shell reports it. None while it runs.
     pub code: Option<u8>,
@@ -287,7 +287,7 @@ impl Descendants {
 
     /// Collects the processes that have ended, and sets `code` if the child is among them. Returns
     /// whether this process has any child left.
-    pub fn reap(&mut self) -> bool {
+    pub(crate) fn reap(&mut self) -> bool {
         let is_any_left = collect_children();
 
         let end =
@@ -303,7 +303,7 @@ impl Descendants {
 
     /// Sends a signal to the child, if it still runs. A command gets Ctrl-C only if the terminal
     /// has not sent it one.
-    pub fn signal_child(&mut self, mut signal: Signal) {
+    pub(crate) fn signal_child(&mut self, mut signal: Signal) {
         if signal == Signal::TerminalInterrupt && !self.is_guard {
             // The terminal sends Ctrl-C to the whole group of the guard's parent.
             let is_in_shared_group = getpgid(Some(self.child)).ok() == self.shared_group;
@@ -338,7 +338,7 @@ impl Descendants {
     /// One of them may be a nested guard: a helper process that supervises a command of its own. In
     /// place of SIGTERM it gets `TerminateAll`, and then sends SIGTERM to its own processes. Those
     /// are skipped here, so each gets it once.
-    pub fn signal_all(&mut self, signal: Signal) -> bool {
+    pub(crate) fn signal_all(&mut self, signal: Signal) -> bool {
         // The search starts at this process, so it also finds the adopted orphans of the child. It
         // skips the `unrelated` processes, which were there before the child.
         let passes_it_on = |pid: Pid| signal == Signal::Terminate && is_guard(pid);

@@ -21,26 +21,26 @@ const LOWER_LIMITS: [rlim_t; 3] = [65_536, 24_576, 10_240];
 
 /// The time since a fixed moment, including the time for which the machine has slept. None if
 /// `Instant` has to be used, as in a sandbox that forbids the clock.
-pub fn stopwatch() -> Option<Duration> {
+pub(crate) fn stopwatch() -> Option<Duration> {
     clock_gettime(WITH_SLEEP).ok().map(Duration::from)
 }
 
 /// Raises the descriptor limit as far as the system allows. HTTP clients could exhaust the usual
 /// 256 or 1,024. This process would then fail to answer probes and be voted dead.
-pub fn allow_files() {
+pub(crate) fn allow_files() {
     if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
         raise(soft, hard, |limit| setrlimit(Resource::RLIMIT_NOFILE, limit, hard).is_ok());
     }
 }
 
 /// The number of descriptors that this process may open.
-pub fn file_limit() -> usize {
+pub(crate) fn file_limit() -> usize {
     let limit = getrlimit(Resource::RLIMIT_NOFILE).ok().and_then(|(soft, _)| soft.try_into().ok());
     limit.unwrap_or(usize::MAX)
 }
 
 /// The resident memory of this process, without that of mapped files. Only Linux has this figure.
-pub fn resident_bytes() -> Option<u64> {
+pub(crate) fn resident_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
     let kibibytes: u64 = line.split_whitespace().next()?.parse().ok()?;
@@ -55,12 +55,12 @@ fn raise(soft: rlim_t, hard: rlim_t, set: impl Fn(rlim_t) -> bool) -> Option<rli
 }
 
 /// A second handle of stdout or stderr.
-pub fn file_of(stream: &impl AsFd) -> io::Result<File> {
+pub(crate) fn file_of(stream: &impl AsFd) -> io::Result<File> {
     stream.as_fd().try_clone_to_owned().map(File::from)
 }
 
 /// Prepares a terminal for the escape sequences of colours. Returns whether it shows them.
-pub fn enable_colours() -> bool {
+pub(crate) fn enable_colours() -> bool {
     true
 }
 

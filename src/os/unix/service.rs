@@ -6,7 +6,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
 /// Sends lines such as `READY=1` in one message. Does nothing without `NOTIFY_SOCKET`.
-pub fn notify(lines: &[&str]) {
+pub(crate) fn notify(lines: &[&str]) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let message = lines.join("\n") + "\n";
 
@@ -30,6 +30,6 @@ fn address_of(socket: &OsStr) -> io::Result<SocketAddr> {
 }
 
 /// The time without `WATCHDOG=1` after which the manager kills this process.
-pub fn watchdog_period() -> Option<Duration> {
+pub(crate) fn watchdog_period() -> Option<Duration> {
     sd_notify::watchdog_enabled()
 }

@@ -19,7 +19,7 @@ const PROBES_WINDOW: u8 = 4;
 
 /// Whether the other side of a connection is there but reads nothing: its window is closed, and it
 /// answers the probes of that window. None if the kernel does not report that.
-pub fn is_paused(stream: &TcpStream) -> Option<bool> {
+pub(crate) fn is_paused(stream: &TcpStream) -> Option<bool> {
     let request = request(stream.local_addr().ok()?, stream.peer_addr().ok()?);
     let mut socket =
         Socket::new(AF_NETLINK.into(), Type::DGRAM.nonblocking(), Some(NETLINK_SOCK_DIAG.into()))

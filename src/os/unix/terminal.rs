@@ -25,37 +25,37 @@ pub(super) fn number_of(signal: Signal) -> UnixSignal {
 }
 
 /// The handler of one signal. It has None if the signal stays ignored.
-pub struct SignalListener(Option<unix::Signal>);
+pub(crate) struct SignalListener(Option<unix::Signal>);
 
 impl SignalListener {
     /// Installs the handler. The signal no longer ends the process.
-    pub fn new(signal: Signal) -> io::Result<Self> {
+    pub(crate) fn new(signal: Signal) -> io::Result<Self> {
         let handler = unix::signal(SignalKind::from_raw(number_of(signal) as i32))?;
         Ok(Self(Some(handler)))
     }
 
     /// As [`SignalListener::new`], but a signal that the caller ignores stays ignored, also for the
     /// children of this process. A shell ignores SIGINT for its background jobs.
-    pub fn unless_ignored(signal: Signal) -> io::Result<Self> {
+    pub(crate) fn unless_ignored(signal: Signal) -> io::Result<Self> {
         if is_ignored(signal) == Some(true) { Ok(Self(None)) } else { Self::new(signal) }
     }
 
     /// Waits for the signal. None once the runtime has ended. Cancel safe.
-    pub async fn recv(&mut self) -> Option<()> {
+    pub(crate) async fn recv(&mut self) -> Option<()> {
         let Some(signals) = &mut self.0 else { return std::future::pending().await };
         signals.recv().await
     }
 }
 
 /// For stdin, stdout and stderr: whether it is the controlling terminal.
-pub fn controlling_streams() -> [bool; 3] {
+pub(crate) fn controlling_streams() -> [bool; 3] {
     [tcgetpgrp(io::stdin()), tcgetpgrp(io::stdout()), tcgetpgrp(io::stderr())]
         .map(|group| group.is_ok())
 }
 
 /// Whether this process was started to outlive its terminal, as by `nohup`. It then ignores SIGHUP,
 /// which cannot be seen once a handler of that signal is installed.
-pub fn outlives_terminal() -> bool {
+pub(crate) fn outlives_terminal() -> bool {
     // `nohup` also redirects both output streams.
     is_ignored(Signal::Hangup)
         .unwrap_or_else(|| !io::stdout().is_terminal() && !io::stderr().is_terminal())
@@ -74,7 +74,7 @@ pub(super) fn is_ignored(signal: Signal) -> Option<bool> {
 
 /// Whether this process may read from its terminal. A background process would be stopped if it
 /// tried.
-pub fn is_at_terminal() -> bool {
+pub(crate) fn is_at_terminal() -> bool {
     let stdin = io::stdin();
     if !stdin.is_terminal() {
         return false;
@@ -108,13 +108,13 @@ fn terminal_of(process: &fs::DirEntry) -> Option<u64> {
 }
 
 /// The settings of the terminal, which a line editor changes.
-pub type TerminalModes = Termios;
+pub(crate) type TerminalModes = Termios;
 
-pub fn terminal_modes() -> io::Result<TerminalModes> {
+pub(crate) fn terminal_modes() -> io::Result<TerminalModes> {
     Ok(termios::tcgetattr(io::stdin())?)
 }
 
-pub fn restore_terminal(modes: &TerminalModes) {
+pub(crate) fn restore_terminal(modes: &TerminalModes) {
     let _ = termios::tcsetattr(io::stdin(), SetArg::TCSANOW, modes);
 }
 
@@ -123,19 +123,21 @@ pub fn restore_terminal(modes: &TerminalModes) {
 /// rustyline installs handlers for both while it reads a line. It notices a signal only if that
 /// interrupts its own thread, and the system may choose any thread that does not block it. So
 /// SIGWINCH is left to that thread, and SIGINT is received without a handler.
-pub fn block_editor_signals() -> io::Result<()> {
+pub(crate) fn block_editor_signals() -> io::Result<()> {
     Ok((UnixSignal::SIGINT | UnixSignal::SIGWINCH).thread_block()?)
 }
 
 /// Lets a change of the window's size interrupt this thread.
-pub fn receive_resizes() {
+pub(crate) fn receive_resizes() {
     // If this fails, the editor keeps the old width until the next line.
     let _ = SigSet::from(UnixSignal::SIGWINCH).thread_unblock();
 }
 
 /// Starts a thread that receives the blocked SIGINT. Each one calls `end_command`, which returns
 /// whether it has ended a command. If it has not, the thread stops the peer with SIGTERM.
-pub fn receive_interrupts(end_command: impl Fn() -> bool + Send + 'static) -> io::Result<()> {
+pub(crate) fn receive_interrupts(
+    end_command: impl Fn() -> bool + Send + 'static,
+) -> io::Result<()> {
     let receive = move || {
         while SigSet::from(UnixSignal::SIGINT).wait().is_ok() {
             if !end_command() {

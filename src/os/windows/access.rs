@@ -5,26 +5,34 @@ use std::fs::{File, Metadata};
 use std::io;
 use std::path::Path;
 
-pub fn exposes_made(_: &Metadata) -> bool {
+pub(crate) fn exposes_made(_: &Metadata) -> bool {
     false
 }
 
-pub fn exposes_given(_: &Metadata) -> bool {
+pub(crate) fn exposes_given(_: &Metadata) -> bool {
     false
 }
 
-pub fn mode_of(_: &Metadata) -> u32 {
+pub(crate) fn mode_of(_: &Metadata) -> u32 {
     0
 }
 
-pub fn create_private(path: &Path) -> io::Result<File> {
+pub(crate) fn create_private(path: &Path) -> io::Result<File> {
     File::create_new(path)
 }
 
-pub fn give_to_owner_of(_: &Path, _: &Path) -> io::Result<()> {
+pub(crate) fn make_private(_: &Path) -> io::Result<()> {
     Ok(())
 }
 
-pub fn access_advice(_: &Path, _: &io::Error) -> Option<String> {
+pub(crate) fn open_log(path: &Path) -> io::Result<File> {
+    File::options().append(true).create(true).open(path)
+}
+
+pub(crate) fn give_to_owner_of(_: &Path, _: &Path) -> io::Result<()> {
+    Ok(())
+}
+
+pub(crate) fn access_advice(_: &Path, _: &io::Error) -> Option<String> {
     None
 }

@@ -9,39 +9,33 @@ use crate::os::{InterfaceAddress, OwnIpv6};
 
 /// Error codes of Winsock.
 const WSAEHOSTDOWN: i32 = 10_064;
-const WSAHOST_NOT_FOUND: i32 = 11_001;
 const WSATRY_AGAIN: i32 = 11_002;
-const WSANO_DATA: i32 = 11_004;
 
 /// Windows repeats a refused connect for 2 s, which is longer than a probe lasts. The option
 /// against that needs unsafe code. Within one machine the system accepts at once and loses no
 /// packet, so a connect that is still pending has been refused.
-pub const LOCAL_REFUSAL_TIME: Option<Duration> = Some(Duration::from_millis(250));
+pub(crate) const LOCAL_REFUSAL_TIME: Option<Duration> = Some(Duration::from_millis(250));
 
 /// Windows allows that by default. Its SO_REUSEADDR would let a second process take a live port.
-pub fn allow_rebinding(_: &TcpSocket) -> io::Result<()> {
+pub(crate) fn allow_rebinding(_: &TcpSocket) -> io::Result<()> {
     Ok(())
 }
 
-pub fn delay_acks(_: &TcpSocket) {}
+pub(crate) fn delay_acks(_: &TcpSocket) {}
 
-pub fn is_host_down(error: &io::Error) -> bool {
+pub(crate) fn is_host_down(error: &io::Error) -> bool {
     error.raw_os_error() == Some(WSAEHOSTDOWN)
 }
 
-pub fn is_lookup_temporary(error: &io::Error) -> bool {
+pub(crate) fn is_lookup_temporary(error: &io::Error) -> bool {
     error.raw_os_error() == Some(WSATRY_AGAIN)
 }
 
-pub fn is_name_unknown(error: &io::Error) -> bool {
-    matches!(error.raw_os_error(), Some(WSAHOST_NOT_FOUND | WSANO_DATA))
-}
-
-pub fn ipv6_addresses() -> Vec<OwnIpv6> {
+pub(crate) fn ipv6_addresses() -> Vec<OwnIpv6> {
     Vec::new()
 }
 
-pub fn interface_addresses() -> io::Result<Vec<InterfaceAddress>> {
+pub(crate) fn interface_addresses() -> io::Result<Vec<InterfaceAddress>> {
     let up = if_addrs::get_if_addrs()?.into_iter().filter(|interface| interface.is_oper_up());
     let addresses = up.map(|interface| InterfaceAddress {
         ip: interface.ip(),
@@ -52,8 +46,8 @@ pub fn interface_addresses() -> io::Result<Vec<InterfaceAddress>> {
 }
 
 /// Windows gives up after five retransmissions, which take some seconds.
-pub fn limit_unacknowledged(_: &TcpStream, _: Option<Duration>) {}
+pub(crate) fn limit_unacknowledged(_: &TcpStream, _: Option<Duration>) {}
 
-pub fn limit_retransmission(_: &TcpStream, _: Duration) {}
+pub(crate) fn limit_retransmission(_: &TcpStream, _: Duration) {}
 
-pub fn limit_unsent(_: &TcpStream, _: u32) {}
+pub(crate) fn limit_unsent(_: &TcpStream, _: u32) {}

@@ -16,9 +16,9 @@ use super::terminal::SignalListener;
 use crate::os::signal::Signal;
 
 /// Whether a signal reports that a child has ended.
-pub const SIGNALS_CHILD_END: bool = false;
+pub(crate) const SIGNALS_CHILD_END: bool = false;
 
-pub fn is_runnable(file: &Path) -> bool {
+pub(crate) fn is_runnable(file: &Path) -> bool {
     let mut program = file.as_os_str().to_owned();
     program.push(".exe");
     file.is_file() || Path::new(&program).is_file()
@@ -58,62 +58,62 @@ impl Drop for ProcessGroup {
     }
 }
 
-pub fn own_program() -> io::Result<PathBuf> {
+pub(crate) fn own_program() -> io::Result<PathBuf> {
     std::env::current_exe()
 }
 
 /// All processes of a console may use it.
-pub fn has_terminal() -> bool {
+pub(crate) fn has_terminal() -> bool {
     false
 }
 
 /// Windows keeps no ended process for its parent.
-pub fn collect_children() -> bool {
+pub(crate) fn collect_children() -> bool {
     false
 }
 
-pub struct Interrupts(SignalListener);
+pub(crate) struct Interrupts(SignalListener);
 
 impl Interrupts {
-    pub fn new() -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         SignalListener::new(Signal::Interrupt).map(Self)
     }
 
-    pub async fn recv(&mut self) -> Option<Signal> {
+    pub(crate) async fn recv(&mut self) -> Option<Signal> {
         self.0.recv().await.map(|()| Signal::Interrupt)
     }
 
     /// The exit code is enough.
-    pub fn end_process(&self) {}
+    pub(crate) fn end_process(&self) {}
 }
 
-pub fn start_guard(command: &mut Command, _: bool) -> io::Result<Descendants> {
+pub(crate) fn start_guard(command: &mut Command, _: bool) -> io::Result<Descendants> {
     Descendants::spawn(command)
 }
 
 /// The guard and its command are in the job of the parent, and end with it.
-pub struct GuardedParent;
+pub(crate) struct GuardedParent;
 
 impl GuardedParent {
-    pub fn new(_: i32) -> io::Result<Self> {
+    pub(crate) fn new(_: i32) -> io::Result<Self> {
         Ok(Self)
     }
 
-    pub fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         false
     }
 
     /// No command outlives the guard and its connection.
-    pub fn pass_on(&self, _: &TcpStream) -> io::Result<()> {
+    pub(crate) fn pass_on(&self, _: &TcpStream) -> io::Result<()> {
         Ok(())
     }
 
-    pub fn spawn(&self, command: &mut Command, _: bool) -> io::Result<Descendants> {
+    pub(crate) fn spawn(&self, command: &mut Command, _: bool) -> io::Result<Descendants> {
         Descendants::spawn(command)
     }
 }
 
-pub struct Descendants {
+pub(crate) struct Descendants {
     child: Child,
     group: ProcessGroup,
     pub code: Option<u8>,
@@ -132,7 +132,7 @@ impl Descendants {
         Ok(Self { child, group, code: None, was_killed: false, stdin, stdout })
     }
 
-    pub fn reap(&mut self) -> bool {
+    pub(crate) fn reap(&mut self) -> bool {
         let waited = self.child.try_wait();
         if self.code.is_none()
             && let Ok(Some(status)) = waited
@@ -146,11 +146,11 @@ impl Descendants {
         self.code.is_none() || !self.group.is_empty()
     }
 
-    pub fn signal_child(&mut self, signal: Signal) {
+    pub(crate) fn signal_child(&mut self, signal: Signal) {
         self.group.signal(signal);
     }
 
-    pub fn signal_all(&mut self, signal: Signal) -> bool {
+    pub(crate) fn signal_all(&mut self, signal: Signal) -> bool {
         self.group.signal(signal);
         !self.group.is_empty()
     }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-pub fn notify(_: &[&str]) {}
+pub(crate) fn notify(_: &[&str]) {}
 
-pub fn watchdog_period() -> Option<Duration> {
+pub(crate) fn watchdog_period() -> Option<Duration> {
     None
 }

@@ -6,7 +6,7 @@ use tokio::signal::windows::{self, CtrlBreak, CtrlC, CtrlClose, CtrlShutdown};
 
 use crate::os::signal::Signal;
 
-pub enum SignalListener {
+pub(crate) enum SignalListener {
     Interrupt(CtrlC),
     Terminate(CtrlBreak, CtrlClose, CtrlShutdown),
     /// A signal that Windows does not have.
@@ -14,7 +14,7 @@ pub enum SignalListener {
 }
 
 impl SignalListener {
-    pub fn new(signal: Signal) -> io::Result<Self> {
+    pub(crate) fn new(signal: Signal) -> io::Result<Self> {
         Ok(match signal {
             Signal::Interrupt => Self::Interrupt(windows::ctrl_c()?),
             Signal::Terminate => Self::Terminate(
@@ -31,11 +31,11 @@ impl SignalListener {
         })
     }
 
-    pub fn unless_ignored(signal: Signal) -> io::Result<Self> {
+    pub(crate) fn unless_ignored(signal: Signal) -> io::Result<Self> {
         Self::new(signal)
     }
 
-    pub async fn recv(&mut self) -> Option<()> {
+    pub(crate) async fn recv(&mut self) -> Option<()> {
         match self {
             Self::Interrupt(interrupt) => interrupt.recv().await,
             Self::Terminate(broken, closed, shutdown) => tokio::select! {
@@ -48,36 +48,36 @@ impl SignalListener {
     }
 }
 
-pub fn controlling_streams() -> [bool; 3] {
+pub(crate) fn controlling_streams() -> [bool; 3] {
     [false; 3]
 }
 
 /// A console that closes sends [`Signal::Terminate`], so it need not be watched.
-pub fn outlives_terminal() -> bool {
+pub(crate) fn outlives_terminal() -> bool {
     true
 }
 
-pub fn is_at_terminal() -> bool {
+pub(crate) fn is_at_terminal() -> bool {
     io::stdin().is_terminal()
 }
 
 /// The shells of Windows set the modes of their console again after each program.
 #[derive(Clone, Debug)]
-pub struct TerminalModes;
+pub(crate) struct TerminalModes;
 
-pub fn terminal_modes() -> io::Result<TerminalModes> {
+pub(crate) fn terminal_modes() -> io::Result<TerminalModes> {
     Ok(TerminalModes)
 }
 
-pub fn restore_terminal(_: &TerminalModes) {}
+pub(crate) fn restore_terminal(_: &TerminalModes) {}
 
 /// The line editor installs no handlers here, so Ctrl-C reaches the [`SignalListener`].
-pub fn block_editor_signals() -> io::Result<()> {
+pub(crate) fn block_editor_signals() -> io::Result<()> {
     Ok(())
 }
 
-pub fn receive_resizes() {}
+pub(crate) fn receive_resizes() {}
 
-pub fn receive_interrupts(_: impl Fn() -> bool + Send + 'static) -> io::Result<()> {
+pub(crate) fn receive_interrupts(_: impl Fn() -> bool + Send + 'static) -> io::Result<()> {
     Ok(())
 }

@@ -2,33 +2,56 @@
 //! the library.
 //!
 //! An operator of the programs has CONFIG, signals, options and routes. An application has methods
-//! in their place. Log lines and reasons are released as text, and some reasons arrive from other
-//! nodes. So a machine writes the words for the programs, and [`for_library`] recognises the whole
-//! piece. `tests/api/architecture.rs` checks that no advice is written elsewhere.
+//! in their place. A machine chooses the words by the [`Reader`] in its settings.
+//! `tests/api/architecture.rs` checks that no advice is written elsewhere.
 
-/// Defines a constant with the words for the programs, and lists both forms.
+/// The kind of user for whom a node words its advice.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) enum Reader {
+    /// The operator of the program `seed` or `peer`.
+    #[default]
+    Operator,
+    /// The author of an application that embeds the node.
+    Programmer,
+}
+
+/// One piece of advice, in the words for each [`Reader`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Advice {
+    for_operator: &'static str,
+    for_programmer: &'static str,
+}
+
+impl Advice {
+    /// Advice that names no setting, so its words are the same for each reader.
+    pub(crate) const fn plain(words: &'static str) -> Self {
+        Self { for_operator: words, for_programmer: words }
+    }
+
+    pub(crate) fn words(self, reader: Reader) -> &'static str {
+        match reader {
+            Reader::Operator => self.for_operator,
+            Reader::Programmer => self.for_programmer,
+        }
+    }
+
+    /// Whether another node has sent this advice. On the wire a reason is only a text.
+    pub(crate) fn is(self, reason: &str) -> bool {
+        [self.for_operator, self.for_programmer].contains(&reason)
+    }
+}
+
+/// Defines a constant for each piece of advice.
 macro_rules! advice {
-    ($($name:ident: $programs:literal, $library:literal;)*) => {
-        $(pub(crate) const $name: &str = $programs;)*
-        const BOTH_FORMS: &[(&str, &str)] = &[$(($name, $library)),*];
+    ($($name:ident: $for_operator:literal, $for_programmer:literal;)*) => {
+        $(pub(crate) const $name: Advice =
+            Advice { for_operator: $for_operator, for_programmer: $for_programmer };)*
+        #[cfg(test)]
+        const ALL: &[Advice] = &[$($name),*];
     };
 }
 
 advice! {
-    // Seeds that refuse a peer.
-    RAISE_MAX_MEMBERS:
-        "(--max-members)",
-        "(max_members)";
-    RAISE_MAX_PER_SOURCE:
-        "(--max-members-per-source)",
-        "(max_members_per_source)";
-    PEER_UNREACHABLE:
-        "no answer at that address: its port has to be open to the seeds, and --advertise has to name an address that they reach",
-        "no answer at that address: its port has to be open to the seeds, and advertise() has to name an address that they reach";
-    PEER_LATE:
-        "no answer at that address in time: the peer may be far away or busy, and the next attempt allows for its round trip; if that fails too, check --advertise, firewalls and the seeds' --probe-timeout",
-        "no answer at that address in time: the peer may be far away or busy, and the next attempt allows for its round trip; if that fails too, check advertise(), firewalls and the seeds' probe_timeout";
-
     // The list of seeds, at a seed.
     NOT_LISTED:
         "not in the seed list in force; give a quorum of its seeds this CONFIG and SIGHUP",
@@ -118,6 +141,9 @@ advice! {
     CONTACT_UNREACHED:
         "this peer has to reach the address that its contact advertises: open that port, or set --advertise there",
         "this peer has to reach the address that its contact advertises: open that port, or set advertise() there";
+    GIVE_UP_DISKS:
+        "start one of them again, or go on without their data: peer --attach ADDR give-up --all",
+        "start one of them again, or go on without their data: give_up_all_lost_writes() of this peer";
     GIVE_UP_CONTACT:
         "to start without its data, remove it with DELETE /view",
         "to start without its data, remove it with operate(OperatorCommand::Remove)";
@@ -130,52 +156,39 @@ advice! {
 
     // Locks.
     GIVE_UP_WRITES:
-        "give the writes up: take that lock once without --fenced, or after a restore run peer --attach ADDR give-up --all",
+        "give the writes up: run peer --attach ADDR give-up NAME, or after a restore give-up --all",
         "give the writes up: call give_up_lost_writes() of the claim, or after a restore give_up_all_lost_writes() of a peer";
 
-    // Keys and signatures.
-    LINK_PLAIN:
-        "the link is not encrypted: start it with the network's --key-file",
-        "the link is not encrypted: start it with the network's keys()";
-    LINK_ENCRYPTED:
-        "the link is encrypted, and this process has no --key-file",
-        "the link is encrypted, and this process has no keys()";
-    WRONG_IDENTITY:
-        "another process is known at that address: put its file `identity` back, or for a seed write the new one into CONFIG (--print-identity) and send SIGHUP, at a quorum of the others",
-        "another process is known at that address: put its file `identity` back, or for a seed pass a list with its new identity() to set_seeds(), at a quorum of the others";
+    // Signatures.
     SIGNING_DIFFERS:
         "only one of the two has --unsigned-gossip; all members sign until all have it",
         "only one of the two has signed(false); all members sign until all have it";
-    UNSIGNED:
-        "they are not signed; give --unsigned-gossip to all peers or to none",
-        "they are not signed; give signed(false) to all peers or to none";
 
-    // Disks, ports and stops.
-    CHECK_VOLUME:
-        "check the volume of --data-dir",
-        "check the volume of data_dir()";
-    CALLER_SPEAKS_HTTP:
-        "the caller speaks HTTP, but this port takes only rumormill links; HTTP is served at the address of --http",
-        "the caller speaks HTTP, but this port takes only rumormill links";
+    // Stops.
     DRAIN_TIMEOUT:
         "--drain-timeout has passed before a member that stays had them",
         "drain_timeout has passed before a member that stays had them";
 }
 
-/// Adds the way out for a network whose stored seed list is left over from an experiment.
-pub(crate) fn or_begin_afresh(advice: &str) -> String {
-    format!("{advice}; {BEGIN_AFRESH}")
-}
+// The next pieces have one wording that names both settings. They go to another node, or are
+// written where the reader is not known.
+pub(crate) const RAISE_MAX_MEMBERS: &str = "(--max-members), or max_members in the library";
+pub(crate) const RAISE_MAX_PER_SOURCE: &str =
+    "(--max-members-per-source), or max_members_per_source in the library";
+pub(crate) const PEER_UNREACHABLE: &str = "no answer at that address: its port has to be open to the seeds, and --advertise has to name an address that they reach (advertise() in the library)";
+pub(crate) const PEER_LATE: &str = "no answer at that address in time: the peer may be far away or busy, and the next attempt allows for its round trip; if that fails too, check --advertise, firewalls and the seeds' --probe-timeout (advertise() and probe_timeout in the library)";
+pub(crate) const LINK_PLAIN: &str =
+    "the link is not encrypted: start it with the network's --key-file (keys() in the library)";
+pub(crate) const LINK_ENCRYPTED: &str =
+    "the link is encrypted, and this process has no --key-file (keys() in the library)";
+pub(crate) const WRONG_IDENTITY: &str = "another process is known at that address: put its file `identity` back, or for a seed write the new one into CONFIG (--print-identity) and send SIGHUP, at a quorum of the others (identity() and set_seeds() in the library)";
+pub(crate) const UNSIGNED: &str = "they are not signed; give --unsigned-gossip to all peers or to none (signed(false) in the library)";
+pub(crate) const CHECK_VOLUME: &str = "check the volume of --data-dir (data_dir() in the library)";
+pub(crate) const CALLER_SPEAKS_HTTP: &str = "the caller speaks HTTP, but this port takes only rumormill links; HTTP is served at the address of --http (http::serve in the library)";
 
-/// Returns `text` with each piece of advice for the programs replaced by its words for the library.
-pub(crate) fn for_library(text: &str) -> String {
-    let mut reworded = text.to_owned();
-    for (program_words, library_words) in BOTH_FORMS {
-        if text.contains(program_words) {
-            reworded = reworded.replace(program_words, library_words);
-        }
-    }
-    reworded
+/// Adds the way out for a network whose stored seed list is left over from an experiment.
+pub(crate) fn or_begin_afresh(advice: &str, reader: Reader) -> String {
+    format!("{advice}; {}", BEGIN_AFRESH.words(reader))
 }
 
 #[cfg(test)]
@@ -183,11 +196,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_piece_has_its_own_words_for_the_library_and_they_name_nothing_of_the_programs() {
-        for (for_programs, own) in BOTH_FORMS {
-            assert_eq!(for_library(&format!("seed: {for_programs}.")), format!("seed: {own}."));
+    fn the_words_for_a_programmer_name_nothing_of_the_programs() {
+        for words in ALL.iter().map(|advice| advice.words(Reader::Programmer)) {
             for word in ["CONFIG", "SIGHUP", "--", "/view"] {
-                assert!(!own.contains(word), "{own}");
+                assert!(!words.contains(word), "{words}");
             }
         }
     }

@@ -52,7 +52,7 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
         }
     }
 
-    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    pub(crate) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,
     {
@@ -63,7 +63,7 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
 
     /// The position of the first key for which `is_before` is false. `is_before` has to be true for
     /// all keys up to some point, and false from there on.
-    pub fn seek(&self, is_before: impl Fn(&K) -> bool) -> Cursor {
+    pub(crate) fn seek(&self, is_before: impl Fn(&K) -> bool) -> Cursor {
         let chunk = self.firsts.partition_point(&is_before).saturating_sub(1);
         let entries = self.chunks.get(chunk).map_or(&[][..], |entries| entries);
         let index = entries.partition_point(|(key, _)| is_before(key));
@@ -77,12 +77,12 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
     }
 
     /// The entry at a position. None at the end.
-    pub fn at(&self, cursor: Cursor) -> Option<(&K, &V)> {
+    pub(crate) fn at(&self, cursor: Cursor) -> Option<(&K, &V)> {
         self.chunks.get(cursor.chunk)?.get(cursor.index).map(|(key, value)| (key, value))
     }
 
     /// Returns the entry at a position, and moves the position to the next one.
-    pub fn advance(&self, cursor: &mut Cursor) -> Option<(&K, &V)> {
+    pub(crate) fn advance(&self, cursor: &mut Cursor) -> Option<(&K, &V)> {
         let entries = self.chunks.get(cursor.chunk)?;
         let (key, value) = entries.get(cursor.index)?;
 
@@ -96,20 +96,20 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
 
     /// Removes the last chunk. Returns the number of entries that this has freed, which is zero if
     /// a copy shares the chunk. None if the map is empty.
-    pub fn drop_chunk(&mut self) -> Option<usize> {
+    pub(crate) fn drop_chunk(&mut self) -> Option<usize> {
         self.firsts.pop();
         let chunk = self.chunks.pop()?;
         self.len -= chunk.len();
         Some(Arc::into_inner(chunk).map_or(0, |entries| entries.len()))
     }
 
-    pub fn contains_key(&self, key: &K) -> bool {
+    pub(crate) fn contains_key(&self, key: &K) -> bool {
         self.get(key).is_some()
     }
 
     /// Inserts a value. Returns the one that it replaces. Only the chunk that changes is copied,
     /// and only if another map shares it.
-    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
+    pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
         let at = self.chunk_of(&key);
         let is_last_chunk = at + 1 >= self.chunks.len();
         let Some(shared) = self.chunks.get_mut(at) else {
@@ -169,7 +169,7 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
     }
 
     /// Removes a key, and returns its value. No chunk is copied if the key is missing.
-    pub fn remove(&mut self, key: &K) -> Option<V> {
+    pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
         let at = self.chunk_of(key);
         let shared = self.chunks.get_mut(at)?;
         let index = index_in(shared, key).ok()?;
@@ -203,7 +203,7 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
         }
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.chunks.iter().flat_map(|chunk| chunk.iter()).map(|(key, value)| (key, value))
     }
 
@@ -212,7 +212,10 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
     ///
     /// Two cursors walk through the maps side by side. The chunks that both maps still share are
     /// skipped without reading their entries.
-    pub fn changes_since<'a>(&'a self, earlier: &'a Self) -> Vec<(K, Option<&'a V>, Option<&'a V>)>
+    pub(crate) fn changes_since<'a>(
+        &'a self,
+        earlier: &'a Self,
+    ) -> Vec<(K, Option<&'a V>, Option<&'a V>)>
     where
         V: Eq,
     {
@@ -256,12 +259,12 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
         }
     }
 
-    pub fn keys(&self) -> impl Iterator<Item = K> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = K> {
         self.iter().map(|(key, _)| key.clone())
     }
 
     /// Cumulative chunk lengths: chunks of 64, 64 and 10 entries give `[64, 128, 138]`.
-    pub fn ends(&self) -> Box<[usize]> {
+    pub(crate) fn ends(&self) -> Box<[usize]> {
         let end = |so_far: &mut usize, chunk: &Chunk<K, V>| {
             *so_far += chunk.len();
             Some(*so_far)
@@ -270,14 +273,14 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
     }
 
     /// The entry at `index` in key order. `ends` must come from `self.ends()`.
-    pub fn nth(&self, ends: &[usize], index: usize) -> Option<(&K, &V)> {
+    pub(crate) fn nth(&self, ends: &[usize], index: usize) -> Option<(&K, &V)> {
         let at = ends.partition_point(|end| *end <= index);
         let previous_end = at.checked_sub(1).and_then(|previous| ends.get(previous));
         let start = previous_end.copied().unwrap_or(0);
         self.chunks.get(at)?.get(index - start).map(|(key, value)| (key, value))
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 }

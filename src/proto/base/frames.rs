@@ -5,7 +5,7 @@
 /// frame of its own. An empty list has no frame.
 ///
 /// Each frame is made when it is needed, so that a long list is never copied as a whole.
-pub fn frames<T, F: FromIterator<T>>(
+pub(crate) fn frames<T, F: FromIterator<T>>(
     all: impl IntoIterator<Item = T>,
     limit: usize,
     size: impl Fn(&T) -> usize,
@@ -27,7 +27,9 @@ pub fn frames<T, F: FromIterator<T>>(
 }
 
 /// Pairs each frame with a "more follow" flag. An empty input yields one empty frame.
-pub fn with_more<F: Default>(frames: impl Iterator<Item = F>) -> impl Iterator<Item = (F, bool)> {
+pub(crate) fn with_more<F: Default>(
+    frames: impl Iterator<Item = F>,
+) -> impl Iterator<Item = (F, bool)> {
     let mut rest = frames.peekable();
     let mut fallback = Some(F::default());
     std::iter::from_fn(move || {

@@ -4,7 +4,7 @@ use std::fmt;
 
 /// Shows bytes as lower-case hexadecimal digits, two for each.
 #[derive(Clone, Copy, Debug)]
-pub struct Hex<'a>(pub &'a [u8]);
+pub(crate) struct Hex<'a>(pub &'a [u8]);
 
 impl fmt::Display for Hex<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -35,7 +35,7 @@ fn nibble_of(digit: u8) -> Option<u8> {
 }
 
 /// Reads hexadecimal digits. None if there is any other character, or an odd number of digits.
-pub fn parse(digits: &str) -> Option<Vec<u8>> {
+pub(crate) fn parse(digits: &str) -> Option<Vec<u8>> {
     if !digits.len().is_multiple_of(2) {
         return None;
     }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::hex::{self, Hex};
 
 /// Bytes of an identity.
-pub const IDENTITY: usize = 32;
+pub(crate) const IDENTITY: usize = 32;
 
 /// An Ed25519 public key (RFC 8032). Shown and read as 64 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -99,11 +99,11 @@ struct Tally {
 
 /// Counts of everything that was dropped.
 #[derive(Clone, Debug, Default)]
-pub struct Drops(SortedMap<Limit, Tally>);
+pub(crate) struct Drops(SortedMap<Limit, Tally>);
 
 impl Drops {
     /// Counts drops. If a log line is due, returns the number of drops since the previous line.
-    pub fn count(&mut self, now: Time, limit: Limit, times: u64) -> Option<u64> {
+    pub(crate) fn count(&mut self, now: Time, limit: Limit, times: u64) -> Option<u64> {
         let tally = self.0.entry(limit).or_default();
         tally.all = tally.all.saturating_add(times);
         tally.unlogged = tally.unlogged.saturating_add(times);
@@ -119,7 +119,7 @@ impl Drops {
     }
 
     /// Number of things dropped of each kind.
-    pub fn all(&self) -> impl Iterator<Item = (Limit, u64)> + '_ {
+    pub(crate) fn all(&self) -> impl Iterator<Item = (Limit, u64)> + '_ {
         Limit::ALL.iter().map(|limit| (*limit, self.0.get(limit).map_or(0, |tally| tally.all)))
     }
 }

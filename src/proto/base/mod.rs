@@ -8,7 +8,7 @@ pub mod bound;
 pub(super) mod bound;
 pub(super) mod cow_map;
 pub(super) mod frames;
-pub mod hex;
+pub(crate) mod hex;
 pub mod identity;
 pub(super) mod ignored_in_eq;
 pub mod limits;
@@ -26,7 +26,7 @@ pub mod sorted;
 #[cfg(feature = "encryption")]
 pub(crate) mod text;
 pub mod time;
-pub mod timers;
+pub(crate) mod timers;
 pub mod version_vector;
 #[cfg(feature = "planted")]
 pub mod work;

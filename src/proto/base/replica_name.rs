@@ -54,7 +54,7 @@ fn is_plain(number: &str) -> bool {
 }
 
 /// Whether `name` has the form `IP:PORT@MILLISECONDS`.
-pub fn is_usual(name: &str) -> bool {
+pub(crate) fn is_usual(name: &str) -> bool {
     parse(name).is_some()
 }
 
@@ -73,7 +73,6 @@ pub(crate) fn anchor_name(replica: &str) -> Option<Replica> {
 }
 
 /// Whether a replica makes anchors under this name.
-#[doc(hidden)]
 pub fn is_anchor_name(name: &str) -> bool {
     // The time in such a name has as many digits as `ANCHOR_OFFSET`. This runs for each entry of a
     // client's metadata, so it checks the place of the `@` before it parses the name.
@@ -83,7 +82,6 @@ pub fn is_anchor_name(name: &str) -> bool {
 }
 
 /// The address and the incarnation of the run that writes, or makes anchors, under a usual name.
-#[doc(hidden)]
 pub fn run_of(name: &str) -> Option<(SocketAddr, u64)> {
     parse(name).map(|(addr, time)| (addr, time % ANCHOR_OFFSET))
 }
@@ -112,7 +110,7 @@ pub(crate) fn format_name(addr: SocketAddr, incarnation: u64) -> String {
 
 /// Serializes a name, for `#[serde(with = "replica_name")]`. A text format gets the text. A binary
 /// format gets an address and a time if the name has that form, because these are shorter.
-pub fn serialize<S: Serializer>(name: &Replica, to: S) -> Result<S::Ok, S::Error> {
+pub(crate) fn serialize<S: Serializer>(name: &Replica, to: S) -> Result<S::Ok, S::Error> {
     if to.is_human_readable() {
         return name.serialize(to);
     }
@@ -127,7 +125,7 @@ pub fn serialize<S: Serializer>(name: &Replica, to: S) -> Result<S::Ok, S::Error
 }
 
 /// Reads a name in the form that [`serialize`] writes.
-pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Replica, D::Error> {
+pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Replica, D::Error> {
     if from.is_human_readable() {
         return Replica::deserialize(from);
     }

@@ -52,7 +52,7 @@ impl RoundTrip {
     ///
     /// The least round trip stands for the distance, and falls at once. It rises only on evidence
     /// of a longer route, because a queue delays answers too. Returns it if it has risen.
-    pub fn add(&mut self, now: Time, sample: Duration, is_quiet: bool) -> Option<Duration> {
+    pub(crate) fn add(&mut self, now: Time, sample: Duration, is_quiet: bool) -> Option<Duration> {
         // The moving average is that of RFC 6298, section 2.
         self.smoothed = Some(self.smoothed.map_or(sample, |old| (old * 7 + sample) / 8));
         self.samples = self.samples.saturating_add(1);
@@ -85,7 +85,7 @@ impl RoundTrip {
     }
 
     /// Begins anew after a change of the route.
-    pub fn set(&mut self, least: Duration) {
+    pub(crate) fn set(&mut self, least: Duration) {
         *self = Self {
             least: Some(least),
             smoothed: Some(least),
@@ -94,24 +94,24 @@ impl RoundTrip {
         };
     }
 
-    pub fn least(&self) -> Option<Duration> {
+    pub(crate) fn least(&self) -> Option<Duration> {
         self.least
     }
 
     /// The least value, once it can be relied on: at once if it is local, and otherwise after
     /// several answers.
-    pub fn distance(&self) -> Option<Duration> {
+    pub(crate) fn distance(&self) -> Option<Duration> {
         self.least.filter(|least| *least < LOCAL || self.samples >= SAMPLES)
     }
 
     /// The usual time of an answer, with its waits.
-    pub fn smoothed(&self) -> Option<Duration> {
+    pub(crate) fn smoothed(&self) -> Option<Duration> {
         self.smoothed
     }
 
     /// The quickest of the last answers, if all were late. Quiet answers are needed then, to decide
     /// between a longer route and a queue.
-    pub fn doubt(&self) -> Option<Duration> {
+    pub(crate) fn doubt(&self) -> Option<Duration> {
         self.late_answers.map(|late| late.quickest)
     }
 }

@@ -68,7 +68,7 @@ impl RunSet {
     ///
     /// For example, if the set has 3, 4 and 7, the gaps in `1..10` are `(1, 2)`, `(5, 6)` and
     /// `(8, 9)`.
-    pub fn gaps(&self, first: u64, many: u64) -> impl Iterator<Item = (u64, u64)> + '_ {
+    pub(crate) fn gaps(&self, first: u64, many: u64) -> impl Iterator<Item = (u64, u64)> + '_ {
         let end = first.saturating_add(many);
         let start = self.runs.partition_point(|run| run.last < first);
         let later = self.runs.get(start..).unwrap_or(&[]);
@@ -121,13 +121,13 @@ impl RunSet {
     }
 
     /// The runs as they are sent: `(first, how many)`.
-    pub fn to_wire(&self) -> Runs {
+    pub(crate) fn to_wire(&self) -> Runs {
         self.runs.iter().map(|run| (run.first, (run.last - run.first).saturating_add(1))).collect()
     }
 }
 
 /// Whether received runs are ascending, not empty, and within the valid numbers.
-pub fn is_sane(runs: &Runs) -> bool {
+pub(crate) fn is_sane(runs: &Runs) -> bool {
     let mut next = 1;
     for (first, many) in runs {
         let Some(end) = first.checked_add(*many) else { return false };
@@ -140,7 +140,7 @@ pub fn is_sane(runs: &Runs) -> bool {
 }
 
 /// Gathers ascending numbers into runs. A number that occurs twice counts once.
-pub fn gather(numbers: impl IntoIterator<Item = u64>) -> Runs {
+pub(crate) fn gather(numbers: impl IntoIterator<Item = u64>) -> Runs {
     let mut runs: Runs = Vec::new();
     for number in numbers {
         match runs.last_mut() {
@@ -206,7 +206,7 @@ pub(crate) struct BitWindow {
 
 impl BitWindow {
     /// An empty window for log positions from `start` on.
-    pub fn starting(start: u64) -> Self {
+    pub(crate) fn starting(start: u64) -> Self {
         Self { base: start & !63, words: VecDeque::new() }
     }
 
@@ -215,12 +215,12 @@ impl BitWindow {
         usize::try_from(position.checked_sub(self.base)? / 64).ok()
     }
 
-    pub fn get(&self, position: u64) -> bool {
+    pub(crate) fn get(&self, position: u64) -> bool {
         let word = self.word(position).and_then(|word| self.words.get(word));
         word.is_some_and(|word| word & (1 << (position % 64)) != 0)
     }
 
-    pub fn set(&mut self, position: u64) {
+    pub(crate) fn set(&mut self, position: u64) {
         let Some(word) = self.word(position) else { return };
         if word >= self.words.len() {
             self.words.resize(word + 1, 0);
@@ -228,14 +228,14 @@ impl BitWindow {
         self.words[word] |= 1 << (position % 64);
     }
 
-    pub fn clear(&mut self, position: u64) {
+    pub(crate) fn clear(&mut self, position: u64) {
         if let Some(word) = self.word(position).and_then(|word| self.words.get_mut(word)) {
             *word &= !(1 << (position % 64));
         }
     }
 
     /// Forgets the bits before `start`.
-    pub fn forget_before(&mut self, start: u64) {
+    pub(crate) fn forget_before(&mut self, start: u64) {
         while self.base + 64 <= start {
             self.base += 64;
             // Once no word is left, the window can jump to `start`.

@@ -2,6 +2,6 @@
 
 /// As [`str::lines`], but a bare carriage return ends a line too. Otherwise a comment in a file
 /// with such line ends would hide all later lines.
-pub fn lines(text: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn lines(text: &str) -> impl Iterator<Item = &str> {
     text.lines().flat_map(|line| line.strip_suffix('\r').unwrap_or(line).split('\r'))
 }

@@ -79,7 +79,7 @@ pub(crate) struct Backoff {
 
 impl Backoff {
     /// `first * 2^failures`, and at most `longest`.
-    pub fn after(self, failures: u32) -> Duration {
+    pub(crate) fn after(self, failures: u32) -> Duration {
         self.first.saturating_mul(2u32.saturating_pow(failures)).min(self.longest)
     }
 }
@@ -90,7 +90,7 @@ pub(crate) fn track_since(since: &mut Option<Time>, holds: bool, now: Time) {
 }
 
 /// Formats a clock offset given in milliseconds, for example as "5 min behind".
-pub fn offset_words(ahead: i64) -> String {
+pub(crate) fn offset_words(ahead: i64) -> String {
     let seconds = ahead.unsigned_abs() / 1_000;
     let size = match seconds {
         0..=119 => format!("{seconds} s"),

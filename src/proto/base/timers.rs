@@ -6,7 +6,7 @@ use crate::proto::base::sorted::{SortedMap, SortedSet};
 
 /// A set of named timers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Timers<T> {
+pub(crate) struct Timers<T> {
     /// The timers in the order in which they fire.
     order: SortedSet<(Time, T)>,
     /// The deadline of each timer, by which its entry in `order` is found.
@@ -21,46 +21,46 @@ impl<T: Ord + Clone> Default for Timers<T> {
 
 impl<T: Ord + Clone> Timers<T> {
     /// Sets a timer, replacing its previous deadline.
-    pub fn set(&mut self, timer: T, at: Time) {
+    pub(crate) fn set(&mut self, timer: T, at: Time) {
         if let Some(old) = self.at.insert(timer.clone(), at) {
             self.order.remove(&(old, timer.clone()));
         }
         self.order.insert((at, timer));
     }
 
-    pub fn is_set(&self, timer: &T) -> bool {
+    pub(crate) fn is_set(&self, timer: &T) -> bool {
         self.at.contains_key(timer)
     }
 
     /// Sets a timer unless it is set already.
-    pub fn set_if_unset(&mut self, timer: T, at: Time) {
+    pub(crate) fn set_if_unset(&mut self, timer: T, at: Time) {
         if !self.is_set(&timer) {
             self.set(timer, at);
         }
     }
 
     /// Sets a timer, unless it is set already to this time or an earlier one.
-    pub fn set_earlier(&mut self, timer: T, at: Time) {
+    pub(crate) fn set_earlier(&mut self, timer: T, at: Time) {
         if self.at.get(&timer).is_none_or(|old| at < *old) {
             self.set(timer, at);
         }
     }
 
     /// Makes a timer due now, if its deadline is at or before `by`.
-    pub fn hurry(&mut self, timer: &T, now: Time, by: Time) {
+    pub(crate) fn hurry(&mut self, timer: &T, now: Time, by: Time) {
         if self.at.get(timer).is_some_and(|at| *at <= by) {
             self.set(timer.clone(), now);
         }
     }
 
-    pub fn cancel(&mut self, timer: &T) {
+    pub(crate) fn cancel(&mut self, timer: &T) {
         if let Some(at) = self.at.remove(timer) {
             self.order.remove(&(at, timer.clone()));
         }
     }
 
     /// Removes and returns the first timer that is due, with the time that it was set to.
-    pub fn due(&mut self, now: Time) -> Option<(Time, T)> {
+    pub(crate) fn due(&mut self, now: Time) -> Option<(Time, T)> {
         let (at, _) = self.order.first()?;
         if *at > now {
             return None;
@@ -72,7 +72,7 @@ impl<T: Ord + Clone> Timers<T> {
     }
 
     /// Time at which the next timer is due.
-    pub fn next(&self) -> Option<Time> {
+    pub(crate) fn next(&self) -> Option<Time> {
         self.order.first().map(|(at, _)| *at)
     }
 }
@@ -83,32 +83,32 @@ pub(crate) struct Alarm(Option<Time>);
 
 impl Alarm {
     /// Sets the timer, replacing its previous deadline.
-    pub fn set(&mut self, at: Time) {
+    pub(crate) fn set(&mut self, at: Time) {
         self.0 = Some(at);
     }
 
-    pub fn set_if_unset(&mut self, at: Time) {
+    pub(crate) fn set_if_unset(&mut self, at: Time) {
         self.0.get_or_insert(at);
     }
 
     /// Sets the timer, unless it is set already to this time or an earlier one.
-    pub fn set_earlier(&mut self, at: Time) {
+    pub(crate) fn set_earlier(&mut self, at: Time) {
         self.0 = Some(self.0.map_or(at, |old| old.min(at)));
     }
 
     /// Makes the timer due now, if its deadline is at or before `by`.
-    pub fn hurry(&mut self, now: Time, by: Time) {
+    pub(crate) fn hurry(&mut self, now: Time, by: Time) {
         if self.0.is_some_and(|at| at <= by) {
             self.set(now);
         }
     }
 
-    pub fn cancel(&mut self) {
+    pub(crate) fn cancel(&mut self) {
         self.0 = None;
     }
 
     /// Time at which the timer is due.
-    pub fn next(self) -> Option<Time> {
+    pub(crate) fn next(self) -> Option<Time> {
         self.0
     }
 }

@@ -1,10 +1,9 @@
 //! Version vectors: which writes exist, and which of them a replica or a client has seen.
 //!
-//! Each replica numbers its writes 1, 2, 3 and so on. A replica and a number make a *dot*, which
-//! identifies a write. A [`VersionVector`] has for each replica the number of its writes that were
-//! seen. One number is enough, because a replica receives the writes of each other replica in
-//! order. A client may also have seen *single writes* out of sequence, such as write 7 after writes
-//! 1 to 3 ([`Seen`]).
+//! Each replica numbers its writes 1, 2, 3 and so on. A replica and a number make a [dot](Dot). A
+//! [`VersionVector`] has for each replica the number of its writes that were seen. One number is
+//! enough, because a replica receives the writes of each other replica in order. A client may also
+//! have seen [single writes](Seen::extra) out of sequence.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -15,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::replica_name::{self, Name, Replica};
 use crate::proto::base::sorted::{SortedMap, sort};
 
-/// The identity of one write.
+/// A *dot*: the identity of one write, which is its replica and its number there.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Dot {
     /// The replica that made the write.
@@ -235,7 +234,7 @@ impl VersionVector {
     }
 
     /// Whether there is room for an entry of this replica. An existing entry always has room. With
-    /// a version vector beyond [`MAX_CLOCK`], no message that carries it would fit a frame.
+    /// a version vector beyond `MAX_CLOCK`, no message that carries it would fit a frame.
     pub fn has_room_for(&self, replica: &str) -> bool {
         is_sane_name(replica) && self.fits_entry(replica, MAX_CLOCK)
     }
@@ -272,32 +271,43 @@ impl FromIterator<(Replica, u64)> for VersionVector {
 pub struct Seen {
     /// The writes seen in order.
     pub clock: VersionVector,
-    /// Single writes beyond the version vector. In long metadata they are in the order of their
-    /// last use, and an entry of `clock` may be repeated here to give it a place in that order.
+    /// *Single writes* beyond the version vector, such as write 7 after writes 1 to 3. In long
+    /// metadata they are in the order of their last use, and an entry of `clock` may be repeated
+    /// here to give it a place in that order.
     pub extra: Vec<Dot>,
-    /// Further writes that a replica must have before it may serve this client. For example, a
-    /// client that found a key deleted must not read from a replica that lacks the delete. The
-    /// client was not shown these writes, so its own writes do not replace them.
+    /// The *floor*: further writes that a replica must have before it may serve this client. For
+    /// example, a client that found a key deleted must not read from a replica that lacks the
+    /// delete. The client was not shown these writes, so its own writes do not replace them.
     #[serde(default)]
     pub floor: VersionVector,
+    /// Only a client's metadata has a note. The past of a write has none, so it is neither sent nor
+    /// stored.
+    #[serde(skip)]
+    pub(crate) note: Option<Box<Note>>,
 }
+
+/// A *note*: the record that a client has seen all versions of a key, or of all keys with a prefix,
+/// that are within the floor of its metadata. It stands for versions that are too many to list. It
+/// is the start of a hash over the key or prefix, and the floor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Note(pub [u8; 16]);
 
 /// Greatest count in metadata. Some JSON readers cannot represent larger integers exactly (RFC
 /// 8259, section 6), so their clients could not send them back. At a million writes a second this
 /// lasts for 285 years.
 pub(crate) const MAX_COUNT: u64 = (1 << 53) - 1;
 /// Maximum number of single writes (`Seen::extra`) in a write's past. Every replica stores them.
-pub const MAX_EXTRA: usize = 64;
+pub(crate) const MAX_EXTRA: usize = 64;
 /// Maximum number of single writes (`Seen::extra`) in a client's metadata. It fits one batch of
 /// writes or one page of keys.
-pub const MAX_SHOWN: usize = 1_024;
+pub(crate) const MAX_SHOWN: usize = 1_024;
 /// Longest name of a replica in bytes: an address and an incarnation, with room for the names that
 /// other implementations use.
 const MAX_NAME: usize = 128;
 /// Maximum size of a version vector in bytes, by [`VersionVector::size`]. It has room for ten
 /// thousand incarnations of replicas that wrote. A version vector has to fit a frame together with
 /// the longest value.
-pub const MAX_CLOCK: usize = 512 << 10;
+pub(crate) const MAX_CLOCK: usize = 512 << 10;
 /// A replica may make its first write only while its version vector is within this many bytes. That
 /// write adds an entry to every vector. The headroom up to `MAX_CLOCK` is for new writers across a
 /// network partition, since both sides' entries must fit after it heals.
@@ -330,7 +340,7 @@ pub enum MetadataError {
 
 /// Whether `name` has the form of a replica name, known or not. Replicas of this program are named
 /// by an address and an incarnation. Those of other programs are often named by an address alone.
-pub fn is_name(name: &str) -> bool {
+pub(crate) fn is_name(name: &str) -> bool {
     replica_name::is_usual(name)
         || replica_name::is_seal_name(name)
         || name.parse::<SocketAddr>().is_ok()
@@ -412,8 +422,10 @@ impl Seen {
     }
 
     /// Folds contiguous single writes into `clock`: count 3 plus dot 4 becomes count 4. Then drops
-    /// the entries of the floor that the version vector covers.
+    /// the entries of the floor that the version vector covers, and the note, which names that
+    /// floor.
     pub(crate) fn normalize(&mut self) {
+        self.note = None;
         sort(&mut self.extra);
         self.extra.dedup();
         self.absorb(|clock, single| clock.get(&single.replica) + 1 >= single.count);
@@ -422,7 +434,7 @@ impl Seen {
     /// Moves the single writes that `should_absorb` selects into the version vector, the lowest
     /// first. All earlier writes of their replica then count as seen, too.
     pub(crate) fn absorb(&mut self, should_absorb: impl Fn(&VersionVector, &Dot) -> bool) {
-        let Self { clock, extra, floor } = self;
+        let Self { clock, extra, floor, .. } = self;
         extra.retain(|single| {
             let is_absorbed = should_absorb(clock, single);
             if is_absorbed {

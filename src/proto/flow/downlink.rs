@@ -1,8 +1,5 @@
 //! The receiving sides of all links: the rate of each, its round trip, and the messages that are on
 //! their way over it. They decide whether a neighbour outruns a transfer (`transfer`).
-//!
-//! A *fetch* is the transfer of the messages that one answer to an offer has requested. It is under
-//! way until the sender's mark arrives, or it is silent or outrun.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -40,7 +37,8 @@ pub(crate) enum Challenge {
     Unproven,
 }
 
-/// The requested messages of one offer.
+/// A *fetch*: the transfer of the messages that one answer to an offer has requested. It is under
+/// way until the sender's mark arrives, or it is silent or outrun.
 #[derive(Clone, Debug)]
 pub(crate) struct Fetch {
     /// The serial of the answer that requested them.
@@ -83,7 +81,7 @@ pub(crate) struct Inflow {
 
 impl Inflow {
     /// Whether an arriving message of this origin is part of a large batch.
-    pub fn is_bulk(&self, tag: &Tag) -> bool {
+    pub(crate) fn is_bulk(&self, tag: &Tag) -> bool {
         self.fetches.front().is_some_and(|fetch| fetch.is_bulk && fetch.tag == *tag)
     }
 
@@ -117,7 +115,7 @@ impl Inflow {
 
     /// Whether offered or streamed payloads are on their way. Those of a stream may be if large
     /// ones have arrived lately.
-    pub fn is_receiving(&self, now: Time) -> bool {
+    pub(crate) fn is_receiving(&self, now: Time) -> bool {
         let is_streaming = self.is_stream && now < self.arriving + self.answer_time();
         is_streaming || self.transfer(now).is_some()
     }
@@ -158,24 +156,24 @@ pub(crate) struct Downlink {
 }
 
 impl Downlink {
-    pub fn link(&self, conn: Conn) -> Option<&Inflow> {
+    pub(crate) fn link(&self, conn: Conn) -> Option<&Inflow> {
         self.links.get(&conn)
     }
 
     /// Bytes a second at which this peer has lately fetched messages. None before the first fetch.
-    pub fn rate(&self) -> Option<u64> {
+    pub(crate) fn rate(&self) -> Option<u64> {
         let DownlinkRate { bytes, time, .. } = self.rate;
         (bytes > 0).then(|| rate_of(bytes, time.max(MIN_RATE_SPAN)))
     }
 
     /// Sets whether this peer wants a stream over a link. Returns whether that is a change.
-    pub fn set_stream(&mut self, conn: Conn, is_wanted: bool) -> bool {
+    pub(crate) fn set_stream(&mut self, conn: Conn, is_wanted: bool) -> bool {
         let Some(link) = self.links.get_mut(&conn) else { return false };
         std::mem::replace(&mut link.is_stream, is_wanted) != is_wanted
     }
 
     /// Notes that a part of a message has arrived over a link.
-    pub fn part_arrived(&mut self, now: Time, conn: Conn) {
+    pub(crate) fn part_arrived(&mut self, now: Time, conn: Conn) {
         if let Some(link) = self.links.get_mut(&conn) {
             link.arriving = now;
         }
@@ -183,12 +181,12 @@ impl Downlink {
 
     /// Notes that a whole message has arrived. Any message shows that the link works, even a
     /// duplicate.
-    pub fn message_arrived(&mut self, now: Time, conn: Conn, is_large: bool) {
+    pub(crate) fn message_arrived(&mut self, now: Time, conn: Conn, is_large: bool) {
         let Some(link) = self.links.get_mut(&conn) else { return };
         link.last_message = now;
 
-        // A neighbour in another region may send large messages without offers (a *stream*). While
-        // they keep arriving, the link counts as busy with a transfer.
+        // A neighbour in another region may send a stream (`Signal::Stream`). While its messages
+        // keep arriving, the link counts as busy with a transfer.
         if link.is_stream && is_large {
             link.arriving = now;
         }
@@ -196,7 +194,7 @@ impl Downlink {
 
     /// Notes the answer to a ping, which has taken this long. Returns true if it is a rival's
     /// prompt answer, with which that may now win its challenge.
-    pub fn ping_answered(&mut self, now: Time, conn: Conn, took: Duration) -> bool {
+    pub(crate) fn ping_answered(&mut self, now: Time, conn: Conn, took: Duration) -> bool {
         let Some(link) = self.links.get_mut(&conn) else { return false };
         link.answered = now;
         link.answered_ping = now.saturating_sub(took);
@@ -208,26 +206,26 @@ impl Downlink {
     }
 
     /// The time within which a neighbour answers a request, unless it is silent.
-    pub fn answer_time(&self, conn: Conn) -> Duration {
+    pub(crate) fn answer_time(&self, conn: Conn) -> Duration {
         self.links.get(&conn).map_or(SILENCE, Inflow::answer_time)
     }
 
     /// Whether offered or streamed payloads are on their way.
-    pub fn is_receiving(&self, now: Time) -> bool {
+    pub(crate) fn is_receiving(&self, now: Time) -> bool {
         self.links.values().any(|link| link.is_receiving(now))
     }
 
     /// The usual time of an answer over the slowest link, as far as this `distance` or a queue at
     /// this peer explains it. A queue on all links is this peer's own. A long one on a single link
     /// shows only that one neighbour is slow.
-    pub fn healthy_round_trip(&self, distance: Duration) -> Option<Duration> {
+    pub(crate) fn healthy_round_trip(&self, distance: Duration) -> Option<Duration> {
         let usual = || self.links.values().filter_map(|link| link.round_trip.smoothed());
         let explained = usual().min()?.max(distance) + MAX_DELAY;
         Some(usual().max()?.min(explained))
     }
 
     /// Takes the rate of a link from a transfer that has ended or is outrun.
-    pub fn measure(&mut self, now: Time, conn: Conn, transfer: &Transfer) {
+    pub(crate) fn measure(&mut self, now: Time, conn: Conn, transfer: &Transfer) {
         if let Some(link) = self.links.get_mut(&conn) {
             link.measure(transfer.bytes + transfer.partial, now.since(transfer.since));
         }
@@ -242,7 +240,7 @@ impl Downlink {
     /// And the rival has to answer a ping promptly, which this function sends. A late answer shows
     /// a queue before this peer. Its own link is then the limit, and a second transfer would only
     /// fill that further.
-    pub fn challenge(
+    pub(crate) fn challenge(
         &mut self,
         turn: &mut PeerTurn<'_>,
         rival: Conn,
@@ -290,7 +288,7 @@ impl Downlink {
 impl Downlink {
     /// The serial for the answer to an offer, by which the neighbour signals that it has served it.
     /// Earlier fetches over the link are given up if they have fallen silent.
-    pub fn begin_answer(&mut self, now: Time, conn: Conn) -> Option<u64> {
+    pub(crate) fn begin_answer(&mut self, now: Time, conn: Conn) -> Option<u64> {
         let link = self.links.get_mut(&conn)?;
         if link.transfer(now).is_none() {
             link.fetches.clear();
@@ -300,7 +298,7 @@ impl Downlink {
         Some(link.answers)
     }
 
-    pub fn begin_fetch(&mut self, conn: Conn, fetch: Fetch) {
+    pub(crate) fn begin_fetch(&mut self, conn: Conn, fetch: Fetch) {
         if let Some(link) = self.links.get_mut(&conn) {
             link.fetches.push_back(fetch);
         }
@@ -309,7 +307,7 @@ impl Downlink {
     /// Ends the fetches over a link up to the answer with the serial `served`, and calls `on_ended`
     /// with each. Their durations update the rates. If the link `is_far`, they show its distance
     /// and not the downlink.
-    pub fn end_fetches(
+    pub(crate) fn end_fetches(
         &mut self,
         now: Time,
         conn: Conn,
@@ -347,7 +345,7 @@ impl Downlink {
 
     /// Lets each neighbour challenge the fetches from the others. The messages of those that are
     /// outrun can then be requested again.
-    pub fn challenge_fetches(&mut self, turn: &mut PeerTurn<'_>) {
+    pub(crate) fn challenge_fetches(&mut self, turn: &mut PeerTurn<'_>) {
         for (source, transfer) in self.transfers(turn.now).collect::<Vec<_>>() {
             let rivals: Vec<Conn> = self.links.keys().copied().collect();
             let is_outrun = rivals.into_iter().any(|rival| {
@@ -358,7 +356,7 @@ impl Downlink {
     }
 
     /// The fetches of an origin's messages that are under way, each with its link.
-    pub fn fetches_of(&self, now: Time, tag: &Tag) -> impl Iterator<Item = (Conn, &Fetch)> {
+    pub(crate) fn fetches_of(&self, now: Time, tag: &Tag) -> impl Iterator<Item = (Conn, &Fetch)> {
         let links = self
             .links
             .iter()
@@ -370,7 +368,7 @@ impl Downlink {
 
     /// The numbers of an origin that are on their way, over any link but `except`. The runs ascend,
     /// and may overlap.
-    pub fn under_way(&self, now: Time, tag: &Tag, except: Option<Conn>) -> Runs {
+    pub(crate) fn under_way(&self, now: Time, tag: &Tag, except: Option<Conn>) -> Runs {
         let fetches = self.fetches_of(now, tag).filter(|(conn, _)| Some(*conn) != except);
         let mut runs: Runs = fetches.flat_map(|(_, fetch)| &fetch.runs).copied().collect();
         runs.sort_unstable();
@@ -378,7 +376,7 @@ impl Downlink {
     }
 
     /// Whether a further fetch over this link would not slow down those that are under way.
-    pub fn has_room(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) -> bool {
+    pub(crate) fn has_room(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) -> bool {
         let now = turn.now;
         if self.links.get(&conn).is_none_or(|link| link.fetches.len() >= MAX_FETCHES_OF_LINK) {
             return false;

@@ -4,13 +4,15 @@
 //! Gossip and the store send their payloads over the same links. If each sent as fast as the
 //! sockets accept, a hub would send one payload to a dozen neighbours at once, and all of them
 //! would get it late. So `PeerMachine` owns one [`Flow`], and passes it, or one of its two parts,
-//! to each method of gossip or the store that needs it. Those two decide *what* a neighbour gets.
-//! This module knows how much each link carries, and decides *when*.
+//! to each method of gossip or the store that needs it. Those two decide what a neighbour gets.
+//! This module knows how much each link carries, and decides when.
 //!
 //! For example, a peer has a large message for the neighbours A and B. Gossip names both links as
-//! candidates, and `Flow::next_offer` chooses A. A accepts the *offer*, so gossip sends the
-//! payload, and the uplink sends a *mark* behind it. The bytes are now *under way*, and leave no
-//! room for an offer to B. A answers the mark with a *receipt*. Its delay shows the rate of the
+//! candidates, and `Flow::next_offer` chooses A. A accepts the
+//! [offer](crate::proto::message::signal::Offer), so gossip sends the payload, and the uplink sends
+//! a [mark](crate::proto::message::signal::Signal::Mark) behind it. The bytes are now [under
+//! way](outflow::Outflow::under_way), and leave no room for an offer to B. A answers the mark with
+//! a [receipt](crate::proto::message::signal::Signal::Receipt). Its delay shows the rate of the
 //! link, and B gets its offer. If the receipt takes much longer than it should, A is taken to be
 //! the limit, and B gets its offer without it.
 //!
@@ -26,12 +28,12 @@
 //!
 //! | verdict | evidence | threshold | consequence | test |
 //! | --- | --- | --- | --- | --- |
-//! | a receipt is *late* | its delay | `MAX_DELAY` | the window and the frames of its link shrink | `the_window_doubles_on_a_fast_link_and_shrinks_on_a_slow_one` |
-//! | a link is *backed up* | its bytes and payloads under way | its window, or `MAX_UNCONFIRMED` | payloads wait in its queue | `a_link_is_backed_up_beyond_a_window_that_grows_with_what_it_has_carried` |
-//! | a link *crawls* | the wait for a receipt or an answer behind a few kilobytes | `SILENCE`. A receipt that is not late, or shows a fair rate, ends it | it gets only offers. If most links crawl, they take turns | `a_link_crawls_from_an_overdue_receipt_until_one_is_in_time` |
-//! | a neighbour is *slow* | its rate, or the wait for its receipt | `SLOW_FACTOR` times worse than the median of all, unless most are | it takes no share of the uplink, and messages are not kept for it | `a_neighbour_is_slow_by_its_rate_or_by_its_silence` |
-//! | a transfer is *silent* | the time since its last bytes | `SILENCE`, two answers to a ping, and half its age | another neighbour may send the data | `a_message_is_requested_again_only_when_its_link_has_fallen_silent` |
-//! | a transfer is *outrun* | its rate, and a rival's answer to a ping | `SLOW_FACTOR` times slower than the rival, within its `Terms` | the rival may send beside it, or in its place | `a_slow_snapshot_gives_way_only_if_the_own_link_has_no_queue` |
+//! | a receipt is [late](outflow::Outflow::is_late) | its delay | `MAX_DELAY` | the window and the frames of its link shrink | `the_window_doubles_on_a_fast_link_and_shrinks_on_a_slow_one` |
+//! | a link is [backed up](outflow::Outflow::is_backed_up) | its bytes and payloads under way | its window, or `MAX_UNCONFIRMED` | payloads wait in its queue | `a_link_is_backed_up_beyond_a_window_that_grows_with_what_it_has_carried` |
+//! | a link [crawls](outflow::Outflow::crawls) | the wait for a receipt or an answer behind a few kilobytes | `SILENCE`. A receipt that is not late, or shows a fair rate, ends it | it gets only offers. If most links crawl, they take turns | `a_link_crawls_from_an_overdue_receipt_until_one_is_in_time` |
+//! | a neighbour is [slow](outflow::Outflow::is_slow) | its rate, or the wait for its receipt | `SLOW_FACTOR` times worse than the median of all, unless most are | it takes no share of the uplink, and messages are not kept for it | `a_neighbour_is_slow_by_its_rate_or_by_its_silence` |
+//! | a transfer is [silent](transfer::Transfer::silent_at) | the time since its last bytes | `SILENCE`, two answers to a ping, and half its age | another neighbour may send the data | `a_message_is_requested_again_only_when_its_link_has_fallen_silent` |
+//! | a transfer is [outrun](Downlink::challenge) | its rate, and a rival's answer to a ping | `SLOW_FACTOR` times slower than the rival, within its `Terms` | the rival may send beside it, or in its place | `a_slow_snapshot_gives_way_only_if_the_own_link_has_no_queue` |
 //!
 //! A peer also judges itself, and then asks its neighbours for offers instead of pushes: if it has
 //! a backlog (`gossip::room`), or lags (`peer::lag`).
@@ -81,7 +83,8 @@ pub(crate) const WINDOW: usize = 32 << 10;
 /// Bytes from which a transfer shows the rate of its link. A rate limiter may let fewer through at
 /// once.
 const LONG_TRANSFER: u64 = 24 << 10;
-/// Time beyond the round trips after which a receipt is *late*, and a transfer is *long*.
+/// Time beyond the round trips after which a receipt is [late](outflow::Outflow::is_late), and a
+/// transfer is long.
 pub(crate) const MAX_DELAY: Duration = Duration::from_millis(100);
 /// Factor by which one rate is much lower than another.
 const SLOW_FACTOR: u32 = 4;
@@ -123,22 +126,29 @@ pub(crate) struct Flow {
     pub downlink: Downlink,
 }
 
+/// The other end of a link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LinkKind {
+    Neighbour,
+    /// A *guest*: a member that is no neighbour, and is connected for one comparison of messages
+    /// only. It gets no offers, and nothing is pushed or announced to it.
+    Guest,
+}
+
 impl Flow {
-    /// Adds a link. Unless the neighbour's protocol version `takes_offers`, the uplink gets the
-    /// link only with that neighbour's first signal.
-    pub fn link_up(&mut self, conn: Conn, takes_offers: bool) {
+    pub(crate) fn link_up(&mut self, conn: Conn, kind: LinkKind) {
         self.downlink.links.insert(conn, Inflow::default());
-        if takes_offers {
+        if kind == LinkKind::Neighbour {
             self.uplink.add(conn);
         }
     }
 
-    pub fn link_down(&mut self, conn: Conn) {
+    pub(crate) fn link_down(&mut self, conn: Conn) {
         self.uplink.remove(conn);
         self.downlink.links.remove(&conn);
     }
 
-    pub fn set_round_trip(&mut self, conn: Conn, round_trip: RoundTrip) {
+    pub(crate) fn set_round_trip(&mut self, conn: Conn, round_trip: RoundTrip) {
         if let Some(least) = round_trip.least()
             && let Some(link) = self.uplink.links.get_mut(&conn)
         {
@@ -150,7 +160,7 @@ impl Flow {
     }
 
     /// Whether payloads are on their way from or to this peer, so that a ping may wait behind them.
-    pub fn is_busy(&self, now: Time) -> bool {
+    pub(crate) fn is_busy(&self, now: Time) -> bool {
         self.uplink.is_busy() || self.downlink.is_receiving(now)
     }
 }

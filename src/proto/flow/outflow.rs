@@ -1,16 +1,15 @@
 //! The sending side of one link: the payloads under way on it, its measurements, and the verdicts
 //! that follow from those alone.
 //!
-//! A link *crawls* if it takes seconds for a few kilobytes. Offers belong to one of two *lanes*:
-//! messages and writes ([`Traffic`]).
+//! Each offer belongs to a [traffic class](Traffic).
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::window::{FrameSize, MeasuredRate, Window};
 use super::{
-    ASSUMED_RATE, LARGE, LONG_TRANSFER, MAX_UNCONFIRMED, ROUND_TRIPS, SILENCE, SLOW_FACTOR, WINDOW,
-    duration_of,
+    ASSUMED_RATE, LARGE, LONG_TRANSFER, MAX_DELAY, MAX_UNCONFIRMED, ROUND_TRIPS, SILENCE,
+    SLOW_FACTOR, WINDOW, duration_of,
 };
 use crate::proto::base::bound::Bound;
 use crate::proto::base::round_trip::LOCAL;
@@ -27,15 +26,16 @@ pub(super) const SHARED_WINDOW: usize = LARGE;
 const PUSH_WINDOW: usize = 256 << 10;
 /// Time for which an unanswered offer keeps its share of the window.
 const OFFER_HOLD: Duration = Duration::from_millis(50);
-/// Time without an offer after which a link counts as *passed over*. It then comes before those
-/// that accept every offer.
+/// Time without an offer after which a link counts as [passed over](Rank::PassedOver). It then
+/// comes before those that accept every offer.
 const MAX_PASSED_OVER: Duration = Duration::from_millis(500);
 /// Time after which an unanswered offer is repeated.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for which a measured rate of a link counts.
 pub(super) const RATE_LIFETIME: Duration = Duration::from_secs(10);
 
-/// The two parts that share the uplink.
+/// The *traffic class* of an offer: the messages of gossip, or the writes of the store. The two
+/// classes share the uplink, and take turns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Traffic {
     #[default]
@@ -52,7 +52,7 @@ pub(super) struct Mark {
     /// Number of payloads since the mark before.
     pub count: usize,
     pub at: Time,
-    /// The lane of the offer in which the neighbour has accepted them, if it has.
+    /// The traffic class of the offer in which the neighbour has accepted them, if it has.
     pub offered_in: Option<Traffic>,
 }
 
@@ -76,7 +76,7 @@ pub(super) struct Load {
 /// earlier time.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rank {
-    /// It has had no offer for long, since this time.
+    /// The link is *passed over*: it has had no offer for long, since this time.
     PassedOver(Time),
     /// Its neighbour has accepted every offer since this time.
     Accepting(Time),
@@ -110,7 +110,7 @@ pub(super) struct Outflow {
     pub wants_receipt: bool,
     /// The serial of the last answer that was served.
     pub served: u64,
-    /// The lane of an offer that was served in this turn.
+    /// The traffic class of an offer that was served in this turn.
     pub served_in: Option<Traffic>,
     pub offer: Option<OpenOffer>,
     pub last_offer: Time,
@@ -134,12 +134,19 @@ pub(super) struct Outflow {
 
 impl Outflow {
     /// The time that every wait for this neighbour has to allow for its distance.
-    pub fn round_trips(&self) -> Duration {
+    pub(crate) fn round_trips(&self) -> Duration {
         self.window.round_trip().saturating_mul(ROUND_TRIPS)
     }
 
-    pub fn under_way(&self) -> u64 {
+    /// The bytes that are *under way*: a mark has followed them, and its receipt has not arrived.
+    pub(crate) fn under_way(&self) -> u64 {
         self.marked - self.confirmed
+    }
+
+    /// Whether a receipt for this mark is *late* if it arrives now: its delay exceeds the round
+    /// trips by more than `MAX_DELAY`.
+    pub(crate) fn is_late(&self, now: Time, mark: &Mark) -> bool {
+        now.since(mark.at) > MAX_DELAY + self.round_trips()
     }
 
     /// The time for which a receipt or an answer has been awaited. Zero if none is.
@@ -154,16 +161,16 @@ impl Outflow {
         self.under_way() < LONG_TRANSFER && self.waited(now) > SILENCE + self.round_trips()
     }
 
-    /// Whether the link takes seconds for a few kilobytes, or has done so and not recovered. It
-    /// then gets only offers: it would take a minute for its window, and most of that would be
-    /// copies of what the neighbour has by then.
-    pub fn crawls(&self, now: Time) -> bool {
+    /// Whether the link *crawls*: it takes seconds for a few kilobytes, or has done so and not
+    /// recovered. It then gets only offers: it would take a minute for its window, and most of that
+    /// would be copies of what the neighbour has by then.
+    pub(crate) fn crawls(&self, now: Time) -> bool {
         self.was_overdue || self.is_overdue(now)
     }
 
     /// Closes the open offer. If its answer was overdue, the link counts as crawling. But the
     /// neighbour may only have paused, so a receipt is requested: a prompt one ends the crawling.
-    pub fn end_offer(&mut self, now: Time) {
+    pub(crate) fn end_offer(&mut self, now: Time) {
         if self.is_overdue(now) {
             self.was_overdue = true;
             self.wants_receipt = true;
@@ -171,8 +178,9 @@ impl Outflow {
         self.offer = None;
     }
 
-    /// Whether a pushed payload would wait, or the neighbour wants no pushes.
-    pub fn is_backed_up(&self, now: Time, is_congested: bool) -> bool {
+    /// Whether the link is *backed up*: a pushed payload would wait, or the neighbour wants no
+    /// pushes.
+    pub(crate) fn is_backed_up(&self, now: Time, is_congested: bool) -> bool {
         let push_window = self.frame.bytes().clamp(WINDOW, PUSH_WINDOW);
         let is_full = is_congested
             || self.has_too_many()
@@ -183,7 +191,7 @@ impl Outflow {
 
     /// Whether so little is under way that the link can take another offer, or the next part of a
     /// stream.
-    pub fn has_room(&self) -> bool {
+    pub(crate) fn has_room(&self) -> bool {
         !self.has_too_many() && !Bound::OfferWindow.is_reached(self.beyond_cwnd(), WINDOW)
     }
 
@@ -195,7 +203,7 @@ impl Outflow {
 
     /// The bytes by which a batch of small messages may be longer. On a fast link their receiver is
     /// the limit, and it needs work for as long as its answer may wait for a processor.
-    pub fn batch_room(&self) -> u64 {
+    pub(crate) fn batch_room(&self) -> u64 {
         let rate = self.served_rate.rate.saturating_sub(ASSUMED_RATE);
         ((rate as f64 * OFFER_HOLD.as_secs_f64()) as u64).min(PUSH_WINDOW as u64)
     }
@@ -207,7 +215,7 @@ impl Outflow {
 
     /// The time from which an offer may be made. An open offer is repeated only after its timeout.
     /// None while the link has no room.
-    pub fn ready_at(&self) -> Option<Time> {
+    pub(crate) fn ready_at(&self) -> Option<Time> {
         if !self.has_room() {
             return None;
         }
@@ -220,7 +228,7 @@ impl Outflow {
     /// The bytes with which this link keeps the uplink busy, and until when. The sum over all links
     /// decides whether another offer is made. `rate` is the expected rate in bytes a second. None
     /// if the link has no offer or transfer that still counts.
-    pub fn load(&self, now: Time, rate: u64) -> Option<Load> {
+    pub(crate) fn load(&self, now: Time, rate: u64) -> Option<Load> {
         // An unanswered offer counts for a moment, because its transfer may begin soon. One to
         // another region does not count. Its receiver usually requests nothing yet, because it
         // expects the payloads over the broadcast tree.
@@ -282,7 +290,7 @@ impl Outflow {
     /// delay all of them alike. This way it delays the last ones, and they find other sources.
     ///
     /// With `keeps_order`, a link does not come first for having had no offer for long.
-    pub fn rank(&self, now: Time, keeps_order: bool) -> Rank {
+    pub(crate) fn rank(&self, now: Time, keeps_order: bool) -> Rank {
         if !keeps_order && self.is_passed_over(now) {
             return Rank::PassedOver(self.last_offer);
         }
@@ -292,14 +300,14 @@ impl Outflow {
         }
     }
 
-    pub fn is_passed_over(&self, now: Time) -> bool {
+    pub(crate) fn is_passed_over(&self, now: Time) -> bool {
         now.since(self.last_offer) > MAX_PASSED_OVER
     }
 
     /// Bytes a second at which the neighbour takes payloads. None without a recent measurement. The
     /// neighbour reports its rate only once it has fetched messages, so this peer's own measurement
     /// stands in until then.
-    pub fn rate(&self, now: Time) -> Option<u64> {
+    pub(crate) fn rate(&self, now: Time) -> Option<u64> {
         let MeasuredRate { rate, at } = if self.is_stream {
             self.window.full_rate?
         } else if self.intake.rate == 0 {
@@ -310,9 +318,9 @@ impl Outflow {
         (rate > 0 && now.since(at) < RATE_LIFETIME).then_some(rate)
     }
 
-    /// Whether the neighbour's rate is far below the `median` of all neighbours, or a receipt or an
-    /// answer takes much longer than that median allows.
-    pub fn is_slow(&self, now: Time, median: u64) -> bool {
+    /// Whether the neighbour is *slow*: its rate is far below the `median` of all neighbours, or a
+    /// receipt or an answer takes much longer than that median allows.
+    pub(crate) fn is_slow(&self, now: Time, median: u64) -> bool {
         // No link to another region is as fast as a local one.
         let expected = if self.is_far { median.min(ASSUMED_RATE) } else { median };
         let has_low_rate =
@@ -324,7 +332,7 @@ impl Outflow {
     }
 
     /// Records a new mark behind all payloads that were sent. It waits for its receipt from now on.
-    pub fn add_mark(&mut self, now: Time, offered_in: Option<Traffic>) {
+    pub(crate) fn add_mark(&mut self, now: Time, offered_in: Option<Traffic>) {
         // The link was idle, so the measurement of its rate begins here.
         if self.marks.is_empty() {
             self.window.begin(now, self.confirmed);

@@ -32,7 +32,7 @@ pub(crate) struct Payloads {
 
 impl Payloads {
     /// Sends a message that has this many bytes of payload.
-    pub fn send(
+    pub(crate) fn send(
         &mut self,
         turn: &mut PeerTurn<'_>,
         conns: Vec<Conn>,
@@ -45,7 +45,7 @@ impl Payloads {
 
     /// Sends a message of gossip with the writes that its delivery waits for. Without a `past` it
     /// is unordered.
-    pub fn send_gossip(
+    pub(crate) fn send_gossip(
         &mut self,
         turn: &mut PeerTurn<'_>,
         conns: Vec<Conn>,
@@ -61,7 +61,7 @@ impl Payloads {
     }
 
     /// Ends an offer of writes, whose payloads have been sent.
-    pub fn send_end(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
+    pub(crate) fn send_end(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
         self.sent.push(Sent::EndOfOffer(conn));
         turn.send(conn, Exchange::End);
     }
@@ -69,7 +69,7 @@ impl Payloads {
 
 impl Uplink {
     /// Counts the payloads that gossip or the store has sent in this turn.
-    pub fn count(&mut self, now: Time, payloads: &mut Payloads) {
+    pub(crate) fn count(&mut self, now: Time, payloads: &mut Payloads) {
         for sent in payloads.sent.drain(..) {
             match sent {
                 Sent::Bytes(conn, bytes) => self.count_sent(now, conn, bytes),
@@ -93,7 +93,7 @@ impl Uplink {
     }
 
     /// Counts a part of a stream, and sends its mark.
-    pub fn end_part(&mut self, turn: &mut PeerTurn<'_>, payloads: &mut Payloads) {
+    pub(crate) fn end_part(&mut self, turn: &mut PeerTurn<'_>, payloads: &mut Payloads) {
         self.count(turn.now, payloads);
         self.send_marks(turn);
     }

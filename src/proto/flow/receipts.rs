@@ -6,7 +6,7 @@
 use super::outflow::Outflow;
 use super::uplink::{Served, Uplink};
 use super::window::MeasuredRate;
-use super::{LARGE, LONG_TRANSFER, MAX_DELAY, SILENCE, rate_of};
+use super::{LARGE, LONG_TRANSFER, SILENCE, rate_of};
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
@@ -15,7 +15,7 @@ use crate::proto::message::signal::Signal;
 impl Uplink {
     /// Ends a turn with the marks that are due. A mark follows payloads, and requests a receipt for
     /// them.
-    pub fn send_marks(&mut self, turn: &mut PeerTurn<'_>) {
+    pub(crate) fn send_marks(&mut self, turn: &mut PeerTurn<'_>) {
         for conn in self.unmarked.drain(..) {
             let Some(link) = self.links.get_mut(&conn) else { continue };
             let offered_in = link.served_in.take();
@@ -37,7 +37,7 @@ impl Uplink {
 
     /// Repeats the marks whose receipts are long overdue, or whose neighbours may take pushes
     /// again.
-    pub fn repeat_marks(&mut self, turn: &mut PeerTurn<'_>) {
+    pub(crate) fn repeat_marks(&mut self, turn: &mut PeerTurn<'_>) {
         for (conn, link) in &self.links {
             let waits = !link.marks.is_empty() || link.intake.is_backlogged;
             if waits && turn.now.since(link.last_mark) > SILENCE {
@@ -47,7 +47,8 @@ impl Uplink {
     }
 
     /// Requests a receipt for all that was sent over a link.
-    pub fn request_receipt(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
+    #[cfg(test)]
+    pub(crate) fn request_receipt(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
         if let Some(link) = self.links.get_mut(&conn) {
             link.wants_receipt = true;
             self.unmarked.push(conn);
@@ -56,14 +57,20 @@ impl Uplink {
     }
 
     /// Whether a mark waits for its receipt.
-    pub fn awaits_receipt(&self, conn: Conn) -> bool {
+    pub(crate) fn awaits_receipt(&self, conn: Conn) -> bool {
         self.links.get(&conn).is_some_and(|link| !link.marks.is_empty())
     }
 
-    /// Handles a neighbour's receipt for a *mark*, the signal that this peer sends behind payloads.
-    /// The payloads up to the mark with this serial have arrived, and no longer count as under way.
-    /// The time that they took updates the link's rate, its window and the size of its frames.
-    pub fn confirm(&mut self, now: Time, conn: Conn, serial: u64) {
+    /// Whether the oldest mark of a link has waited so long that its receipt will be late.
+    pub(crate) fn is_receipt_late(&self, now: Time, conn: Conn) -> bool {
+        let Some(link) = self.links.get(&conn) else { return false };
+        link.marks.front().is_some_and(|mark| link.is_late(now, mark))
+    }
+
+    /// Handles a neighbour's receipt for a [mark](Signal::Mark). The payloads up to the mark with
+    /// this serial have arrived, and no longer count as under way. The time that they took updates
+    /// the link's rate, its window and the size of its frames.
+    pub(crate) fn confirm(&mut self, now: Time, conn: Conn, serial: u64) {
         let is_choked = self.is_choked(now);
         let Some(link) = self.links.get_mut(&conn) else { return };
 
@@ -74,7 +81,7 @@ impl Uplink {
             let began = mark.at.max(link.last_receipt);
             let bytes = mark.total - link.confirmed;
             let rate = rate_of(bytes, now.since(began));
-            let was_late = now.since(mark.at) > MAX_DELAY + link.round_trips();
+            let was_late = link.is_late(now, &mark);
             link.frame.confirm(bytes, now.since(began), was_late);
 
             // The payloads were either pushed unasked, or requested in answer to an offer
@@ -89,9 +96,9 @@ impl Uplink {
                 }
             }
 
-            // A link *crawls* if it takes seconds for a few kilobytes, and then gets no pushes.
-            // Only a receipt in time or at a fair rate ends that. If most links crawl
-            // (`is_choked`), they also take turns, with one transfer at a time.
+            // A link that crawls (`Outflow::crawls`) gets no pushes. Only a receipt in time or at a
+            // fair rate ends that. If most links crawl (`is_choked`), they also take turns, with
+            // one transfer at a time.
             if !was_late || rate >= LARGE as u64 {
                 link.was_overdue = false;
             } else if now.since(mark.at) > SILENCE + link.round_trips() {

@@ -21,10 +21,10 @@ const SERVED_IN_ORDER: u32 = 3;
 /// Time without an offer after which a link comes first during a stop, for one link at a time.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(4);
 
-/// A link for which payloads of one lane are queued.
+/// A link for which payloads of one traffic class are queued.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Candidate {
-    pub lane: Traffic,
+    pub class: Traffic,
     pub conn: Conn,
     /// The time before which it gets no offer.
     pub not_before: Time,
@@ -34,38 +34,42 @@ pub(crate) struct Candidate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NextOffer {
     /// Over the link `conn`.
-    Now { lane: Traffic, conn: Conn },
+    Now { class: Traffic, conn: Conn },
     /// Not before this time. None if only a receipt or an answer can make room.
     Wait(Option<Time>),
 }
 
-/// A link that could take an offer of this lane now, if the shared window has room.
+/// A link that could take an offer of this traffic class now, if the shared window has room.
 struct ReadyLink<'a> {
-    lane: Traffic,
+    class: Traffic,
     conn: Conn,
     link: &'a Outflow,
 }
 
 impl Flow {
     /// Chooses the link for the next offer, or finds the time at which there may be room for one.
-    /// The candidates are the links for which payloads are queued. A *lane* is messages or writes.
-    pub fn next_offer(&self, now: Time, candidates: impl Iterator<Item = Candidate>) -> NextOffer {
+    /// The candidates are the links for which payloads are queued.
+    pub(crate) fn next_offer(
+        &self,
+        now: Time,
+        candidates: impl Iterator<Item = Candidate>,
+    ) -> NextOffer {
         // Find the candidates whose own link is ready. `later` is the first time at which the
         // choice may change.
         let mut ready = Vec::new();
         let mut later = Alarm::default();
-        for Candidate { lane, conn, not_before } in
+        for Candidate { class, conn, not_before } in
             candidates.filter(|candidate| self.uplink.is_open(candidate.conn))
         {
             let Some(link) = self.uplink.links.get(&conn) else { continue };
             let Some(ready_at) = link.ready_at().map(|at| at.max(not_before)) else { continue };
-            if self.uplink.awaits_turn(now, lane, conn) {
+            if self.uplink.awaits_turn(now, class, conn) {
                 // This happens if this link and most others are very slow. The cause is then at
                 // this peer, so they are served one at a time, or each would carry the same
                 // payloads. A transfer is under way, so check again later.
                 later.set_earlier(now + SILENCE);
             } else if ready_at <= now {
-                ready.push(ReadyLink { lane, conn, link });
+                ready.push(ReadyLink { class, conn, link });
             } else {
                 later.set_earlier(ready_at);
             }
@@ -78,20 +82,20 @@ impl Flow {
         // common limit. While that is reached, only slow neighbours stay ready.
         self.retain_within_shared_window(now, &mut ready, &mut later);
 
-        // Messages and writes alternate. Within a lane, neighbours that have accepted their latest
-        // offers come first. So that no link starves, one that has had no offer for long may jump
-        // that order after every few served offers. A stopping peer needs to send only one copy of
-        // each payload, so it stays with one neighbour. It tries another only from the time
-        // `next_trial` on, in case that one is faster.
+        // Messages and writes alternate. Within a traffic class, neighbours that have accepted
+        // their latest offers come first. So that no link starves, one that has had no offer for
+        // long may jump that order after every few served offers. A stopping peer needs to send
+        // only one copy of each payload, so it stays with one neighbour. It tries another only from
+        // the time `next_trial` on, in case that one is faster.
         let keeps_order = match self.uplink.next_trial {
             Some(trial) => now < trial,
             None => self.uplink.served_in_order < SERVED_IN_ORDER,
         };
         let first = ready.into_iter().min_by_key(|ready| {
-            (ready.lane == self.uplink.last_lane, ready.link.rank(now, keeps_order))
+            (ready.class == self.uplink.last_class, ready.link.rank(now, keeps_order))
         });
         match first {
-            Some(ReadyLink { lane, conn, .. }) => NextOffer::Now { lane, conn },
+            Some(ReadyLink { class, conn, .. }) => NextOffer::Now { class, conn },
             None => NextOffer::Wait(later.next()),
         }
     }
@@ -142,7 +146,7 @@ impl Flow {
 impl Uplink {
     /// Serves one neighbour for as long as it keeps up. At a stop, a second copy of anything would
     /// only take time.
-    pub fn prefer_one_neighbour(&mut self, now: Time) {
+    pub(crate) fn prefer_one_neighbour(&mut self, now: Time) {
         self.next_trial = Some(now + TRIAL_INTERVAL);
     }
 
@@ -160,18 +164,18 @@ impl Uplink {
     }
 
     /// Records an offer of this many bytes, which the caller sends. It stays open until the
-    /// neighbour answers. `lane` is whether it offers messages or writes, which alternate.
+    /// neighbour answers. `class` is whether it offers messages or writes, which alternate.
     /// `is_batch` if the bytes are those of small messages.
-    pub fn begin_offer(
+    pub(crate) fn begin_offer(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        lane: Traffic,
+        class: Traffic,
         conn: Conn,
         bytes: usize,
         is_batch: bool,
     ) {
         let now = turn.now;
-        self.last_lane = lane;
+        self.last_class = class;
         let Some(link) = self.links.get_mut(&conn) else { return };
 
         // An offer that is still open has timed out, and this one repeats it. The wait counts from
@@ -190,7 +194,7 @@ impl Uplink {
         link.last_offer = now;
 
         // A stopping peer serves one neighbour. But at intervals a link that has had no offer for
-        // long comes first, to show whether it is faster (a *trial*). If a trial was due, such
+        // long comes first, to show whether it is faster (`next_trial`). If a trial was due, such
         // links have had their chance, whichever link was chosen. So the next interval begins.
         if self.next_trial.is_some_and(|at| at <= now) {
             self.next_trial = Some(now + TRIAL_INTERVAL);
@@ -198,7 +202,7 @@ impl Uplink {
     }
 
     /// Ends an offer that was not accepted.
-    pub fn end_offer(&mut self, now: Time, conn: Conn) {
+    pub(crate) fn end_offer(&mut self, now: Time, conn: Conn) {
         if let Some(link) = self.links.get_mut(&conn) {
             link.end_offer(now);
             link.accepts_since = None;
@@ -210,7 +214,13 @@ impl Uplink {
 
     /// Ends an offer whose payloads are sent in this turn. `serial` is that of the answer, if it
     /// has one.
-    pub fn serve_offer(&mut self, now: Time, lane: Traffic, conn: Conn, serial: Option<u64>) {
+    pub(crate) fn serve_offer(
+        &mut self,
+        now: Time,
+        class: Traffic,
+        conn: Conn,
+        serial: Option<u64>,
+    ) {
         let Some(link) = self.links.get_mut(&conn) else { return };
         link.end_offer(now);
 
@@ -220,7 +230,7 @@ impl Uplink {
             if link.was_passed_over { 0 } else { self.served_in_order.saturating_add(1) };
 
         // The mark at the end of this turn shows the neighbour that its answer is served.
-        link.served_in = Some(lane);
+        link.served_in = Some(class);
         link.served = serial.unwrap_or(link.served);
         self.unmarked.push(conn);
     }

@@ -24,7 +24,7 @@ impl Rig {
     fn with_rates(rates: &[u64]) -> Self {
         let mut rig = Self { flow: Flow::default(), now: Time::from_millis(1_000_000) };
         for (conn, rate) in (0..).zip(rates) {
-            rig.flow.link_up(conn, true);
+            rig.flow.link_up(conn, LinkKind::Neighbour);
             rig.flow.uplink.set_intake(rig.now, conn, Intake { rate: *rate, is_backlogged: false });
         }
         rig

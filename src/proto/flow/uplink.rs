@@ -2,8 +2,6 @@
 //!
 //! Only a neighbour that understands signals has an `Outflow`. Of other links, only their
 //! congestion is known here.
-//!
-//! This peer is *choked* if most of its links crawl, because its own connection is then the cause.
 
 use std::time::Duration;
 
@@ -39,12 +37,12 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    pub fn is_slow(&self, conn: Conn) -> bool {
+    pub(crate) fn is_slow(&self, conn: Conn) -> bool {
         self.slow.contains(&conn)
     }
 
     /// The time that this many bytes take to a neighbour that is not slow.
-    pub fn duration_of(&self, bytes: usize) -> Duration {
+    pub(crate) fn duration_of(&self, bytes: usize) -> Duration {
         duration_of(bytes as u64, self.rate)
     }
 }
@@ -62,8 +60,8 @@ pub(crate) struct Uplink {
     /// When a neighbour that has had no offer for long next gets one, to show whether it is faster
     /// (a *trial*). None unless this peer is stopping.
     pub(super) next_trial: Option<Time>,
-    /// The lane of the last offer. The two take turns.
-    pub(super) last_lane: Traffic,
+    /// The traffic class of the last offer. The two take turns.
+    pub(super) last_class: Traffic,
     /// Number of offers that have been served since that of a link which was passed over.
     pub(super) served_in_order: u32,
     pub(super) last_transfer: Served,
@@ -71,7 +69,7 @@ pub(crate) struct Uplink {
 
 impl Uplink {
     /// Adds a link over which a signal has arrived.
-    pub fn add(&mut self, conn: Conn) {
+    pub(crate) fn add(&mut self, conn: Conn) {
         self.links.entry(conn).or_default();
     }
 
@@ -85,17 +83,17 @@ impl Uplink {
     }
 
     /// Whether the other side of a link understands signals.
-    pub fn has(&self, conn: Conn) -> bool {
+    pub(crate) fn has(&self, conn: Conn) -> bool {
         self.links.contains_key(&conn)
     }
 
     /// Whether new payloads have to wait in the queue of a link. Otherwise small ones are pushed,
     /// and large ones are offered or streamed. A link without signals has no such queue.
-    pub fn is_backed_up(&self, now: Time, conn: Conn) -> bool {
+    pub(crate) fn is_backed_up(&self, now: Time, conn: Conn) -> bool {
         self.links.get(&conn).is_some_and(|link| link.is_backed_up(now, self.is_congested(conn)))
     }
 
-    pub fn set_return_delay(&mut self, conn: Conn, delay: Duration) {
+    pub(crate) fn set_return_delay(&mut self, conn: Conn, delay: Duration) {
         if let Some(link) = self.links.get_mut(&conn) {
             link.frame.return_delay = delay;
         }
@@ -107,29 +105,29 @@ impl Uplink {
     }
 
     /// Bytes that wait for their receipt.
-    pub fn under_way(&self, conn: Conn) -> u64 {
+    pub(crate) fn under_way(&self, conn: Conn) -> u64 {
         self.links.get(&conn).map_or(0, Outflow::under_way)
     }
 
     /// Bytes of the next frame of writes. None if another link has taken this one's turn since its
     /// offer.
-    pub fn frame_bytes(&self, now: Time, conn: Conn) -> Option<usize> {
+    pub(crate) fn frame_bytes(&self, now: Time, conn: Conn) -> Option<usize> {
         let bytes = self.links.get(&conn).map_or(0, |link| link.frame.bytes()).max(LARGE);
         (!self.awaits_turn(now, Traffic::Writes, conn)).then_some(bytes)
     }
 
     /// Whether a link has had no offer lately.
-    pub fn is_passed_over(&self, now: Time, conn: Conn) -> bool {
+    pub(crate) fn is_passed_over(&self, now: Time, conn: Conn) -> bool {
         self.links.get(&conn).is_some_and(|link| link.is_passed_over(now))
     }
 
-    pub fn is_link_busy(&self, conn: Conn) -> bool {
+    pub(crate) fn is_link_busy(&self, conn: Conn) -> bool {
         self.links.get(&conn).is_some_and(|link| link.under_way() > 0 || link.offer.is_some())
     }
 
     /// Sets the links that get no offer and no owed payload, so that their round trips can be
     /// measured.
-    pub fn hold_back(&mut self, conns: Vec<Conn>) {
+    pub(crate) fn hold_back(&mut self, conns: Vec<Conn>) {
         self.held_back = conns;
     }
 
@@ -137,33 +135,33 @@ impl Uplink {
         !self.is_congested(conn) && !self.held_back.contains(&conn)
     }
 
-    pub fn set_congested(&mut self, conn: Conn, is_congested: bool) {
+    pub(crate) fn set_congested(&mut self, conn: Conn, is_congested: bool) {
         self.congested.retain(|other| *other != conn);
         if is_congested {
             self.congested.push(conn);
         }
     }
 
-    pub fn congested(&self) -> &[Conn] {
+    pub(crate) fn congested(&self) -> &[Conn] {
         &self.congested
     }
 
-    pub fn is_congested(&self, conn: Conn) -> bool {
+    pub(crate) fn is_congested(&self, conn: Conn) -> bool {
         self.congested.contains(&conn)
     }
 
     /// Sets the links that lead to other regions.
-    pub fn set_far(&mut self, far: &[Conn]) {
+    pub(crate) fn set_far(&mut self, far: &[Conn]) {
         for (conn, link) in &mut self.links {
             link.is_far = far.contains(conn);
         }
     }
 
-    pub fn is_far(&self, conn: Conn) -> bool {
+    pub(crate) fn is_far(&self, conn: Conn) -> bool {
         self.links.get(&conn).is_some_and(|link| link.is_far)
     }
 
-    pub fn offer_room(&self, conn: Conn) -> OfferRoom {
+    pub(crate) fn offer_room(&self, conn: Conn) -> OfferRoom {
         let Some(link) = self.links.get(&conn) else { return OfferRoom::default() };
         OfferRoom {
             bytes: link.window.cwnd() as usize,
@@ -173,7 +171,7 @@ impl Uplink {
 
     /// Takes some of the room that a link reserves for unordered messages, however full its window
     /// is. Returns false if that room is used up.
-    pub fn reserve_passing(&mut self, conn: Conn, bytes: usize) -> bool {
+    pub(crate) fn reserve_passing(&mut self, conn: Conn, bytes: usize) -> bool {
         let Some(link) = self.links.get_mut(&conn) else { return false };
         let has_room = link.passed < WINDOW;
         if has_room {
@@ -182,28 +180,28 @@ impl Uplink {
         has_room
     }
 
-    pub fn longest_round_trip(&self) -> Duration {
+    pub(crate) fn longest_round_trip(&self) -> Duration {
         self.links.values().map(|link| link.window.round_trip()).max().unwrap_or_default()
     }
 
-    pub fn set_stream(&mut self, conn: Conn, is_stream: bool) {
+    pub(crate) fn set_stream(&mut self, conn: Conn, is_stream: bool) {
         if let Some(link) = self.links.get_mut(&conn) {
             link.is_stream = is_stream;
         }
     }
 
-    pub fn is_stream(&self, conn: Conn) -> bool {
+    pub(crate) fn is_stream(&self, conn: Conn) -> bool {
         self.links.get(&conn).is_some_and(|link| link.is_stream)
     }
 
     /// Whether a link has room for the next part of a stream.
-    pub fn can_stream(&self, conn: Conn) -> bool {
+    pub(crate) fn can_stream(&self, conn: Conn) -> bool {
         self.is_open(conn) && self.links.get(&conn).is_some_and(Outflow::has_room)
     }
 
     /// Whether the window of a link has room for this many further bytes. The caller may know of
     /// more `unconfirmed` bytes than the receipts show.
-    pub fn has_room_for(&self, conn: Conn, unconfirmed: u64, bytes: usize) -> bool {
+    pub(crate) fn has_room_for(&self, conn: Conn, unconfirmed: u64, bytes: usize) -> bool {
         let Some(link) = self.links.get(&conn) else { return false };
         let unconfirmed = unconfirmed.max(link.sent - link.confirmed);
         self.is_open(conn) && unconfirmed + bytes as u64 <= link.window.cwnd()
@@ -211,46 +209,46 @@ impl Uplink {
 
     /// Whether the neighbour has to choose the messages that it takes, or may be about to request
     /// some.
-    pub fn needs_offers(&self, now: Time, conn: Conn) -> bool {
+    pub(crate) fn needs_offers(&self, now: Time, conn: Conn) -> bool {
         self.links.get(&conn).is_some_and(|link| {
             link.intake.is_backlogged || link.offer.is_some() || link.crawls(now)
         })
     }
 
-    pub fn set_intake(&mut self, now: Time, conn: Conn, intake: Intake) {
+    pub(crate) fn set_intake(&mut self, now: Time, conn: Conn, intake: Intake) {
         if let Some(link) = self.links.get_mut(&conn) {
             link.intake = intake;
             link.intake_at = now;
         }
     }
 
-    pub fn last_transfer(&self) -> Served {
+    pub(crate) fn last_transfer(&self) -> Served {
         self.last_transfer
     }
 
-    /// Whether most links crawl, so that the cause is at this peer.
+    /// Whether this peer is *choked*: most of its links crawl, so its own connection is the cause.
     pub(super) fn is_choked(&self, now: Time) -> bool {
         2 * self.links.values().filter(|link| link.crawls(now)).count() > self.links.len()
     }
 
     /// Whether a link has to wait for the end of a transfer. The crawling links of a choked peer
     /// take turns. Otherwise each would carry the same payloads, and this peer's requests would
-    /// wait behind them all. Each lane has its own turns, because the first answer takes the turn,
-    /// and that could always be one of the other lane.
+    /// wait behind them all. Each traffic class has its own turns, because the first answer takes
+    /// the turn, and that could always be one of the other class.
     ///
     /// A turn has a time limit, because its link may be dead. A stop has its own order
     /// (`prefer_one_neighbour`).
-    pub fn awaits_turn(&self, now: Time, lane: Traffic, conn: Conn) -> bool {
+    pub(crate) fn awaits_turn(&self, now: Time, class: Traffic, conn: Conn) -> bool {
         let crawls = self.links.get(&conn).is_some_and(|link| link.crawls(now));
         if !crawls || self.is_stopping() || !self.is_choked(now) {
             return false;
         }
 
-        // The turn belongs to a crawling link whose offered payloads of this lane wait for their
+        // The turn belongs to a crawling link whose offered payloads of this class wait for their
         // receipt.
         let crawling = self.links.values().filter(|link| link.crawls(now));
         crawling.flat_map(|link| &link.marks).any(|mark| {
-            mark.offered_in == Some(lane) && mark.count > 0 && now < mark.at + RATE_LIFETIME
+            mark.offered_in == Some(class) && mark.count > 0 && now < mark.at + RATE_LIFETIME
         })
     }
 }
@@ -258,7 +256,7 @@ impl Uplink {
 impl Flow {
     /// Compares the neighbours: finds their median rate, and those that are much slower. The
     /// rate of this peer's own downlink enters that median too.
-    pub fn pace(&self, now: Time) -> Pace {
+    pub(crate) fn pace(&self, now: Time) -> Pace {
         let reported = self.uplink.links.values().filter_map(|link| link.rate(now));
         let mut rates: Vec<u64> = reported.chain(self.downlink.rate()).collect();
         rates.sort_unstable();

@@ -1,9 +1,9 @@
 //! The bytes that one link may have under way because of its length, and those of its next frame of
 //! writes.
 //!
-//! As in BBR (Cardwell and others, 2016), the congestion window (*cwnd*) is twice the product of
-//! the measured rate and the shortest round trip. So it doubles in each round trip until the link
-//! is full. TCP does the congestion control; this only keeps TCP busy, and its queue short.
+//! As in BBR (Cardwell and others, 2016), the congestion window (cwnd) is twice the product of the
+//! measured rate and the shortest round trip. So it doubles in each round trip until the link is
+//! full. TCP does the congestion control; this only keeps TCP busy, and its queue short.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ pub(super) struct Window {
 }
 
 impl Window {
-    pub fn set_round_trip(&mut self, least: Duration) {
+    pub(crate) fn set_round_trip(&mut self, least: Duration) {
         // A clearly different round trip shows another route, which has another rate.
         if self.round_trip.is_some_and(|old| is_longer(least, old) || is_longer(old, least)) {
             self.cwnd = None;
@@ -54,7 +54,7 @@ impl Window {
         self.round_trip = Some(least);
     }
 
-    pub fn round_trip(&self) -> Duration {
+    pub(crate) fn round_trip(&self) -> Duration {
         self.round_trip.unwrap_or_default()
     }
 
@@ -65,23 +65,23 @@ impl Window {
     }
 
     /// The bytes under way that keep the link busy at this rate.
-    pub fn needed_for(&self, rate: u64) -> u64 {
+    pub(crate) fn needed_for(&self, rate: u64) -> u64 {
         (GAIN * self.in_a_round_trip(rate)).min(MAX_CWND)
     }
 
-    pub fn cwnd(&self) -> u64 {
+    pub(crate) fn cwnd(&self) -> u64 {
         self.cwnd.unwrap_or_else(|| self.in_a_round_trip(FIRST_RATE).min(MAX_FIRST))
     }
 
     /// Begins a measurement, because an idle link has got bytes to carry.
-    pub fn begin(&mut self, now: Time, confirmed: u64) {
+    pub(crate) fn begin(&mut self, now: Time, confirmed: u64) {
         self.measuring_since = now;
         self.confirmed_before = confirmed;
     }
 
     /// Handles a receipt, after which `confirmed` bytes have arrived in total. Adapts the window to
     /// the measured rate.
-    pub fn confirm(&mut self, now: Time, confirmed: u64, was_late: bool) {
+    pub(crate) fn confirm(&mut self, now: Time, confirmed: u64, was_late: bool) {
         // A measurement lasts for a round trip at least.
         let time = now.since(self.measuring_since);
         let bytes = confirmed - self.confirmed_before;
@@ -112,12 +112,12 @@ pub(super) struct FrameSize {
 }
 
 impl FrameSize {
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         usize::try_from(self.bytes).unwrap_or(usize::MAX)
     }
 
     /// Handles the receipt for a transfer of `bytes`.
-    pub fn confirm(&mut self, bytes: u64, took: Duration, is_late: bool) {
+    pub(crate) fn confirm(&mut self, bytes: u64, took: Duration, is_late: bool) {
         self.bytes = self.bytes.max(FRAME_GROWTH * bytes);
 
         // A late receipt shrinks the frame, unless the queue on the way back explains it. The

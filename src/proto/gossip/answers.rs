@@ -5,7 +5,7 @@
 //! defers an offer if it has no room for the messages (`room`), or if its downlink is busy
 //! (docs/design/slow-links.md).
 //!
-//! A *fetch* is the transfer of the messages that one answer has requested.
+//! The messages that one answer has requested are a [fetch](crate::proto::flow::downlink::Fetch).
 
 use super::MAX_PAYLOAD;
 use super::link::Link;
@@ -42,9 +42,9 @@ impl Plumtree {
         flow.uplink.add(conn);
 
         match signal {
-            // `Hello` has no further content. The peer handles `Busy` and `RoundTrip` itself. Only
-            // earlier releases send `Fetching`, which is ignored.
-            Signal::Hello | Signal::Busy | Signal::RoundTrip(_) | Signal::Fetching(..) => {}
+            // `Hello` has no further content. The peer handles `Busy` and `RoundTrip` itself.
+            Signal::Hello | Signal::Busy | Signal::RoundTrip(_) => {}
+            Signal::Retired5(retired) => match retired {},
             // The neighbour wants large payloads without offers, or no longer does.
             Signal::Stream(is_wanted) => flow.uplink.set_stream(conn, is_wanted),
             // A mark follows payloads, so those have arrived. The receipt confirms that, and
@@ -87,7 +87,7 @@ impl Plumtree {
         // A receipt carries that request. One is sent at once, because the next mark may wait
         // behind many seconds of pushes. Its serial 0 confirms no mark.
         if begins_to_lag {
-            for link in self.links.iter().filter(|link| link.takes_long_offers) {
+            for link in self.links.neighbours() {
                 turn.send(
                     link.conn,
                     Signal::Receipt(0, self.intake(turn.now, downlink, link.conn)),
@@ -99,9 +99,8 @@ impl Plumtree {
     /// The report for a neighbour of how fast this peer fetches, and whether it wants offers
     /// instead of pushes.
     fn intake(&self, now: Time, downlink: &Downlink, conn: Conn) -> Intake {
-        // Short offers would carry less over a long link than pushes, so the lag would never end.
-        let lags =
-            downlink.is_lagging && self.links.get(conn).is_some_and(|link| link.takes_long_offers);
+        // A guest sends no offers.
+        let lags = downlink.is_lagging && self.links.get(conn).is_some_and(|link| !link.guest);
         let is_backlogged = lags || self.room(now).is_backlogged(conn);
         Intake { rate: downlink.rate().unwrap_or(0), is_backlogged }
     }
@@ -112,7 +111,7 @@ impl Plumtree {
             // The queues of the other links were paused, so that this batch of small messages is
             // passed on in one offer. It is whole now, so those pauses end `now`.
             if fetch.is_bulk {
-                for onward in self.links.iter_mut().filter(|link| link.takes_long_offers) {
+                for onward in self.links.iter_mut().filter(|link| !link.guest) {
                     onward.owed.pause(&fetch.tag, now);
                 }
             }
@@ -120,8 +119,9 @@ impl Plumtree {
     }
 
     /// Answers a neighbour's offer of messages, so that each message is fetched once. The answer
-    /// *wants* those that this peer needs and has room for, and *declines* those that it has or
-    /// gets elsewhere. The rest is deferred, and will be offered again. Returns a breach if the
+    /// [wants](crate::proto::message::signal::Answer::wanted) those that this peer needs and has
+    /// room for, and [declines](crate::proto::message::signal::Answer::declined) those that it has
+    /// or gets elsewhere. The rest is deferred, and will be offered again. Returns a breach if the
     /// offer is malformed.
     fn on_offer(
         &mut self,
@@ -281,5 +281,5 @@ fn seen_beyond(list: &MessageList, link: &Link, offer: &Offer) -> Option<Runs> {
     let gap = list.seen(&offer.tag).gaps(first, most).next();
     let seen = gap.map_or(most, |(first_unseen, _)| first_unseen - first);
 
-    (link.takes_long_offers && seen > offered_span).then(|| vec![(first, seen)])
+    (!link.guest && seen > offered_span).then(|| vec![(first, seen)])
 }

@@ -5,22 +5,23 @@
 //! down the difference (`reconcile`), and each sends the messages that the other lacks. They
 //! compare stored messages, so no message can count as seen without being held.
 //!
-//! A *question* is a digest or step that expects an answer. A link delivers in order. So when a
-//! question is answered, everything that was sent before the question has arrived or was lost. If
-//! the answer shows that such a message is missing, it is sent again. Messages sent after the
-//! question are left alone. A step that answers no open question is ignored.
+//! A link delivers in order. So when a [question](super::reconcile::PendingQuestion) is answered,
+//! everything that was sent before the question has arrived or was lost. If the answer shows that
+//! such a message is missing, it is sent again. Messages sent after the question are left alone. A
+//! step that answers no open question is ignored.
 //!
-//! A message that this peer has refused, or cannot check yet, is compared as a *placeholder*, so
-//! that no neighbour sends it again. A neighbour that has never received it would differ in each
-//! round, and no round could mend that. So the digests over a link leave out the placeholders that
-//! its last round has found missing at the other side.
+//! A message that this peer has refused, or cannot check yet, is compared as a
+//! [placeholder](crate::proto::gossip::index::PLACEHOLDER), so that no neighbour sends it again. A
+//! neighbour that has never received it would differ in each round, and no round could mend that.
+//! So the digests over a link leave out the placeholders that its last round has found missing at
+//! the other side.
 //!
 //! Full lists rarely match: a peer that lags lacks the newest messages, and still holds those that
 //! its neighbours have dropped. So comparisons have a budget of processor time, and a peer declines
 //! to search the same difference again and again. While the messages of an origin turn over, a
 //! comparison mends only those that were lost on the link.
 //!
-//! A *guest* is a link that is open for one comparison only, with a member that is no neighbour.
+//! A peer also compares with [guests](crate::proto::flow::LinkKind::Guest).
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ use rand::rngs::SmallRng;
 
 use super::authenticity::MAX_PLACEHOLDERS;
 use super::link::Link;
-use super::link::owed::{Debt, MAX_OFFERED_EARLIER};
+use super::link::owed::Debt;
 use super::list::{HeldMessage, MAX_MESSAGES, MessageList};
 use super::origins::lowest_of;
 use super::plumtree::{EXPIRE_INTERVAL, Plumtree};
@@ -45,6 +46,8 @@ use crate::proto::machine::event::Severity;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::{AntiEntropy, Breach, Parts, Print, Ranges, Tag};
 
+/// Maximum number of messages that a comparison sends without an offer.
+const MAX_UNOFFERED: usize = 256;
 /// Anti-entropy does not send messages younger than this, because gossip is probably still
 /// delivering them. It exceeds `FRESH_AGE`, below which messages are not even compared.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
@@ -130,9 +133,9 @@ impl Plumtree {
         self.send_digest(turn, conn, false);
     }
 
-    /// Sends the *digest* with which a comparison of two lists begins: the count and the hash of
-    /// this peer's messages. With `all`, they include the messages that gossip is still spreading.
-    /// A timer sends a further digest if this one gets no answer.
+    /// Sends the [digest](crate::proto::message::gossip::AntiEntropy::Digest) with which a
+    /// comparison of two lists begins. With `all`, it includes the messages that gossip is still
+    /// spreading. A timer sends a further digest if this one gets no answer.
     fn send_digest(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, all: bool) {
         // Bring the index up to date. It also has the IDs of refused messages, which must not raise
         // its count above what the other side accepts.
@@ -352,9 +355,9 @@ impl Plumtree {
         // missing, and be requested.
         self.list.settle(now, false);
 
-        // A *placeholder* is an ID that is indexed without its message. `unshared` collects those
-        // that the other side lacks, so that later digests can leave them out. The answer to a
-        // digest is the first step of a round, and begins that list anew.
+        // `unshared` collects the placeholders that the other side lacks, so that later digests can
+        // leave them out. The answer to a digest is the first step of a round, and begins that list
+        // anew.
         if ranges.to == link.comparison.last_digest {
             link.comparison.unshared = Vec::new();
         }
@@ -426,7 +429,7 @@ impl Repair<'_> {
     /// `question` is this peer's request whose answer has shown the difference: the digest that
     /// begins a comparison, or a later step that narrows it down. The other side accepts only
     /// messages younger than `max_age`.
-    pub fn sendable(
+    pub(crate) fn sendable(
         &self,
         mut lacking: Vec<u64>,
         question: &PendingQuestion,
@@ -444,8 +447,7 @@ impl Repair<'_> {
 
         // Also leave out those that gossip will bring, and those that have to wait for a later
         // round. A guest (a link for one comparison) gets large messages only after the neighbours,
-        // and an origin's later messages wait behind the first such one (`first_withheld`). And an
-        // earlier release may need a lower rate.
+        // and an origin's later messages wait behind the first such one (`first_withheld`).
         let first_withheld = self.first_withheld(&lacking);
         lacking.retain(|position| {
             let Some(entry) = self.list.entry(*position) else { return false };
@@ -501,12 +503,10 @@ impl Repair<'_> {
             return true;
         }
 
-        // An earlier release has a lower rate limit for each origin, and might refuse the message.
-        // If it takes *offers*, which name messages so that it can request them, it sets the pace
-        // itself. Otherwise the message waits while it is so recent that gossip may still deliver
-        // it.
-        !self.takes_offers
-            && self.link.is_too_fast(self.now, Some(entry.origin), self.takes_offers)
+        // A guest cannot set the pace, because it gets no offers. So the message of a fast origin
+        // waits while it is so recent that gossip may still deliver it.
+        self.link.guest
+            && entry.origin.is_too_fast_for_guests(self.now)
             && !is_settled(self.now, entry)
     }
 
@@ -522,28 +522,18 @@ impl Repair<'_> {
         // In a flood, new messages have lately replaced all held ones of the origin. A repair is
         // then of no use: the other side has dropped this message, or it is on its way. If it is
         // really missing, the next message shows the gap, and the other side requests it. This rule
-        // is only for a neighbour that takes *offers*: lists of messages from which it requests
-        // what it lacks. Guests and the oldest releases take none.
+        // is only for a neighbour that takes offers, from which it requests what it lacks. Guests
+        // take none.
         let origin = entry.origin_index();
         let is_flooded = self.takes_offers
             && self.list.has_turned_over(origin, self.now.saturating_sub(EXPIRE_INTERVAL));
-
-        // But an earlier release requests a gap only once, and leaves the rest to a comparison. So
-        // it gets the message as soon as no new ones arrive.
-        let is_earlier_release = !self.link.takes_long_offers;
-        if is_flooded && (!is_earlier_release || self.is_flowing(origin)) {
+        if is_flooded {
             return true;
         }
 
         // Gossip is probably still delivering a recent message. But a guest is linked only for this
         // comparison, and gets no gossip from this peer.
         !self.link.guest && self.now.since(entry.received()) <= SETTLE_TIME
-    }
-
-    /// Whether the highest held message of the origin with this index has only just arrived.
-    fn is_flowing(&self, origin_index: usize) -> bool {
-        let newest = self.list.held_of(origin_index).next_back();
-        newest.is_some_and(|newest| self.now.since(newest.received()) <= SETTLE_TIME)
     }
 
     /// Whether the messages that a comparison has found lacking are offered, and not sent at once.
@@ -556,7 +546,7 @@ impl Repair<'_> {
 
         let entries = lacking.iter().filter_map(|position| self.list.entry(*position));
         let bytes: usize = entries.map(|entry| entry.bytes()).sum();
-        let is_much = bytes >= LARGE || lacking.len() > MAX_OFFERED_EARLIER;
+        let is_much = bytes >= LARGE || lacking.len() > MAX_UNOFFERED;
         let would_pass_owed = !lacking.is_empty() && is_owing;
         let was_sent = lacking.iter().any(|position| self.link.sent.get(*position));
         is_much || would_pass_owed || was_sent

@@ -73,7 +73,7 @@ pub(crate) struct Author {
 }
 
 impl Author {
-    pub fn new(config: &PeerConfig) -> Self {
+    pub(crate) fn new(config: &PeerConfig) -> Self {
         let network = config.network.clone();
         Self {
             me: config.me,
@@ -89,39 +89,39 @@ impl Author {
     }
 
     /// Makes signatures possible. Without seeds, nothing ties an address to an identity.
-    pub fn sign_with(&mut self, signing: Signing) {
+    pub(crate) fn sign_with(&mut self, signing: Signing) {
         if self.network.has_seeds() {
             self.signing = signing;
         }
     }
 
-    pub fn start_incarnation(&mut self, incarnation: Incarnation) {
+    pub(crate) fn start_incarnation(&mut self, incarnation: Incarnation) {
         self.incarnation = incarnation;
         self.tag = tag(&self.me, incarnation);
     }
 
     /// Whether a message claims to be from this peer in its present incarnation.
-    pub fn is_origin_of(&self, gossip: &Gossip) -> bool {
+    pub(crate) fn is_origin_of(&self, gossip: &Gossip) -> bool {
         gossip.origin == self.me && gossip.life == self.incarnation
     }
 
-    pub fn address_and_incarnation(&self) -> (Addr, Incarnation) {
+    pub(crate) fn address_and_incarnation(&self) -> (Addr, Incarnation) {
         (self.me, self.incarnation)
     }
 
     /// Short name of this peer in announcements.
-    pub fn tag(&self) -> Tag {
+    pub(crate) fn tag(&self) -> Tag {
         self.tag
     }
 
     /// Number of the messages that this peer has published since its start.
-    pub fn last_number(&self) -> u64 {
+    pub(crate) fn last_number(&self) -> u64 {
         self.last_number
     }
 
     /// Builds and signs the next message of this peer. It counts as published only after
     /// `record_published`.
-    pub fn next_message(&self, now: Time, payload: Bytes) -> (Gossip, MessageId) {
+    pub(crate) fn next_message(&self, now: Time, payload: Bytes) -> (Gossip, MessageId) {
         // An incarnation is a Unix time in milliseconds, normally that of the peer's start. The
         // message carries its time of publication as an `offset` from that.
         let millis = |millis| i64::try_from(millis).unwrap_or(i64::MAX);
@@ -148,18 +148,18 @@ impl Author {
     }
 
     /// Counts the next message as published, at this position of the message log.
-    pub fn record_published(&mut self, position: u64) {
+    pub(crate) fn record_published(&mut self, position: u64) {
         self.last_number += 1;
         self.positions.push_back(position);
     }
 
     /// Whether this peer checks the signatures of others. Then it always signs.
-    pub fn is_checking(&self) -> bool {
+    pub(crate) fn is_checking(&self) -> bool {
         self.signed && self.signing.is_some()
     }
 
     /// Signs consecutive own messages together.
-    pub fn sign_burst(&self, first: u64, stamps: Vec<Stamp>) -> Option<Burst> {
+    pub(crate) fn sign_burst(&self, first: u64, stamps: Vec<Stamp>) -> Option<Burst> {
         let signature =
             self.signing.as_ref()?.sign(&burst::statement(&self.network.name, first, &stamps));
         Some(Burst { first, stamps, signature })
@@ -167,7 +167,7 @@ impl Author {
 
     /// Whether a message has a valid signature of its own by the identity `origin`. It is also true
     /// if there is nothing to check: without a key, an identity or a signature.
-    pub fn is_signed_alone(
+    pub(crate) fn is_signed_alone(
         &self,
         gossip: &Gossip,
         id: &MessageId,
@@ -187,7 +187,7 @@ impl Author {
     /// Returns the identity of the origin. None if signatures are off, or the message is this
     /// peer's own. The error is `Unknown` if the message has to wait for its origin's member
     /// record.
-    pub fn check(
+    pub(crate) fn check(
         &self,
         gossip: &Gossip,
         burst: Option<&Burst>,
@@ -253,7 +253,7 @@ impl Author {
     }
 
     /// Counts the messages in these runs that this peer published and has dropped since.
-    pub fn count_dropped(&self, list: &MessageList, runs: &Runs) -> u64 {
+    pub(crate) fn count_dropped(&self, list: &MessageList, runs: &Runs) -> u64 {
         let index = list.by_tag(&self.tag);
         let next_number = self.last_number.saturating_add(1);
 
@@ -351,7 +351,7 @@ pub(super) struct UnverifiedMessages {
 impl UnverifiedMessages {
     /// Stores a message, unless the same one already waits. A copy with another signature counts as
     /// another message, because this peer cannot check yet which of them is genuine.
-    pub fn push(
+    pub(crate) fn push(
         &mut self,
         now: Time,
         id: MessageId,
@@ -391,18 +391,18 @@ impl UnverifiedMessages {
     }
 
     /// Charges the budget for one message that was checked and refused.
-    pub fn charge_refusal(&mut self, now: Time) {
+    pub(crate) fn charge_refusal(&mut self, now: Time) {
         self.paid_until = now.max(self.paid_until) + REFUSAL_COST;
     }
 
     /// Whether refusals exceed their rate limit. Messages likely to be refused are then dropped
     /// without a signature check.
-    pub fn is_over_budget(&self, now: Time) -> bool {
+    pub(crate) fn is_over_budget(&self, now: Time) -> bool {
         self.paid_until.since(now) > REFUSAL_BURST
     }
 
     /// Remembers a newly refused message.
-    pub fn remember_refused(&mut self, published: Time, id: MessageId) {
+    pub(crate) fn remember_refused(&mut self, published: Time, id: MessageId) {
         self.refused.push_back(RefusedMessage { published, id });
     }
 
@@ -414,7 +414,7 @@ impl UnverifiedMessages {
     }
 
     /// Forgets refused messages that are too old for comparisons, and returns them.
-    pub fn expire_refused(&mut self, now: Time) -> Vec<MessageId> {
+    pub(crate) fn expire_refused(&mut self, now: Time) -> Vec<MessageId> {
         let old = self.refused.iter().filter(|refused| refused.is_too_old_to_compare(now));
         let old = old.map(|refused| refused.id).collect();
         self.refused.retain(|refused| !refused.is_too_old_to_compare(now));
@@ -422,7 +422,10 @@ impl UnverifiedMessages {
     }
 
     /// Removes and returns all waiting messages. Their ages include the wait.
-    pub fn take_waiting(&mut self, now: Time) -> impl Iterator<Item = UnverifiedMessage> + use<> {
+    pub(crate) fn take_waiting(
+        &mut self,
+        now: Time,
+    ) -> impl Iterator<Item = UnverifiedMessage> + use<> {
         self.bytes = 0;
         std::mem::take(&mut self.waiting).into_iter().map(move |mut message| {
             let waited = u64::try_from(now.since(message.arrived).as_millis()).unwrap_or(u64::MAX);
@@ -432,14 +435,14 @@ impl UnverifiedMessages {
     }
 
     /// Keeps the index within the count that a neighbour accepts in a digest.
-    pub fn forget_surplus_refused(&mut self, list: &mut MessageList) {
+    pub(crate) fn forget_surplus_refused(&mut self, list: &mut MessageList) {
         while let Some(forgotten) = self.pop_surplus_refused(list.len()) {
             list.remove_placeholder(&forgotten);
         }
     }
 
     /// Drops waiting messages that are too old or too many, with their placeholders.
-    pub fn trim(&mut self, turn: &mut PeerTurn<'_>, list: &mut MessageList) {
+    pub(crate) fn trim(&mut self, turn: &mut PeerTurn<'_>, list: &mut MessageList) {
         for id in self.drop_surplus(turn.now) {
             list.remove_placeholder(&id);
             turn.over_limit(Limit::Early, None);

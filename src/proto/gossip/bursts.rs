@@ -38,12 +38,12 @@ pub(super) struct OpenBurst {
 
 impl OpenBurst {
     /// The time at which the messages have to be sent.
-    pub fn due(&self) -> Option<Time> {
+    pub(crate) fn due(&self) -> Option<Time> {
         (!self.messages.is_empty()).then_some(self.due)
     }
 
     /// Adds a message. Returns whether the burst is full.
-    pub fn add(&mut self, now: Time, position: u64, gossip: Gossip) -> bool {
+    pub(crate) fn add(&mut self, now: Time, position: u64, gossip: Gossip) -> bool {
         // A new burst waits for more only while messages follow each other closely.
         if self.messages.is_empty() {
             let gathers = self.ungathered == 0 && now.since(self.last_message) < GATHER;
@@ -58,7 +58,7 @@ impl OpenBurst {
     }
 
     /// Ends the burst, and returns its messages.
-    pub fn take(&mut self) -> Vec<BurstMessage> {
+    pub(crate) fn take(&mut self) -> Vec<BurstMessage> {
         let has_waited_in_vain = self.messages.len() == 1 && self.due > self.opened;
         if has_waited_in_vain {
             self.ungathered = UNGATHERED;

@@ -1,8 +1,9 @@
 //! Large payloads enter a region once: over the link of the tree (docs/design/distance.md).
 //!
-//! A peer asks for a *stream* over each far link of the tree. The other side then sends large
-//! messages and writes without offers, as fast as the link's window allows. Offers over the other
-//! far links are deferred for as long as the tree may bring the same payloads.
+//! A peer asks for a [stream](crate::proto::message::signal::Signal::Stream) over each far link of
+//! the tree. The other side then sends large messages and writes without offers, as fast as the
+//! link's window allows. Offers over the other far links are deferred for as long as the tree may
+//! bring the same payloads.
 
 use std::time::Duration;
 
@@ -54,7 +55,13 @@ impl Link {
     /// tree, because the tree may still bring the `wanted` messages. That saves a second copy
     /// between two regions. The offer is accepted if the tree makes no progress for the time of
     /// `patience`.
-    pub fn leaves_to_tree(&mut self, now: Time, flow: &Flow, tag: Tag, wanted: &Runs) -> bool {
+    pub(crate) fn leaves_to_tree(
+        &mut self,
+        now: Time,
+        flow: &Flow,
+        tag: Tag,
+        wanted: &Runs,
+    ) -> bool {
         let patience = self.patience(flow);
         let awaited = &mut self.awaited;
 

@@ -59,7 +59,7 @@ impl Links {
 
 impl Evidence {
     /// Whether the neighbour has had the message that this peer has received at this time.
-    pub fn shows(&self, position: u64, received: Time) -> bool {
+    pub(crate) fn shows(&self, position: u64, received: Time) -> bool {
         // A message that was only sent may still be on its way.
         let may_be_under_way = self.sent.get(position) && received >= self.arrived_before;
         position < self.synced_before || (self.known.get(position) && !may_be_under_way)
@@ -67,13 +67,13 @@ impl Evidence {
 
     /// Whether the neighbour has had the message at a log position. A message that is no longer
     /// held counts as passed on.
-    pub fn has_had(&self, list: &MessageList, position: u64) -> bool {
+    pub(crate) fn has_had(&self, list: &MessageList, position: u64) -> bool {
         list.entry(position).is_none_or(|entry| self.shows(position, entry.received()))
     }
 
     /// Whether a message has reached a neighbour that can never check it. That neighbour will never
     /// take it, and has reported it as missed.
-    pub fn was_refused(
+    pub(crate) fn was_refused(
         &self,
         list: &MessageList,
         position: u64,
@@ -94,20 +94,21 @@ impl Evidence {
 pub(crate) struct Custody {
     /// The former neighbours that may still run, the latest last.
     former: VecDeque<Evidence>,
-    /// Log positions of the messages that are not passed on yet. None before the stop.
+    /// Log positions of the *open* messages: those that this peer still has to pass on before it
+    /// stops. None before the stop.
     open: Option<Vec<u64>>,
 }
 
 impl Custody {
     /// Notes a new own message.
-    pub fn add_own(&mut self, position: u64) {
+    pub(crate) fn add_own(&mut self, position: u64) {
         if let Some(open) = &mut self.open {
             open.push(position);
         }
     }
 
     /// Remembers which messages a neighbour has, before its link ends.
-    pub fn remember_holder(&mut self, evidence: Option<Evidence>) {
+    pub(crate) fn remember_holder(&mut self, evidence: Option<Evidence>) {
         self.former.extend(evidence);
         if self.former.len() > MAX_FORMER {
             self.former.pop_front();
@@ -115,33 +116,36 @@ impl Custody {
     }
 
     /// Stops relying on a former neighbour that stops, is gone, or has restarted.
-    pub fn forget_holder(&mut self, peer: &Addr) {
+    pub(crate) fn forget_holder(&mut self, peer: &Addr) {
         self.former.retain(|evidence| evidence.peer != *peer);
     }
 
     /// The `present` neighbours, and the former ones.
-    pub fn holders<'a>(&'a self, present: &'a [Evidence]) -> impl Iterator<Item = &'a Evidence> {
+    pub(crate) fn holders<'a>(
+        &'a self,
+        present: &'a [Evidence],
+    ) -> impl Iterator<Item = &'a Evidence> {
         present.iter().chain(&self.former)
     }
 
     /// Opens all messages that other members still accept.
-    pub fn begin_hand_over(&mut self, now: Time, list: &MessageList) {
+    pub(crate) fn begin_hand_over(&mut self, now: Time, list: &MessageList) {
         let young = list.iter().filter(|(_, entry)| !MessageList::is_near_age_limit(now, entry));
         self.open = Some(young.map(|(position, _)| position).collect());
     }
 
     /// Log positions of the held messages that are not passed on yet.
-    pub fn open(&self, list: &MessageList) -> impl Iterator<Item = u64> {
+    pub(crate) fn open(&self, list: &MessageList) -> impl Iterator<Item = u64> {
         let open = self.open.iter().flatten().copied();
         open.filter(|position| list.entry(*position).is_some())
     }
 
-    pub fn set_open(&mut self, open: Vec<u64>) {
+    pub(crate) fn set_open(&mut self, open: Vec<u64>) {
         self.open = Some(open);
     }
 
     /// The messages that are not passed on yet, for a question to a neighbour.
-    pub fn open_messages(&self, list: &MessageList) -> MessageNumbers {
+    pub(crate) fn open_messages(&self, list: &MessageList) -> MessageNumbers {
         let mut numbers: SortedMap<Tag, Vec<u64>> = SortedMap::new();
         for entry in self.open(list).filter_map(|position| list.entry(position)) {
             numbers.entry(entry.origin.tag).or_default().push(entry.number());
@@ -156,7 +160,7 @@ impl Custody {
 
     /// Number of open messages that neither these neighbours nor a former one were known to have.
     /// That is all that a peer knows if no neighbour has answered.
-    pub fn count_only_here(&self, list: &MessageList, present: &[Evidence]) -> u64 {
+    pub(crate) fn count_only_here(&self, list: &MessageList, present: &[Evidence]) -> u64 {
         let is_elsewhere = |at| self.holders(present).any(|holder| holder.has_had(list, at));
         self.open(list).filter(|position| !is_elsewhere(*position)).count() as u64
     }

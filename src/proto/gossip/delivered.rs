@@ -40,7 +40,7 @@ pub(crate) struct Arrival {
 
 impl Arrival {
     /// The time of its publication, counted back by its age.
-    pub fn published(&self) -> Time {
+    pub(crate) fn published(&self) -> Time {
         self.at.saturating_sub(Duration::from_millis(self.gossip.age))
     }
 }
@@ -55,7 +55,7 @@ pub(crate) struct Undelivered {
 }
 
 /// A held message, with its flag `incomplete`.
-pub type Marked<'a> = (HeldMessage<'a>, Option<Incomplete>);
+pub(crate) type Marked<'a> = (HeldMessage<'a>, Option<Incomplete>);
 
 /// The delivery of one message.
 #[derive(Debug)]
@@ -92,7 +92,7 @@ impl Deliveries {
     }
 
     /// The subscribers that a delivery is for.
-    pub fn audience(&self, number: u64) -> Audience {
+    pub(crate) fn audience(&self, number: u64) -> Audience {
         self.audiences.get(&number).copied().unwrap_or_default()
     }
 
@@ -104,7 +104,7 @@ impl Deliveries {
     }
 
     /// Each held message once, in the order for a subscriber that wants all.
-    pub fn with_history<'a>(
+    pub(crate) fn with_history<'a>(
         &'a self,
         list: &'a MessageList,
     ) -> impl DoubleEndedIterator<Item = Marked<'a>> {
@@ -203,8 +203,8 @@ impl Deliveries {
             None => turn.log(Event::GossipSent { message: gossip.payload.clone() }),
         }
 
-        let message = Delivery { id, gossip, from };
-        let delivered = Delivered { message, at: turn.now, arrived: at, mark, audience };
+        let message = Delivery { id, gossip, from, incomplete: mark };
+        let delivered = Delivered { message, at: turn.now, arrived: at, audience };
         turn.reply(ToHost::Delivered(delivered));
     }
 }

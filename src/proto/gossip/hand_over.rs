@@ -1,8 +1,9 @@
 //! The messages that a peer has to pass on before it stops (`peer::hand_over`).
 //!
-//! At the stop, all held messages are *open*: a neighbour that has left before may have relied on
-//! this peer. A message is passed on once a neighbour that stays has answered that it holds it. Its
-//! arrival is not enough, because the neighbour may be unable to check it.
+//! At the stop, all held messages are [open](field@super::custody::Custody::open): a neighbour that
+//! has left before may have relied on this peer. A message is passed on once a neighbour that stays
+//! has answered that it holds it. Its arrival is not enough, because the neighbour may be unable to
+//! check it.
 
 use super::authenticity::KnownMembers;
 use super::lazy_push::within_bounds;
@@ -12,7 +13,6 @@ use super::plumtree::Plumtree;
 use crate::proto::base::runs::without;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::flow::Flow;
-use crate::proto::flow::uplink::Uplink;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::custody::MessageNumbers;
@@ -60,28 +60,14 @@ impl Plumtree {
         // have to be passed on too.
         let stays_open = |position: &u64| *position >= asked_before || lacking.contains(position);
         let open = self.custody.open(&self.list).filter(stays_open);
-        self.keep_open(turn, &flow.uplink, conn, open.collect());
+        self.keep_open(turn, conn, open.collect());
         Ok(())
     }
 
-    /// Handles a sign of life from a neighbour that stays, and whose release answers no questions.
-    pub(crate) fn pass_on_unconfirmed(&mut self, turn: &mut PeerTurn<'_>, flow: &Flow, conn: Conn) {
-        let Some(evidence) = self.links.evidence(flow, conn) else { return };
-        let open = self.custody.open(&self.list).filter(|&position| {
-            // A neighbour that was only announced a message of another member has other sources.
-            let entry = self.list.entry(position);
-            let is_own = entry.is_some_and(|entry| entry.origin.tag == self.author.tag());
-            let is_owed = self.links.get(conn).is_some_and(|link| link.owes(position));
-            let depends_on_this_peer = is_own || is_owed || evidence.sent.get(position);
-            depends_on_this_peer && !evidence.has_had(&self.list, position)
-        });
-        self.keep_open(turn, &flow.uplink, conn, open.collect());
-    }
-
-    /// Updates the *open* messages: those that this peer still has to pass on before it stops. The
-    /// ones that a neighbour lacks stay `open`, and are sent or offered to it. The others are done,
-    /// because the neighbour can spread them.
-    fn keep_open(&mut self, turn: &mut PeerTurn<'_>, uplink: &Uplink, conn: Conn, open: Vec<u64>) {
+    /// Updates the [open](field@super::custody::Custody::open) messages. The ones that a neighbour
+    /// lacks stay `open`, and are sent or offered to it. The others are done, because the neighbour
+    /// can spread them.
+    fn keep_open(&mut self, turn: &PeerTurn<'_>, conn: Conn, open: Vec<u64>) {
         let Some(link) = self.links.get(conn) else { return };
 
         // Messages that were sent or are owed already are on their way.
@@ -89,15 +75,8 @@ impl Plumtree {
         let due: Vec<u64> = open.iter().copied().filter(|&due| !is_under_way(due)).collect();
         self.custody.set_open(open);
 
-        // An *offer* names messages, and the neighbour requests those that it still lacks. The
-        // uplink lists only the links that take offers. The others (guests and the oldest releases)
-        // get the messages at once. `false` means that none is sent a second time.
-        let takes_offers = uplink.has(conn);
-        if takes_offers {
-            self.owe_lacking(turn.now, conn, &due, Debt::Offer);
-        } else {
-            self.send_messages(turn, uplink, conn, &due, false);
-        }
+        // The neighbour requests only those messages of an offer that it still lacks.
+        self.owe_lacking(turn.now, conn, &due, Debt::Offer);
     }
 }
 

@@ -12,7 +12,6 @@
 
 use sha2::{Digest, Sha256};
 
-pub use crate::compat::proto::gossip_index::*;
 use crate::proto::base::work::count_hashes;
 use crate::proto::message::id::MessageId;
 use crate::proto::message::{FANOUT, Prefix, Print, Salt};
@@ -45,7 +44,7 @@ pub(super) struct SetDigest {
 
 /// Slot of an identity in the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct IdSlot(u32);
+pub(crate) struct IdSlot(u32);
 
 /// All stored identities, compared or not, each with a number that the caller chooses.
 #[derive(Clone, Debug, Default)]
@@ -113,7 +112,7 @@ impl Default for TrieBody {
     }
 }
 
-/// The number stored with a placeholder: an ID that is indexed although its message is not held.
+/// The number stored with a *placeholder*: an ID that is indexed although its message is not held.
 pub(super) const PLACEHOLDER: u64 = u64::MAX;
 
 /// The first eight bytes of an identity. Each link lists placeholders in this form, which saves
@@ -201,7 +200,7 @@ impl IdIndex {
     /// Salted fingerprints of the sixteen parts of the range of identities that begin with
     /// `prefix`. Two peers compare them to find the parts in which their sets differ. The
     /// fingerprint of an empty part is all zeros.
-    pub fn prints(&mut self, prefix: Prefix, salt: Salt) -> [Print; FANOUT] {
+    pub(crate) fn prints(&mut self, prefix: Prefix, salt: Salt) -> [Print; FANOUT] {
         let hashes = self.root.part_hashes(&self.slab, 0, prefix);
         hashes.map(|hash| range_print(salt, hash))
     }
@@ -357,9 +356,9 @@ impl TrieNode {
         hash
     }
 
-    /// The count and the hash that this node would have without the `omitted` *placeholders*: IDs
-    /// that are indexed although their messages are not held. So the result matches that of a peer
-    /// which has never had them. `omitted` is sorted, and lies within the range of this node.
+    /// The count and the hash that this node would have without the `omitted`
+    /// [placeholders](PLACEHOLDER). So the result matches that of a peer which has never had them.
+    /// `omitted` is sorted, and lies within the range of this node.
     fn hash_without(&mut self, slab: &IdSlab, depth: u8, omitted: &[ShortId]) -> SetDigest {
         if omitted.is_empty() {
             return SetDigest { count: self.len(), hash: self.hash(slab) };
@@ -458,7 +457,7 @@ fn range_print(salt: Salt, hash: [u8; 32]) -> Print {
 /// Fingerprint of a message ID or a range: the first bytes of a salted hash. Each exchange has a
 /// random salt, so collisions cannot be precomputed. A chance collision disappears in the next
 /// round.
-pub fn print(salt: Salt, value: &[u8; 32]) -> Print {
+pub(crate) fn print(salt: Salt, value: &[u8; 32]) -> Print {
     count_hashes(1);
     let mut hash = Sha256::new();
     hash.update(salt);

@@ -229,13 +229,8 @@ impl Plumtree {
             }
 
             // The messages have to be queued if others of their origin are queued for this link, to
-            // keep their order. They are also queued if a neighbour of an earlier release would
-            // refuse them for their rate: queued messages are offered, and it then requests them at
-            // its own pace. That works only if it takes offers, so otherwise the rate is ignored.
-            let is_behind_owed = link.owed.origins().contains_key(tag);
-            let is_too_fast =
-                takes_offers && link.is_too_fast(turn.now, self.list.origin(index), takes_offers);
-            has_to_wait |= is_behind_owed || is_too_fast;
+            // keep their order.
+            has_to_wait |= link.owed.origins().contains_key(tag);
 
             let room = MAX_SCANNED - positions.len();
             positions.extend(self.list.positions_of(tag, runs).take(room));
@@ -244,9 +239,9 @@ impl Plumtree {
         // A message is never sent twice over a link.
         positions.retain(|position| !link.sent.get(*position));
 
-        // A long answer is offered when the uplink has room, if the neighbour's release accepts so
-        // many messages in one offer. The neighbour then knows that they are on their way.
-        let is_bulk = link.takes_long_offers && length_on_link(&self.list, &positions) >= LARGE;
+        // A long answer is offered when the uplink has room. The neighbour then knows that the
+        // messages are on their way.
+        let is_bulk = takes_offers && length_on_link(&self.list, &positions) >= LARGE;
         if has_to_wait || is_bulk || uplink.is_backed_up(turn.now, conn) {
             self.owe_lacking(turn.now, conn, &positions, Debt::Offer);
         } else {

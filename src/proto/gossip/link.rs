@@ -13,18 +13,16 @@ use rand::rngs::SmallRng;
 use self::owed::{Owed, OwedRange};
 use self::way::{NewMessage, Way};
 use super::list::{MAX_BYTES_OF_PEER, MessageList};
-use super::origins::OriginState;
 use super::reconcile::Comparison;
 use super::timers::{ANNOUNCE_INTERVAL, GossipTimers, PlumtreeTimer, watch_backlogs};
 use super::{Counters, MAX_AGE, MAX_STALL};
 use crate::proto::base::address::Addr;
 use crate::proto::base::bound::Bound;
-use crate::proto::base::protocol_version::{Ability, ProtocolVersion};
 use crate::proto::base::runs::{BitWindow, gather};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::flow::uplink::Uplink;
-use crate::proto::flow::{Flow, MAX_DELAY, SILENCE};
+use crate::proto::flow::{Flow, LinkKind, MAX_DELAY, SILENCE};
 use crate::proto::machine::Conn;
 use crate::proto::machine::config::{Overlay, PeerConfig};
 use crate::proto::machine::turn::PeerTurn;
@@ -33,11 +31,6 @@ use crate::proto::message::{Breach, Broadcast, Tag};
 
 /// Number of announcements for one link after which all announcements are sent early.
 const ANNOUNCE_BATCH: usize = 4_096;
-
-/// Payload bytes of this peer's own messages that are still pushed over a congested link. Messages
-/// of other peers are only announced there, since the neighbour may get them elsewhere. The budget
-/// equals the queue's high-water mark, so it can at most double a slow reader's queue.
-pub(super) const OWN_PUSH_BUDGET: usize = 256 << 10;
 
 /// The state of gossip over one link.
 #[derive(Debug)]
@@ -56,7 +49,8 @@ pub(super) struct Link {
     pub since: Time,
     /// The link is open for one comparison only. Nothing is pushed or announced over it.
     pub guest: bool,
-    /// The shorter history of the two peers.
+    /// The link's *history*: the greatest age of messages that both peers keep. It is the shorter
+    /// one of their two histories.
     pub history: Duration,
     pub comparison: Comparison,
     /// Whether messages are pushed over the link, in each direction.
@@ -65,11 +59,6 @@ pub(super) struct Link {
     pub gathered: Vec<u64>,
     /// Messages to announce.
     announce: Vec<Announcement>,
-    /// Payload bytes of own messages that may still be pushed while the link is congested. It
-    /// limits pushes to a neighbour that reads slowly, and is of a release without offers.
-    own_push_budget: usize,
-    /// Log positions of the messages that were only announced because the link was congested.
-    withheld: BitWindow,
     /// The other side had every message before this log position, according to the last matching
     /// digest.
     pub synced_before: u64,
@@ -83,29 +72,16 @@ pub(super) struct Link {
     /// origins may have had another identity then.
     pub unprovable: u32,
     /// Whether the other side checks signatures. Otherwise it may pass on unsigned messages in good
-    /// faith. From protocol version 13 on, a peer reports if it does not.
+    /// faith. A neighbour reports if it does not.
     pub is_checked: bool,
-    /// Whether the other side takes enough messages in one offer to fill the link.
-    pub takes_long_offers: bool,
     /// The time since which the other side is owed messages, and is much slower than the other
     /// neighbours.
     slow_since: Option<Time>,
-    /// Whether the other side speaks protocol version 12, and so takes bursts and any rate.
-    pub takes_bursts: bool,
     /// The last burst that was received. The messages that it lists are checked against it.
     pub received_burst: Option<Arc<Burst>>,
     /// The last burst that was sent. The other side remembers it, so it is not sent again for each
     /// of its messages.
     pub sent_burst: Option<Arc<Burst>>,
-    pub shown: Shown,
-}
-
-/// Copies of two facts of flow control, which decide nothing here. They are only for the released
-/// `Plumtree::flow`, whose signature has no access to their owner.
-#[derive(Debug, Default)]
-pub(super) struct Shown {
-    pub is_congested: bool,
-    pub round_trip: Option<Duration>,
 }
 
 /// Offered messages of one origin that this peer expects over the tree instead (`crossing`).
@@ -123,48 +99,31 @@ impl Link {
         self.slow_since.is_some_and(|since| now.since(since) >= SILENCE)
     }
 
-    /// Whether the other side is of an earlier release, and might refuse the messages of an origin
-    /// because of their rate. It takes offers at its own pace.
-    pub fn is_too_fast(&self, now: Time, origin: Option<&OriginState>, takes_offers: bool) -> bool {
-        !self.takes_bursts
-            && origin.is_some_and(|origin| origin.is_too_fast_for_earlier(now, takes_offers))
-    }
-
     /// Records that the other side has every message before this log position.
-    pub fn mark_synced(&mut self, before: u64) {
+    pub(crate) fn mark_synced(&mut self, before: u64) {
         self.synced_before = self.synced_before.max(before);
     }
 
     /// Records that a message is sent over this link.
-    pub fn mark_sent(&mut self, position: u64) {
+    pub(crate) fn mark_sent(&mut self, position: u64) {
         self.sent.set(position);
         self.known.set(position);
         self.comparison.record_sent(position);
     }
 
-    /// Whether a message has to be announced and not pushed while the link is congested.
-    /// Own messages are pushed until their budget is used.
-    pub fn must_withhold(&mut self, is_own: bool, bytes: usize) -> bool {
-        let is_pushed = is_own && bytes <= self.own_push_budget;
-        if is_pushed {
-            self.own_push_budget -= bytes;
-        }
-        !is_pushed
-    }
-
     /// Whether a message was beyond a short history already when the link came up.
-    pub fn is_before_history(&self, published: Time) -> bool {
+    pub(crate) fn is_before_history(&self, published: Time) -> bool {
         self.history < MAX_AGE && published + self.history < self.since
     }
 
     /// Whether a message was not pushed, and the other side may still lack it.
-    pub fn has_not_fetched(&self, position: u64) -> bool {
-        let is_withheld = self.withheld.get(position) && !self.known.get(position);
-        (is_withheld || self.is_due(position)) && position >= self.synced_before
+    pub(crate) fn has_not_fetched(&self, position: u64) -> bool {
+        self.is_due(position) && position >= self.synced_before
     }
 }
 
-/// Whether messages are pushed over a link, in each direction.
+/// Whether a link is *eager* or *lazy*, in each direction. Messages are pushed over an eager link,
+/// and only announced over a lazy one.
 #[derive(Debug)]
 pub(super) struct Edge {
     /// Whether the other side has requested messages to be pushed.
@@ -217,21 +176,18 @@ impl Links {
         }
     }
 
-    /// Adds a new link to a neighbour, with its protocol version. It starts *eager*: both sides
-    /// push each message over it until the other one asks them to stop. So a small or new network
-    /// floods.
-    ///
-    /// `version` is None for a *guest*: a link that is open for one comparison of lists only.
-    /// Its `edge` starts eager too, but nothing is pushed over it: `choose_links` skips guests.
+    /// Adds a new link. It starts [eager](Edge) in both directions, until a side asks the other one
+    /// to stop pushing. So a small or new network floods. The `edge` of a guest starts eager too,
+    /// but `choose_links` skips guests.
     pub(crate) fn add(
         &mut self,
         now: Time,
         list: &MessageList,
         conn: Conn,
         peer: Addr,
-        version: Option<ProtocolVersion>,
+        kind: LinkKind,
     ) {
-        let has = |ability| version.is_some_and(|version| version.has(ability));
+        let guest = kind == LinkKind::Guest;
 
         // The bitmaps of the link are indexed by log position, and begin at the oldest held
         // message.
@@ -243,28 +199,23 @@ impl Links {
             known: BitWindow::starting(start),
             declined: BitWindow::starting(start),
             since: now,
-            guest: version.is_none(),
+            guest,
             history: self.history,
             comparison: Comparison::default(),
             edge: Edge { eager: true, wants_push: true, grafted_until: None },
             gathered: Vec::new(),
             announce: Vec::new(),
-            own_push_budget: 0,
-            withheld: BitWindow::starting(start),
             synced_before: start,
             owed: Owed::new(list),
             awaited: SortedMap::new(),
             forged: 0,
             unprovable: 0,
-            // A release that can report whether it checks signatures is assumed to check until
-            // it reports otherwise. An unsigned message from it then counts as forged.
-            is_checked: has(Ability::ReportsNeeds),
-            takes_long_offers: has(Ability::TakesLongOffers),
+            // A neighbour is assumed to check signatures until it reports otherwise. An unsigned
+            // message from it then counts as forged.
+            is_checked: !guest,
             slow_since: None,
-            takes_bursts: has(Ability::TakesBursts),
             received_burst: None,
             sent_burst: None,
-            shown: Shown::default(),
         };
         self.by_conn.insert(conn, link);
     }
@@ -315,19 +266,10 @@ impl Links {
         }
     }
 
-    /// Sets the round trip that the status of a link shows.
-    pub(crate) fn show_round_trip(&mut self, conn: Conn, round_trip: Option<Duration>) {
-        if let Some(link) = self.by_conn.get_mut(&conn) {
-            link.shown.round_trip = round_trip;
-        }
-    }
-
     /// Records that the queue of a link has filled up or emptied.
-    pub(crate) fn set_congested(&mut self, uplink: &mut Uplink, conn: Conn, congested: bool) {
-        if let Some(link) = self.by_conn.get_mut(&conn) {
+    pub(crate) fn set_congested(&self, uplink: &mut Uplink, conn: Conn, congested: bool) {
+        if self.by_conn.contains_key(&conn) {
             uplink.set_congested(conn, congested);
-            link.shown.is_congested = congested;
-            link.own_push_budget = OWN_PUSH_BUDGET;
         }
     }
 
@@ -381,9 +323,8 @@ impl Links {
         let mut push = Vec::new();
         let mut is_announced = false;
         for (conn, link) in &mut self.by_conn {
-            // A guest link serves only a comparison. A link's *history* is the greatest age of
-            // messages that both peers keep. A message that was older when the link came up is not
-            // sent.
+            // A guest link serves only a comparison. A message that was older than the link's
+            // history when the link came up is not sent.
             let has_message = Some(*conn) == message.from || link.known.get(position);
             if has_message || link.guest || link.is_before_history(message.published) {
                 continue;
@@ -395,18 +336,11 @@ impl Links {
                 Way::Owe(debt) => {
                     // The message waits in the link's queue. If it has arrived in a batch, it waits
                     // a moment longer, so that the rest of that batch joins the same offer.
-                    let not_before =
-                        if message.stays_in_batch(link) { now + MAX_DELAY } else { now };
+                    let not_before = if message.is_of_batch { now + MAX_DELAY } else { now };
                     link.owed.add(message.tag, number, position, debt, not_before);
                     self.owing.insert(*conn);
                 }
                 Way::Announce => {
-                    // A link of the tree gets an announcement only if its neighbour takes no
-                    // offers, and is congested or would refuse the rate. The bit records that the
-                    // neighbour may still lack the message.
-                    if is_eager {
-                        link.withheld.set(position);
-                    }
                     link.announce.push(message.announcement);
                     is_announced = true;
                     if Bound::Announced.is_reached(link.announce.len(), ANNOUNCE_BATCH) {
@@ -505,7 +439,6 @@ impl Links {
             link.sent.forget_before(first);
             link.known.forget_before(first);
             link.declined = BitWindow::starting(first);
-            link.withheld.forget_before(first);
             link.owed.forget_before(first);
             link.comparison.forget_before(first);
         }

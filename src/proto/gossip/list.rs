@@ -28,7 +28,6 @@ use super::index::{IdIndex, PLACEHOLDER};
 use super::message_log::{Header, LoggedMessage, MessageLog};
 use super::origins::{Amount, CHECK_COST, OfferedNumber, OriginState, OriginTable, clock_ahead};
 use super::{AGE_ERROR, MAX_AGE, MAX_PAYLOAD};
-pub use crate::compat::proto::gossip_list::*;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::runs::{MAX_RUNS, RunSet};
@@ -42,7 +41,7 @@ use crate::proto::message::signal::Evicted;
 use crate::proto::message::{Gossip, Runs, Tag};
 
 /// Maximum number of messages held: an hour at 18 messages a second.
-pub const MAX_MESSAGES: usize = 65_536;
+pub(crate) const MAX_MESSAGES: usize = 65_536;
 /// Maximum total payload bytes stored. This is a peer's memory budget for gossip.
 pub(super) const MAX_BYTES: usize = 64 << 20;
 /// Maximum number of messages stored per publisher. It is a quarter of the total, so a flooding
@@ -60,9 +59,9 @@ const OVERHEAD: usize = 512;
 /// message within that span still costs a little memory here and a few bits per link. An oldest
 /// message that is still needed may be four times as far.
 const MAX_POSITIONS: u64 = 4 * MAX_MESSAGES as u64;
-/// Age up to which a message is not compared, because gossip is still spreading it. Comparing it
-/// would find a difference in every busy network. All peers round the cutoff down to a whole
-/// second. Two peers that compare at the same time then mostly compare the same messages.
+/// Age up to which a message is *fresh*: it is not compared, because gossip is still spreading it.
+/// Comparing it would find a difference in every busy network. All peers round the cutoff down to a
+/// whole second. Two peers that compare at the same time then mostly compare the same messages.
 const FRESH_AGE: Duration = Duration::from_secs(1);
 /// A message held this long is always compared, even if its origin's clock makes it look fresh.
 const MAX_FRESH_HERE: Duration = Duration::from_secs(2);
@@ -122,19 +121,19 @@ impl<'a> HeldMessage<'a> {
     }
 
     /// Time of publication by the origin's wall clock. It is the same at every peer.
-    pub fn published(&self) -> Time {
+    pub(crate) fn published(&self) -> Time {
         published(self.origin.life, self.arrival.header.offset)
     }
 
     /// Time of publication, counted back from the arrival by the message's age. No other clock
     /// influences it. It is late by the time on links that the age lacks.
-    pub fn published_by_age(&self) -> Time {
+    pub(crate) fn published_by_age(&self) -> Time {
         let header = self.arrival.header;
         Time::from_micros(header.received.micros().saturating_sub(u64::from(header.age) * 1_000))
     }
 
     /// Time of publication by this peer's clock.
-    pub fn published_here(&self) -> Time {
+    pub(crate) fn published_here(&self) -> Time {
         self.origin.published_here(self.arrival.header.offset)
     }
 
@@ -251,8 +250,8 @@ pub struct MessageList {
     quota_cutoff: Option<Time>,
     /// Messages dropped for lack of room since the last [`MessageList::take_dropped`].
     dropped: u64,
-    /// For each origin with a backlog, the lowest number that is still needed. A *backlog* is its
-    /// messages that are owed to a neighbour, or wait for their delivery (`room`).
+    /// For each origin with a [backlog](crate::proto::gossip::room::Room), the lowest number that
+    /// is still needed.
     needed: SortedMap<Tag, u64>,
     substitute: Substitute,
     /// The indexes for links with a shorter history, the most recently used one first.
@@ -465,7 +464,7 @@ impl MessageList {
         }
 
         // A full list drops its oldest message. But neighbours or deliveries may still wait for
-        // messages of that one's origin (its *backlog*). Then a message that nothing waits for goes
+        // messages of that one's origin (its backlog). Then a message that nothing waits for goes
         // in its place, if there is one.
         while self.held > MAX_MESSAGES || self.bytes > MAX_BYTES {
             if self.oldest_has_backlog()
@@ -709,7 +708,7 @@ impl MessageList {
 
     /// Drops messages that are too old. Then forgets the origins whose messages would all be
     /// refused for their age, and returns the number of these origins.
-    pub fn expire(&mut self, now: Time) -> usize {
+    pub(crate) fn expire(&mut self, now: Time) -> usize {
         let old = self.iter().filter(|(_, entry)| entry.is_too_old(now));
         let old: Vec<u64> = old.map(|(position, _)| position).collect();
         for position in old {
@@ -740,7 +739,12 @@ impl MessageList {
     }
 
     /// Log positions of an origin's stored messages with numbers in `first..first + many`.
-    pub fn positions_in(&self, index: usize, first: u64, many: u64) -> impl Iterator<Item = u64> {
+    pub(crate) fn positions_in(
+        &self,
+        index: usize,
+        first: u64,
+        many: u64,
+    ) -> impl Iterator<Item = u64> {
         let held = self.origin(index).into_iter().flat_map(move |origin| {
             let end = first.saturating_add(many);
             origin.held.range(self.held_below(origin, first)..self.held_below(origin, end))
@@ -844,15 +848,15 @@ impl MessageList {
     }
 
     /// Log position of the oldest held message, or of the next message if none is held.
-    pub fn first_position(&self) -> u64 {
+    pub(crate) fn first_position(&self) -> u64 {
         self.log.first_position()
     }
 
-    pub fn next_position(&self) -> u64 {
+    pub(crate) fn next_position(&self) -> u64 {
         self.log.next_position()
     }
 
-    pub fn origin(&self, index: usize) -> Option<&OriginState> {
+    pub(crate) fn origin(&self, index: usize) -> Option<&OriginState> {
         self.origins.get(index)
     }
 
@@ -872,13 +876,13 @@ impl MessageList {
 
     /// By how much the clock of an origin is ahead of this peer's, in microseconds. 0 if no
     /// difference is known.
-    pub fn ahead(&self, origin: &Addr, incarnation: Incarnation) -> i64 {
+    pub(crate) fn ahead(&self, origin: &Addr, incarnation: Incarnation) -> i64 {
         let index = self.origins.by_name(*origin, incarnation);
         index.and_then(|index| self.origin(index)).map_or(0, OriginState::ahead)
     }
 
     /// Index of the origin with this tag.
-    pub fn by_tag(&self, tag: &Tag) -> Option<usize> {
+    pub(crate) fn by_tag(&self, tag: &Tag) -> Option<usize> {
         self.origins.by_tag(tag)
     }
 
@@ -890,9 +894,9 @@ impl MessageList {
         self.held == 0
     }
 
-    /// Brings the index that anti-entropy compares up to date with the held messages. *Fresh*
-    /// messages, which are a second or two old at most, are left out: gossip is still spreading
-    /// them, so each comparison would find a difference. With `all` they are included.
+    /// Brings the index that anti-entropy compares up to date with the held messages. Fresh
+    /// messages (`FRESH_AGE`) are left out, because each comparison would find a difference in
+    /// them. With `all` they are included.
     pub fn settle(&mut self, now: Time, all: bool) {
         self.exclude_old(now);
 
@@ -986,18 +990,18 @@ impl MessageList {
 
     /// First log position that the last [`MessageList::settle`] may have left out of the index as
     /// too fresh.
-    pub fn settled_before(&self) -> u64 {
+    pub(crate) fn settled_before(&self) -> u64 {
         self.fresh.first().copied().unwrap_or(self.indexed)
     }
 
     /// Whether this peer has reached its publish rate limit. `me` is its address and incarnation.
-    pub fn is_over_publish_rate(&self, now: Time, me: &(Addr, Incarnation)) -> bool {
+    pub(crate) fn is_over_publish_rate(&self, now: Time, me: &(Addr, Incarnation)) -> bool {
         let (addr, incarnation) = me;
         self.origins.is_over_publish_rate(now, addr, *incarnation)
     }
 
     /// Returns how many messages were dropped for lack of room since the last call.
-    pub fn take_dropped(&mut self) -> u64 {
+    pub(crate) fn take_dropped(&mut self) -> u64 {
         std::mem::take(&mut self.dropped)
     }
 

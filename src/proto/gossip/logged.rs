@@ -43,18 +43,18 @@ pub(crate) struct Logged {
 
 impl Logged {
     /// Reads the result of [`to_text`](Self::to_text). A damaged line only costs repeated lines.
-    pub fn read(&mut self, text: &str) {
+    pub(crate) fn read(&mut self, text: &str) {
         let runs = text.split_inclusive('\n').filter_map(LoggedRun::parse).take(MAX_RUNS);
         self.runs = Some(runs.map(|run| ((run.tag, run.first), run.end)).collect());
     }
 
     /// Notes another node's report of the earlier run.
-    pub fn set_end(&mut self, now: Time, ago: Duration) {
+    pub(crate) fn set_end(&mut self, now: Time, ago: Duration) {
         self.ended = self.ended.max(now.saturating_sub(ago));
     }
 
     /// Whether an earlier run has logged a message.
-    pub fn has(&self, message: &HeldMessage<'_>) -> bool {
+    pub(crate) fn has(&self, message: &HeldMessage<'_>) -> bool {
         // Without a file, all messages from before the end of that run count as logged.
         let Some(runs) = &self.runs else { return message.published_by_age() < self.ended };
 
@@ -66,7 +66,7 @@ impl Logged {
     /// The text of a file that names the messages which this peer has logged, so that it does not
     /// log them again after a restart. Each line has an origin's tag, and the start and the end of
     /// a run of consecutive numbers.
-    pub fn to_text(&self, now: Time, list: &MessageList) -> String {
+    pub(crate) fn to_text(&self, now: Time, list: &MessageList) -> String {
         // `self.runs` has the numbers that were logged before the last restart. After `FETCH_TIME`
         // the list has fetched those messages again, or no neighbour holds them any more.
         let mut runs = Vec::new();

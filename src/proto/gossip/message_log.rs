@@ -57,7 +57,7 @@ enum OwnSignature {
 }
 
 impl Header {
-    pub fn new(gossip: &Gossip, now: Time, origin: u16, id: IdSlot) -> Self {
+    pub(crate) fn new(gossip: &Gossip, now: Time, origin: u16, id: IdSlot) -> Self {
         Self {
             number: gossip.number,
             offset: gossip.offset,
@@ -79,7 +79,7 @@ impl Header {
         self.signature != OwnSignature::Absent
     }
 
-    pub fn is_checked_only_by_burst(&self) -> bool {
+    pub(crate) fn is_checked_only_by_burst(&self) -> bool {
         self.signature == OwnSignature::Unchecked
     }
 
@@ -197,22 +197,22 @@ impl<'a> LoggedMessage<'a> {
         self.segment.long.get(self.segment.payload_of(self.at).long)
     }
 
-    pub fn payload(&self) -> Bytes {
+    pub(crate) fn payload(&self) -> Bytes {
         self.long().cloned().unwrap_or_else(|| Bytes::copy_from_slice(self.borrowed_payload()))
     }
 
-    pub fn borrowed_payload(&self) -> &'a [u8] {
+    pub(crate) fn borrowed_payload(&self) -> &'a [u8] {
         match self.long() {
             Some(long) => long,
             None => self.shared().get(..self.header.length as usize).unwrap_or_default(),
         }
     }
 
-    pub fn has_payload(&self, payload: &[u8]) -> bool {
+    pub(crate) fn has_payload(&self, payload: &[u8]) -> bool {
         self.borrowed_payload() == payload
     }
 
-    pub fn signature(&self) -> Option<Box<Signature>> {
+    pub(crate) fn signature(&self) -> Option<Box<Signature>> {
         if !self.header.is_signed() {
             return None;
         }
@@ -232,7 +232,7 @@ pub(super) struct MessageLog {
 
 impl MessageLog {
     /// Appends a message and returns its log position.
-    pub fn push(&mut self, header: Header, gossip: &Gossip) -> u64 {
+    pub(crate) fn push(&mut self, header: Header, gossip: &Gossip) -> u64 {
         let position = self.next;
 
         if self.segments.is_empty() {
@@ -254,7 +254,7 @@ impl MessageLog {
         usize::try_from(position.checked_sub(self.start)? / SEGMENT).ok()
     }
 
-    pub fn get(&self, position: u64) -> Option<LoggedMessage<'_>> {
+    pub(crate) fn get(&self, position: u64) -> Option<LoggedMessage<'_>> {
         count_visits(1);
         let segment = self.segments.get(self.segment_of(position)?)?;
         let at = segment.find(position_in_segment(position))?;
@@ -262,7 +262,7 @@ impl MessageLog {
     }
 
     /// Records that the signature of a message's burst was checked, and not its own one.
-    pub fn mark_checked_only_by_burst(&mut self, position: u64) {
+    pub(crate) fn mark_checked_only_by_burst(&mut self, position: u64) {
         let segment = self.segment_of(position).and_then(|segment| self.segments.get_mut(segment));
         if let Some(segment) = segment
             && let Some(at) = segment.find(position_in_segment(position))
@@ -272,7 +272,7 @@ impl MessageLog {
         }
     }
 
-    pub fn remove(&mut self, position: u64) {
+    pub(crate) fn remove(&mut self, position: u64) {
         let segment = self.segment_of(position).and_then(|segment| self.segments.get_mut(segment));
         if let Some(segment) = segment
             && let Some(at) = segment.find(position_in_segment(position))
@@ -289,16 +289,16 @@ impl MessageLog {
     }
 
     /// Log position of the oldest stored message, or of the next message if the log is empty.
-    pub fn first_position(&self) -> u64 {
+    pub(crate) fn first_position(&self) -> u64 {
         self.iter().next().map_or(self.next, |(position, _)| position)
     }
 
-    pub fn next_position(&self) -> u64 {
+    pub(crate) fn next_position(&self) -> u64 {
         self.next
     }
 
     /// Stored messages in order of arrival, with their log positions.
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (u64, LoggedMessage<'_>)> {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (u64, LoggedMessage<'_>)> {
         let segments = self.segments.iter().enumerate();
         segments.flat_map(|(nth, segment)| {
             let start = self.start + nth as u64 * SEGMENT;
@@ -310,12 +310,12 @@ impl MessageLog {
     }
 
     /// The low 32 bits of a log position, which are unique among the stored messages.
-    pub fn short_position(position: u64) -> u32 {
+    pub(crate) fn short_position(position: u64) -> u32 {
         u32::try_from(position & u64::from(u32::MAX)).unwrap_or(0)
     }
 
     /// Restores a log position from its low 32 bits.
-    pub fn full_position(&self, short: u32) -> u64 {
+    pub(crate) fn full_position(&self, short: u32) -> u64 {
         self.start + u64::from(short.wrapping_sub(Self::short_position(self.start)))
     }
 }

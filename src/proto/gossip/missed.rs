@@ -127,7 +127,7 @@ pub(super) struct MissedMessages {
 
 impl MissedMessages {
     /// Expects every message that was published less than `ago` before `now`.
-    pub fn expect_since(&mut self, now: Time, ago: Duration) {
+    pub(crate) fn expect_since(&mut self, now: Time, ago: Duration) {
         let since = now.saturating_sub(ago.min(MAX_AGE));
         self.since = Some(self.since.map_or(since, |known| known.min(since)));
 
@@ -139,13 +139,13 @@ impl MissedMessages {
 
     /// The number below which some neighbour has dropped the messages of an origin, or they are
     /// beyond the history.
-    pub fn dropped_below(&self, tag: &Tag) -> u64 {
+    pub(crate) fn dropped_below(&self, tag: &Tag) -> u64 {
         self.origins.get(tag).map_or(0, |dropped| dropped.below)
     }
 
     /// Notes a message that has arrived. If it was published before this peer took part, no lower
-    /// number can be missed. A full list drops such *history* while a newcomer is fetching it.
-    pub fn note_arrival(&mut self, now: Time, gossip: &Gossip) {
+    /// number can be missed. A full list drops such old messages while a newcomer is fetching it.
+    pub(crate) fn note_arrival(&mut self, now: Time, gossip: &Gossip) {
         let published = now.saturating_sub(Duration::from_millis(gossip.age));
         let is_history = self.since.is_some_and(|since| published + AGE_ROUNDING < since);
         if is_history && let Some(dropped) = self.origins.get_mut(&tag(&gossip.origin, gossip.life))
@@ -157,11 +157,11 @@ impl MissedMessages {
 
     /// Records which messages of one origin a neighbour has dropped, so that `report` can count
     /// those that this peer has missed. They are not missed yet, because another neighbour may
-    /// still offer them. The neighbour's *notice*, `evicted`, has their numbers and ages.
+    /// still offer them. The neighbour's [notice](Notice), `evicted`, has their numbers and ages.
     ///
     /// Returns the time at which `report` has to run, or None if the notice is ignored. Returns a
     /// breach if it is too long.
-    pub fn note_evicted(
+    pub(crate) fn note_evicted(
         &mut self,
         now: Time,
         list: &MessageList,
@@ -214,7 +214,7 @@ impl MissedMessages {
     ///
     /// Returns the time at which `report` has to run, if this peer lacks messages that the sender
     /// has dropped.
-    pub fn note_offer(
+    pub(crate) fn note_offer(
         &mut self,
         now: Time,
         list: &MessageList,
@@ -270,7 +270,7 @@ impl MissedMessages {
     /// once. `requested` is the lowest number that is announced or on its way.
     ///
     /// Returns the time of the next call, if dropped messages remain that may still arrive.
-    pub fn report(
+    pub(crate) fn report(
         &mut self,
         turn: &mut PeerTurn<'_>,
         list: &MessageList,
@@ -341,7 +341,12 @@ impl MissedMessages {
 
     /// Notes a message that cannot be checked. Returns whether it was expected, so that a report is
     /// due.
-    pub fn note_unprovable(&mut self, published: Time, origin: Addr, cause: Unprovable) -> bool {
+    pub(crate) fn note_unprovable(
+        &mut self,
+        published: Time,
+        origin: Addr,
+        cause: Unprovable,
+    ) -> bool {
         let is_expected = self.since.is_some_and(|since| since <= published + AGE_ROUNDING);
         if is_expected {
             *self.unprovable.entry((origin, cause)).or_default() += 1;
@@ -349,7 +354,7 @@ impl MissedMessages {
         is_expected
     }
 
-    pub fn report_unprovable(&mut self, turn: &mut PeerTurn<'_>) {
+    pub(crate) fn report_unprovable(&mut self, turn: &mut PeerTurn<'_>) {
         for ((origin, cause), count) in std::mem::take(&mut self.unprovable) {
             self.count = self.count.saturating_add(count);
             warn(turn, origin, count, cause.words());
@@ -358,7 +363,7 @@ impl MissedMessages {
 
     /// Forgets the origins that have been reported on, and that neither the list nor a neighbour
     /// knows.
-    pub fn forget_old(&mut self, now: Time, list: &MessageList) {
+    pub(crate) fn forget_old(&mut self, now: Time, list: &MessageList) {
         self.origins.retain(|tag, dropped| {
             let is_noticed =
                 dropped.notice.as_ref().is_some_and(|notice| now.since(notice.arrived) < MAX_AGE);

@@ -22,7 +22,7 @@ pub(super) const RECHECK: Duration = Duration::from_millis(200);
 /// delivery is waiting.
 const MAX_ANSWER_TIME: Duration = Duration::from_secs(2);
 
-/// Missing messages that one neighbour has.
+/// A *source*: a neighbour that has missing messages, with the runs of their numbers.
 #[derive(Debug)]
 struct Source {
     conn: Conn,
@@ -50,7 +50,7 @@ pub(super) struct Missing {
 impl Missing {
     /// Notes messages that can be requested over a link from `due` on. Returns false if there is no
     /// room.
-    pub fn add(&mut self, conn: Conn, tag: Tag, mut runs: Runs, due: Time) -> bool {
+    pub(crate) fn add(&mut self, conn: Conn, tag: Tag, mut runs: Runs, due: Time) -> bool {
         let count = runs.len();
         let used = self.runs.entry(conn).or_default();
         runs.truncate(MAX_RUNS_OF_LINK.saturating_sub(*used));
@@ -66,7 +66,7 @@ impl Missing {
 
     /// Forgets the numbers of an origin below `held_from` that a neighbour has named. Returns
     /// whether there were any.
-    pub fn remove_below(&mut self, conn: Conn, tag: Tag, held_from: u64) -> bool {
+    pub(crate) fn remove_below(&mut self, conn: Conn, tag: Tag, held_from: u64) -> bool {
         let has_any = self.sources(&tag).any(|source| {
             source.conn == conn && source.runs.first().is_some_and(|(first, _)| *first < held_from)
         });
@@ -81,14 +81,19 @@ impl Missing {
     }
 
     /// The runs of an origin that are named by some neighbour. Some may have arrived since.
-    pub fn named(&self, tag: &Tag) -> impl Iterator<Item = &Runs> {
+    pub(crate) fn named(&self, tag: &Tag) -> impl Iterator<Item = &Runs> {
         self.sources(tag).map(|source| &source.runs)
     }
 
     /// Forgets the missing messages of an origin that have arrived (`seen`), the requests that have
-    /// failed, and the sources whose links have ended. A *source* is a neighbour with runs of
-    /// missing numbers that it has.
-    pub fn update(&mut self, now: Time, tag: Tag, seen: &RunSet, is_up: impl Fn(Conn) -> bool) {
+    /// failed, and the [sources](Source) whose links have ended.
+    pub(crate) fn update(
+        &mut self,
+        now: Time,
+        tag: Tag,
+        seen: &RunSet,
+        is_up: impl Fn(Conn) -> bool,
+    ) {
         self.change(tag, |Gaps { sources, failures }| {
             let mut spare = MAX_RUNS_OF_LINK;
             sources.retain_mut(|source| {
@@ -125,7 +130,7 @@ impl Missing {
     ///
     /// Messages that are `under_way` or requested already are left out. `delay` is a few round
     /// trips, and sets the time for an answer.
-    pub fn take_requests(
+    pub(crate) fn take_requests(
         &mut self,
         now: Time,
         tag: Tag,
@@ -139,9 +144,8 @@ impl Missing {
 
         let mut requests = Vec::new();
         self.change(tag, |Gaps { sources, failures }| {
-            // A *source* is a neighbour with missing messages that it can be asked for from `due`
-            // on. Each message is requested from one source. The others stay, in case that request
-            // fails.
+            // A source can be asked for its messages from `due` on. Each message is requested from
+            // one source. The others stay, in case that request fails.
             for source in
                 sources.iter_mut().filter(|source| !source.is_requested && source.due <= now)
             {
@@ -171,13 +175,13 @@ impl Missing {
     }
 
     /// The time at which an origin has to be checked again. None if nothing of it is missing.
-    pub fn next_check(&self, now: Time, tag: &Tag) -> Option<Time> {
+    pub(crate) fn next_check(&self, now: Time, tag: &Tag) -> Option<Time> {
         self.sources(tag)
             .map(|source| if source.due > now { source.due } else { now + RECHECK })
             .min()
     }
 
-    pub fn link_down(&mut self, conn: Conn) {
+    pub(crate) fn link_down(&mut self, conn: Conn) {
         self.runs.remove(&conn);
     }
 
@@ -210,7 +214,13 @@ impl Missing {
     }
 
     /// The lowest missing number of an origin that is announced or on its way.
-    pub fn lowest_expected(&self, now: Time, flow: &Flow, tag: &Tag, seen: &RunSet) -> Option<u64> {
+    pub(crate) fn lowest_expected(
+        &self,
+        now: Time,
+        flow: &Flow,
+        tag: &Tag,
+        seen: &RunSet,
+    ) -> Option<u64> {
         let under_way = flow.downlink.under_way(now, tag, None);
         let runs = self.named(tag).flatten().chain(&under_way);
         let first_gaps = runs.filter_map(|(first, many)| seen.gaps(*first, *many).next());

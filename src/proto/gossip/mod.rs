@@ -31,14 +31,13 @@ pub(crate) mod authenticity;
 mod bursts;
 mod crossing;
 pub(crate) mod custody;
-#[doc(hidden)]
-pub mod delivered;
+pub(crate) mod delivered;
 pub(crate) mod hand_over;
 pub(crate) mod history;
 pub mod index;
 mod lazy_push;
 mod link;
-pub mod list;
+pub(crate) mod list;
 mod logged;
 mod message_log;
 mod missed;
@@ -46,7 +45,7 @@ mod missing;
 mod offers;
 pub(crate) mod origins;
 mod parent_watch;
-pub mod plumtree;
+pub(crate) mod plumtree;
 mod publishing;
 mod receiving;
 pub mod reconcile;
@@ -56,12 +55,11 @@ mod tree;
 
 use std::time::Duration;
 
-pub use crate::compat::proto::gossip::*;
 pub use crate::proto::message::gossip::{MAX_AGE, MAX_PAYLOAD};
 
 /// Maximum difference between the ages that two peers measure for one message. Ages exclude time in
 /// transit, but a link would be closed long before it delayed a message this much.
-pub const AGE_ERROR: Duration = Duration::from_secs(300);
+pub(crate) const AGE_ERROR: Duration = Duration::from_secs(300);
 /// Time after which a peer no longer waits for a neighbour that defers every offer, in addition to
 /// the time that the neighbour needs to pass a full backlog on.
 pub(crate) const MAX_STALL: Duration = Duration::from_secs(10);

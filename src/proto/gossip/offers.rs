@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::link::owed::{Debt, MAX_OFFERED, fits_offer, is_batch};
 use super::link::{Link, Links};
 use super::list::MessageList;
-use super::origins::{Amount, rate_cost};
+use super::origins::Amount;
 use super::plumtree::Plumtree;
 use super::timers::watch_backlogs;
 use crate::proto::base::runs::count_of;
@@ -57,7 +57,7 @@ impl Links {
             {
                 not_before = not_before.max(end);
             }
-            Some(Candidate { lane: Traffic::Messages, conn: link.conn, not_before })
+            Some(Candidate { class: Traffic::Messages, conn: link.conn, not_before })
         })
     }
 
@@ -120,15 +120,13 @@ impl Link {
         turn.send(self.conn, Signal::Offer(offer));
     }
 
-    /// Sends a neighbour that rarely gets an offer a *notice* for the next origins whose messages
-    /// are queued behind those of the origin `offered`. A notice names one origin's next message,
-    /// and shows that it is still coming. The neighbour's ordered deliveries wait for a missing
-    /// message only for a limited time without such a sign, and the origin's turn may come later
-    /// than that.
+    /// Sends a neighbour that rarely gets an offer a [notice](crate::proto::message::order::Notice)
+    /// for the next origins whose messages are queued behind those of the origin `offered`. A
+    /// notice names one origin's next message, and shows that it is still coming. The neighbour's
+    /// ordered deliveries wait for a missing message only for a limited time without such a sign,
+    /// and the origin's turn may come later than that.
     fn name_next_in_line(&self, turn: &mut PeerTurn<'_>, uplink: &Uplink, offered: Tag) {
-        // A neighbour of an earlier release, which takes no long offers, gets none of these
-        // notices.
-        if !self.takes_long_offers || !uplink.is_passed_over(turn.now, self.conn) {
+        if !uplink.is_passed_over(turn.now, self.conn) {
             return;
         }
 
@@ -159,11 +157,12 @@ impl Plumtree {
         }
     }
 
-    /// Pushes the next batch of the messages that are queued (*owed*) for a link. If the batch
-    /// turns out to need an offer, which the neighbour answers first, it is offered instead.
-    /// Returns whether a further batch may follow in this turn.
+    /// Pushes the next batch of the messages that are
+    /// [owed](crate::proto::gossip::link::owed::Owed) to a neighbour. If the batch turns out to
+    /// need an offer, which the neighbour answers first, it is offered instead. Returns whether a
+    /// further batch may follow in this turn.
     fn push_batch(&mut self, turn: &mut PeerTurn<'_>, uplink: &mut Uplink, conn: Conn) -> bool {
-        // A neighbour in another region may have requested a *stream*: it then takes large messages
+        // A neighbour in another region may have requested a stream, and then takes large messages
         // without offers too.
         let now = turn.now;
         let is_stream = uplink.is_stream(conn);
@@ -194,23 +193,13 @@ impl Plumtree {
             return false;
         }
 
-        // Many small messages are normally offered, so that the receiver sets the pace. An earlier
-        // release takes only short offers, so they are pushed. That receiver limits each
-        // publisher's messages per second, whatever their size. So after a batch of small ones, the
-        // next batch waits for the time that this one costs there.
-        let pause = if !link.takes_long_offers && is_small {
-            rate_cost(positions.len() as u32, count_checks(&self.list, &positions))
-        } else {
-            Duration::ZERO
-        };
-
         // The bytes count against the link's window at once, so that the caller sees whether a
         // further batch fits.
         let sent = self.send_messages(turn, uplink, conn, &positions, false);
         uplink.end_part(turn, &mut self.sent);
         if let Some(link) = self.links.get_mut(conn) {
             link.skip_known(&self.list, tag);
-            link.owed.pause(&tag, now + pause);
+            link.owed.pause(&tag, now);
         }
         sent > 0
     }
@@ -232,8 +221,9 @@ impl Plumtree {
 
     /// Queues messages for a link, because the other side lacks them according to its request or a
     /// comparison. They are offered when the uplink has room. `debt` is the reason: a `Repair`,
-    /// which a comparison has found, must not add to the *backlog*, the messages that this peer has
-    /// to keep even if it must refuse new ones.
+    /// which a comparison has found, must not add to the
+    /// [backlog](crate::proto::gossip::room::Room), which this peer has to keep even if it must
+    /// refuse new ones.
     pub(super) fn owe_lacking(&mut self, now: Time, conn: Conn, positions: &[u64], debt: Debt) {
         let Some(link) = self.links.get_mut(conn) else { return };
 
@@ -287,11 +277,8 @@ impl Plumtree {
             // If most links of this peer are very slow, they carry one transfer at a time. A link
             // that has to wait for its turn gets no payloads now, and they are offered again.
             // `serve_offer` signals the end of the transfer in either case, so that the neighbour
-            // stops waiting. An earlier release (without long offers) gets the payloads anyway: it
-            // would count the bytes that it has requested, and take the empty transfer for a fast
-            // one.
-            let has_to_wait =
-                link.takes_long_offers && uplink.awaits_turn(turn.now, Traffic::Messages, conn);
+            // stops waiting.
+            let has_to_wait = uplink.awaits_turn(turn.now, Traffic::Messages, conn);
             if !has_to_wait {
                 self.send_messages(turn, uplink, conn, &wanted_positions, true);
             }
@@ -310,15 +297,4 @@ impl Plumtree {
 /// Log positions of the held messages that an offer or its answer names.
 pub(super) fn offered_positions(list: &MessageList, tag: &Tag, runs: &Runs) -> Vec<u64> {
     list.positions_of(tag, runs).take(2 * MAX_OFFERED).collect()
-}
-
-/// Number of signatures that the receiver of these messages checks. A burst counts once, with
-/// its first message.
-fn count_checks(list: &MessageList, positions: &[u64]) -> u32 {
-    let messages = positions.iter().filter_map(|position| list.entry(*position));
-    let checked = messages.filter(|held| {
-        held.is_signed()
-            && held.origin.burst_at(held.number()).is_none_or(|burst| burst.first == held.number())
-    });
-    checked.count() as u32
 }

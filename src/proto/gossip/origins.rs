@@ -45,13 +45,9 @@ const MESSAGE_COST: Duration = Duration::from_micros(20);
 const BYTE_COST: Duration = Duration::from_nanos(1);
 /// Leaky-bucket cost of one check of a signature, which takes 25 to 70 µs.
 pub(super) const CHECK_COST: Duration = Duration::from_micros(200);
-/// Leaky-bucket cost of a message at a peer of an earlier release: without a signature, and with
-/// one.
-const EARLIER_UNSIGNED_COST: Duration = Duration::from_micros(200);
-const EARLIER_SIGNED_COST: Duration = Duration::from_millis(1);
-/// The part of its bucket that such a peer gets as pushes. It fills the rest with the offers that
-/// it accepts.
-const EARLIER_BURST: Duration = Duration::from_millis(200);
+/// Cost of a message in the stricter bucket for guests: without a signature, and with one.
+const GUEST_UNSIGNED_COST: Duration = Duration::from_micros(200);
+const GUEST_SIGNED_COST: Duration = Duration::from_millis(1);
 /// Burst limit: the size of a publisher's leaky bucket.
 const BURST: Duration = Duration::from_secs(1);
 /// Burst limit for this peer's own messages. It is half of `BURST`, because delays on the way can
@@ -114,7 +110,7 @@ pub(super) struct Evictions {
 impl Evictions {
     /// Records an evicted message. It joins the last group, unless it was published in a later span
     /// of `GROUP_MILLIS`.
-    pub fn add(&mut self, number: u64, published: Time) {
+    pub(crate) fn add(&mut self, number: u64, published: Time) {
         if let Some(last) = self.groups.last_mut()
             && published.millis() / GROUP_MILLIS <= last.last_published.millis() / GROUP_MILLIS
         {
@@ -136,7 +132,7 @@ impl Evictions {
 
     /// The groups that are not too old, as they are sent: the first number of each, and the age of
     /// its last message.
-    pub fn groups(&self, now: Time) -> Vec<(u64, Duration)> {
+    pub(crate) fn groups(&self, now: Time) -> Vec<(u64, Duration)> {
         let groups =
             self.groups.iter().map(|group| (group.first_number, now.since(group.last_published)));
         groups.filter(|(_, age)| *age < MAX_AGE).collect()
@@ -207,9 +203,8 @@ pub struct OriginState {
     pub(super) offered: OfferedNumber,
     /// When message 1 was published, if this peer has had it.
     pub(super) began: Option<Time>,
-    /// The time at which a peer of an earlier release would have an empty bucket for these
-    /// messages.
-    earlier_paid_until: Time,
+    /// The time at which the bucket for guests is empty.
+    guest_paid_until: Time,
 }
 
 impl OriginState {
@@ -235,7 +230,7 @@ impl OriginState {
             unordered: SortedSet::new(),
             offered: OfferedNumber::default(),
             began: None,
-            earlier_paid_until: Time::default(),
+            guest_paid_until: Time::default(),
         }
     }
 
@@ -285,15 +280,9 @@ impl OriginState {
         self.cost_before(places.end).wrapping_sub(self.cost_before(places.start)) as usize
     }
 
-    /// Whether a peer of an earlier release might refuse its next message because of the rate.
-    pub(super) fn is_too_fast_for_earlier(&self, now: Time, takes_offers: bool) -> bool {
-        let limit = if takes_offers { EARLIER_BURST } else { BURST };
-        self.earlier_paid_until.since(now) > limit
-    }
-
-    /// Whether a publisher of an earlier release would have to wait.
-    pub(super) fn is_at_earlier_rate(&self, now: Time) -> bool {
-        self.earlier_paid_until.since(now) > OWN_BURST
+    /// Whether the origin is so fast that a guest gets none of its recent messages.
+    pub(super) fn is_too_fast_for_guests(&self, now: Time) -> bool {
+        self.guest_paid_until.since(now) > BURST
     }
 
     /// The checked burst that has some message with this number.
@@ -330,8 +319,7 @@ impl OriginState {
             return;
         };
 
-        // A peer of version 13 gives an unordered message an older past. That must not hold for the
-        // later ones.
+        // A past that the last one covers adds nothing, and must not hold for later messages.
         if !self.last_past(number).is_some_and(|last| last.covers(past)) {
             self.pasts.insert(number, past.clone());
         }
@@ -372,7 +360,7 @@ impl OriginState {
     }
 
     /// By how much its clock is ahead of this peer's, in microseconds. 0 if the two seem to agree.
-    pub fn ahead(&self) -> i64 {
+    pub(crate) fn ahead(&self) -> i64 {
         if self.clock.ahead.abs() < CLOCK_TOLERANCE { 0 } else { self.clock.ahead }
     }
 
@@ -523,36 +511,36 @@ pub(super) struct OriginTable {
 }
 
 impl OriginTable {
-    pub fn get(&self, index: usize) -> Option<&OriginState> {
+    pub(crate) fn get(&self, index: usize) -> Option<&OriginState> {
         self.slots.get(index)?.as_ref()
     }
 
-    pub fn get_mut(&mut self, index: usize) -> Option<&mut OriginState> {
+    pub(crate) fn get_mut(&mut self, index: usize) -> Option<&mut OriginState> {
         self.slots.get_mut(index)?.as_mut()
     }
 
     /// The origins with their indexes.
-    pub fn iter(&self) -> impl Iterator<Item = (usize, &OriginState)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (usize, &OriginState)> {
         self.slots.iter().enumerate().filter_map(|(index, slot)| Some((index, slot.as_ref()?)))
     }
 
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut OriginState> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut OriginState> {
         self.slots.iter_mut().flatten()
     }
 
     /// Index of the origin with this address and incarnation.
-    pub fn by_name(&self, addr: Addr, life: Incarnation) -> Option<usize> {
+    pub(crate) fn by_name(&self, addr: Addr, life: Incarnation) -> Option<usize> {
         self.by_name.get(&(addr, life)).copied()
     }
 
     /// Index of the origin with this tag.
-    pub fn by_tag(&self, tag: &Tag) -> Option<usize> {
+    pub(crate) fn by_tag(&self, tag: &Tag) -> Option<usize> {
         self.by_tag.get(tag).copied()
     }
 
     /// Removes origins without held messages, once all of their messages would be refused for their
     /// age. Returns the number of these origins.
-    pub fn remove_old(&mut self, now: Time) -> usize {
+    pub(crate) fn remove_old(&mut self, now: Time) -> usize {
         let over = self.iter().filter(|(_, origin)| {
             origin.held.is_empty() && now.since(origin.newest) > MAX_AGE + AGE_ERROR * 2
         });
@@ -565,7 +553,7 @@ impl OriginTable {
     }
 
     /// Removes an origin without held messages.
-    pub fn remove(&mut self, index: usize) {
+    pub(crate) fn remove(&mut self, index: usize) {
         let Some(origin) = self.slots.get_mut(index).and_then(Option::take) else { return };
         debug_assert!(origin.held.is_empty(), "an origin is removed before its messages");
 
@@ -592,7 +580,7 @@ impl OriginTable {
     /// no longer be recognised as duplicates ([`Self::is_forgotten`]).
     ///
     /// None if the table has room, or if no origin may be displaced for this one.
-    pub fn give_way(
+    pub(crate) fn give_way(
         &mut self,
         now: Time,
         addr: Addr,
@@ -629,7 +617,7 @@ impl OriginTable {
 
     /// Whether a message may be of an origin that has given way. It may then have been delivered
     /// before.
-    pub fn is_forgotten(&self, now: Time, gossip: &Gossip) -> bool {
+    pub(crate) fn is_forgotten(&self, now: Time, gossip: &Gossip) -> bool {
         let published = now.saturating_sub(Duration::from_millis(gossip.age));
         published < self.known_since
             || self.peers.get(&gossip.origin).is_some_and(|peer| gossip.life < peer.known_from)
@@ -645,7 +633,12 @@ impl OriginTable {
     }
 
     /// Whether the peer is over its rate limit, so that this message is refused.
-    pub fn is_over_rate(&self, now: Time, gossip: &Gossip, origin_index: Option<usize>) -> bool {
+    pub(crate) fn is_over_rate(
+        &self,
+        now: Time,
+        gossip: &Gossip,
+        origin_index: Option<usize>,
+    ) -> bool {
         let Some(peer) = self.peers.get(&gossip.origin) else { return false };
         let paid = peer.paid_until(gossip.life);
         if self.is_late(now, gossip, origin_index) {
@@ -656,7 +649,12 @@ impl OriginTable {
     }
 
     /// Whether this peer has reached its own publish rate limit (`OWN_BURST`).
-    pub fn is_over_publish_rate(&self, now: Time, me: &Addr, incarnation: Incarnation) -> bool {
+    pub(crate) fn is_over_publish_rate(
+        &self,
+        now: Time,
+        me: &Addr,
+        incarnation: Incarnation,
+    ) -> bool {
         self.peers
             .get(me)
             .is_some_and(|peer| peer.paid_until(incarnation).prompt.since(now) > OWN_BURST)
@@ -664,7 +662,7 @@ impl OriginTable {
 
     /// Number of an origin's messages that stay within its rate if they arrive at once, each with a
     /// signature of its own.
-    pub fn within_rate(&self, now: Time, origin_index: Option<usize>) -> u64 {
+    pub(crate) fn within_rate(&self, now: Time, origin_index: Option<usize>) -> u64 {
         let origin = origin_index.and_then(|index| self.get(index));
         let paid =
             origin.and_then(|origin| Some(self.peers.get(&origin.addr)?.paid_until(origin.life)));
@@ -678,19 +676,20 @@ impl OriginTable {
 
     /// Counts a message that is accepted at `now` against its publisher's quota and rate. `bytes`
     /// is its cost in the list.
-    pub fn count_held(&mut self, now: Time, gossip: &Gossip, origin_index: usize, bytes: usize) {
-        // A rate limit is a leaky bucket, stored as the time at which it will be empty. Peers of
-        // earlier releases charge more for a message. Their bucket is followed here too, so that
-        // this peer sends them no more than they accept. With the cap, it is empty at most
-        // `LATE_BURST` after a flood.
+    pub(crate) fn count_held(
+        &mut self,
+        now: Time,
+        gossip: &Gossip,
+        origin_index: usize,
+        bytes: usize,
+    ) {
+        // A rate limit is a leaky bucket, stored as the time at which it will be empty. With the
+        // cap, the one for guests is empty at most `LATE_BURST` after a flood.
         if let Some(origin) = self.get_mut(origin_index) {
-            let cost = if gossip.signature.is_some() {
-                EARLIER_SIGNED_COST
-            } else {
-                EARLIER_UNSIGNED_COST
-            };
-            let paid = now.max(origin.earlier_paid_until) + cost;
-            origin.earlier_paid_until = paid.min(now + LATE_BURST);
+            let cost =
+                if gossip.signature.is_some() { GUEST_SIGNED_COST } else { GUEST_UNSIGNED_COST };
+            let paid = now.max(origin.guest_paid_until) + cost;
+            origin.guest_paid_until = paid.min(now + LATE_BURST);
         }
 
         let Some(peer) = self.peers.get_mut(&gossip.origin) else { return };
@@ -702,7 +701,13 @@ impl OriginTable {
     }
 
     /// Adds a cost to the bucket of the publisher that this message counts against.
-    pub fn charge(&mut self, now: Time, gossip: &Gossip, origin_index: usize, cost: Duration) {
+    pub(crate) fn charge(
+        &mut self,
+        now: Time,
+        gossip: &Gossip,
+        origin_index: usize,
+        cost: Duration,
+    ) {
         let is_late = self.is_late(now, gossip, Some(origin_index));
         let Some(peer) = self.peers.get_mut(&gossip.origin) else { return };
         let PaidUntil { prompt, late } = peer.paid_until_mut(gossip.life);
@@ -711,7 +716,7 @@ impl OriginTable {
     }
 
     /// Counts a message of this size that is dropped.
-    pub fn count_dropped(&mut self, origin_index: usize, bytes: usize) {
+    pub(crate) fn count_dropped(&mut self, origin_index: usize, bytes: usize) {
         let addr = self.get(origin_index).map(|origin| origin.addr);
         if let Some(peer) = addr.and_then(|addr| self.peers.get_mut(&addr)) {
             peer.held.count -= 1;
@@ -721,13 +726,13 @@ impl OriginTable {
 
     /// Count and bytes of a publisher's stored messages, over all its incarnations. `origin_index`
     /// is the origin index of any of them.
-    pub fn held_of_peer(&self, origin_index: usize) -> Amount {
+    pub(crate) fn held_of_peer(&self, origin_index: usize) -> Amount {
         let peer = self.get(origin_index).and_then(|origin| self.peers.get(&origin.addr));
         peer.map_or(Amount::default(), |peer| peer.held)
     }
 
     /// Bytes that the later incarnations of an origin's peer take of its quota.
-    pub fn bytes_of_later(&self, origin: &OriginState) -> usize {
+    pub(crate) fn bytes_of_later(&self, origin: &OriginState) -> usize {
         let runs = self.indices_of(&origin.addr).filter_map(|index| self.get(index));
         let later = runs.filter(|other| other.life > origin.life);
         later.map(|other| other.bytes).sum()
@@ -735,7 +740,7 @@ impl OriginTable {
 
     /// Log position (low 32 bits) of a publisher's oldest stored message, by incarnation and then
     /// number. `origin_index` is the origin index of any of the publisher's incarnations.
-    pub fn oldest_of_peer(&self, origin_index: usize) -> Option<u32> {
+    pub(crate) fn oldest_of_peer(&self, origin_index: usize) -> Option<u32> {
         let peer = self.peers.get(&self.get(origin_index)?.addr)?;
         let origins = peer.origin_indices.iter().filter_map(|origin_index| self.get(*origin_index));
         let first =
@@ -757,7 +762,7 @@ impl OriginTable {
 
     /// Adds an origin and returns its index. None if there is no room. `ahead` is the first
     /// estimate of its clock, from [`clock_ahead`].
-    pub fn add(
+    pub(crate) fn add(
         &mut self,
         addr: Addr,
         life: Incarnation,

@@ -54,7 +54,7 @@ impl Default for ParentWatch {
 impl ParentWatch {
     /// Notes a message from the parent. Returns the time of the first check if this starts the
     /// watch.
-    pub fn pushed(&mut self, now: Time) -> Option<Time> {
+    pub(crate) fn pushed(&mut self, now: Time) -> Option<Time> {
         let pause = now.since(self.last_push).min(MAX_GAP);
         self.gap = (self.gap * 7 + pause) / 8;
         self.last_push = now;
@@ -73,7 +73,7 @@ impl ParentWatch {
     }
 
     /// Checks whether the parent is silent. `answered` is the time of its last answer to a ping.
-    pub fn check(&mut self, now: Time, answered: Time, round_trip: Duration) -> WatchStep {
+    pub(crate) fn check(&mut self, now: Time, answered: Time, round_trip: Duration) -> WatchStep {
         let silent_at = self.last_push + self.silence();
         if now < silent_at {
             return WatchStep::Wait(silent_at);

@@ -55,25 +55,21 @@ pub(super) const EXPIRE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Gossip status of one link, for operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Flow {
+pub(crate) struct Flow {
     /// Time at which the link came up.
     pub since: Time,
     /// Whether messages are pushed over it. Otherwise they are announced.
     pub pushes: bool,
     /// Whether it leads towards the root of the tree.
     pub parent: bool,
-    /// Whether the other side reads too slowly.
-    pub congested: bool,
-    /// Time between a ping and its answer.
-    pub round_trip: Option<Duration>,
 }
 
 /// The gossip part of a peer: it brings each message to all members, at about one copy for each.
 ///
-/// Flooding would send a payload over every link. This type pushes it only over the *eager* links,
-/// which form a spanning tree. The other links are *lazy*: they carry a short announcement
-/// (`Have`), with which a neighbour can notice a loss and request the message (`Want`). Recent
-/// messages stay in the `MessageList`, which serves those requests and recognises duplicates.
+/// Flooding would send a payload over every link. This type pushes it only over the eager links
+/// (`Edge`), which form a spanning tree. The lazy links carry a short announcement (`Have`), with
+/// which a neighbour can notice a loss and request the message (`Want`). Recent messages stay in
+/// the `MessageList`, which serves those requests and recognises duplicates.
 ///
 /// # Driving it
 ///
@@ -183,7 +179,6 @@ impl Plumtree {
     }
 
     /// The order in which the messages were delivered.
-    #[doc(hidden)]
     pub fn deliveries(&self) -> &Deliveries {
         &self.deliveries
     }
@@ -193,14 +188,12 @@ impl Plumtree {
     }
 
     /// Gossip status of a link. None if there is no such link.
-    pub fn flow(&self, conn: Conn) -> Option<Flow> {
+    pub(crate) fn flow(&self, conn: Conn) -> Option<Flow> {
         let link = self.links.get(conn)?;
         Some(Flow {
             since: link.since,
             pushes: link.edge.eager,
             parent: self.tree.parent() == Some(conn),
-            congested: link.shown.is_congested,
-            round_trip: link.shown.round_trip,
         })
     }
 
@@ -278,7 +271,7 @@ impl Plumtree {
     }
 
     /// Whether messages wait to be pushed.
-    pub fn is_gathering(&self) -> bool {
+    pub(crate) fn is_gathering(&self) -> bool {
         self.links.iter().any(|link| !link.gathered.is_empty())
     }
 
@@ -347,8 +340,8 @@ impl Plumtree {
         self.sent.send_gossip(turn, conns, gossip, past);
     }
 
-    /// Makes sure that each receiver of a held message can verify it. A *burst* is one signature
-    /// for several messages. If the message has one, that is sent over the links that take bursts.
+    /// Makes sure that each receiver of a held message can verify it. If the message has a
+    /// [burst](crate::proto::message::burst::Burst), that is sent over the links that take bursts.
     ///
     /// A receiver gets no burst if its release takes none, or if the burst is gone here, as when
     /// the origin has sent another one with the same numbers. The receiver then checks the
@@ -379,7 +372,7 @@ impl Plumtree {
         conns.retain(|conn| {
             if let Some(burst) = burst
                 && let Some(link) = self.links.get_mut(*conn)
-                && link.takes_bursts
+                && !link.guest
             {
                 // The receiver remembers the last burst of a link, so it is not sent again for each
                 // message.
@@ -421,8 +414,9 @@ impl Plumtree {
         }
     }
 
-    /// Drops all that is too old: messages, the IDs that comparisons keep of refused ones
-    /// (*placeholders*), and what the links remember about them. It runs every `EXPIRE_INTERVAL`.
+    /// Drops all that is too old: messages, the
+    /// [placeholders](crate::proto::gossip::index::PLACEHOLDER) of refused ones, and what the links
+    /// remember about them. It runs every `EXPIRE_INTERVAL`.
     fn expire(&mut self, turn: &mut PeerTurn<'_>, flow: &flow::Flow) {
         self.list.expire(turn.now);
         self.trim_history(turn, flow);

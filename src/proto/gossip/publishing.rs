@@ -13,7 +13,6 @@ use super::receiving::count_refused;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
-use crate::proto::flow::uplink::Uplink;
 use crate::proto::flow::{Flow, LARGE};
 use crate::proto::machine::commands::PublishError;
 use crate::proto::machine::turn::PeerTurn;
@@ -22,16 +21,8 @@ use crate::proto::message::id::MessageId;
 
 impl Plumtree {
     /// Whether this peer has published as fast as other peers allow.
-    pub(crate) fn is_over_rate(&self, now: Time, uplink: &Uplink) -> bool {
-        if self.list.is_over_publish_rate(now, &self.author.address_and_incarnation()) {
-            return true;
-        }
-
-        // A neighbour that takes no offers cannot make this peer wait, so it keeps to the rate of
-        // earlier releases then.
-        let own = self.list.origin_of(&self.author.tag());
-        own.is_some_and(|own| own.is_at_earlier_rate(now))
-            && self.links.neighbours().any(|link| !link.takes_bursts && !uplink.has(link.conn))
+    pub(crate) fn is_over_rate(&self, now: Time) -> bool {
+        self.list.is_over_publish_rate(now, &self.author.address_and_incarnation())
     }
 
     /// Publishes a message of this peer: adds it to the list, queues it for its delivery here, and
@@ -47,7 +38,7 @@ impl Plumtree {
         if payload.len() > MAX_PAYLOAD {
             return Err(PublishError::TooLong(payload.len()));
         }
-        if self.is_over_rate(turn.now, &flow.uplink) {
+        if self.is_over_rate(turn.now) {
             turn.over_limit(Limit::Flood, None);
             return Err(PublishError::Busy);
         }

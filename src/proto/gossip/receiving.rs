@@ -274,8 +274,8 @@ impl Plumtree {
         }
 
         // Peers periodically compare the IDs in their message lists, and send each other what is
-        // missing. So the list gets the bare ID (a *placeholder*), and the message counts as held.
-        // If the list has that ID, the message is recorded already.
+        // missing. So the list gets the ID as a placeholder, and the message counts as held. If the
+        // list has that ID, the message is recorded already.
         let id = message_id(gossip);
         if !self.list.add_placeholder(id) {
             return;

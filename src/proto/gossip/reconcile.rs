@@ -56,6 +56,7 @@ pub fn open(index: &mut IdIndex, salt: Salt) -> Parts {
 }
 
 /// Answers a step of the other side.
+#[cfg(feature = "planted")]
 pub fn answer(index: &mut IdIndex, salt: Salt, parts: &Parts) -> Findings {
     answer_noting_placeholders(index, salt, parts, &mut Vec::new())
 }
@@ -203,7 +204,7 @@ impl Findings {
 
 /// Whether an honest peer could have sent these parts. The ranges have to be in order without
 /// overlaps, and within the limits that this peer observes itself.
-pub fn is_sane(parts: &Parts) -> bool {
+pub(crate) fn is_sane(parts: &Parts) -> bool {
     parts.splits.len() <= MAX_SPLITS
         && parts.splits.iter().all(|(prefix, _)| prefix.depth() < Prefix::DEEPEST)
         && is_ascending(parts.splits.iter().map(|(prefix, _)| *prefix))
@@ -242,7 +243,8 @@ const QUESTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of open questions. Each side may open one, and each answer may open another.
 const MAX_OPEN: usize = 8;
 
-/// A digest or a step that the other side has not answered yet.
+/// A *question* that the other side has not answered yet: a digest or a step that expects an
+/// answer.
 #[derive(Debug)]
 pub(super) struct PendingQuestion {
     round: u64,
@@ -253,7 +255,7 @@ pub(super) struct PendingQuestion {
 
 impl PendingQuestion {
     /// Whether the message was last sent before the question, so that the answer accounts for it.
-    pub fn accounts_for(&self, position: u64) -> bool {
+    pub(crate) fn accounts_for(&self, position: u64) -> bool {
         !self.sent.get(position)
     }
 }
@@ -292,7 +294,7 @@ impl Comparison {
     /// Tracks a digest or step that awaits an answer, and returns its number. `start` is the log
     /// position of the oldest held message. Earlier questions stay open, because both sides may
     /// start a round at once, and answers may be lost.
-    pub fn ask(&mut self, now: Time, start: u64) -> u64 {
+    pub(crate) fn ask(&mut self, now: Time, start: u64) -> u64 {
         self.open.retain(|question| now.since(question.asked) <= QUESTION_TIMEOUT);
         if self.open.len() >= MAX_OPEN {
             self.open.remove(0);
@@ -308,14 +310,14 @@ impl Comparison {
     }
 
     /// Records a message that is sent to the other side.
-    pub fn record_sent(&mut self, position: u64) {
+    pub(crate) fn record_sent(&mut self, position: u64) {
         for question in &mut self.open {
             question.sent.set(position);
         }
     }
 
     /// Forgets the log positions before `first`, whose messages are no longer held.
-    pub fn forget_before(&mut self, first: u64) {
+    pub(crate) fn forget_before(&mut self, first: u64) {
         for question in &mut self.open {
             question.sent.forget_before(first);
         }
@@ -324,7 +326,7 @@ impl Comparison {
     /// Counts a round that begins with these differing digests. Returns whether it can be left out,
     /// because earlier rounds have changed neither digest. A step may have been lost, so the rounds
     /// only become rarer: the 1st, 2nd, 4th, 8th and so on take place.
-    pub fn is_known_difference(&mut self, digests: [[u8; 32]; 2]) -> bool {
+    pub(crate) fn is_known_difference(&mut self, digests: [[u8; 32]; 2]) -> bool {
         if digests == self.differing_digests {
             self.rounds_with_difference = self.rounds_with_difference.saturating_add(1);
         } else {
@@ -334,24 +336,24 @@ impl Comparison {
         !self.rounds_with_difference.is_power_of_two()
     }
 
-    pub fn has_pending(&self) -> bool {
+    pub(crate) fn has_pending(&self) -> bool {
         !self.open.is_empty()
     }
 
     /// Whether the last digest is open. Each digest is answered, but a step only if something is
     /// wanted.
-    pub fn awaits_answer_to_digest(&self) -> bool {
+    pub(crate) fn awaits_answer_to_digest(&self) -> bool {
         self.open.iter().any(|question| question.round == self.last_digest)
     }
 
     /// Closes question `to` and returns it. None if it was not open.
-    pub fn take_answered(&mut self, to: u64) -> Option<PendingQuestion> {
+    pub(crate) fn take_answered(&mut self, to: u64) -> Option<PendingQuestion> {
         let position = self.open.iter().position(|question| question.round == to)?;
         Some(self.open.remove(position))
     }
 
     /// Counts a round that would follow the last one at once. Returns the number of those in a row.
-    pub fn count_consecutive_round(&mut self) -> u8 {
+    pub(crate) fn count_consecutive_round(&mut self) -> u8 {
         self.consecutive_rounds = self.consecutive_rounds.saturating_add(1);
         self.consecutive_rounds
     }

@@ -1,9 +1,7 @@
 //! How many further messages this peer takes, so that a receiver that makes progress sets the pace.
 //!
-//! The *backlog* of an origin is its held messages from the lowest one that is owed to a neighbour,
-//! or waits for its delivery here. A peer with a backlog asks for offers instead of pushes, and
-//! accepts only those messages that fit. Its neighbours then owe more, and so the wait reaches the
-//! publisher, which is `Busy`.
+//! A peer with a [backlog](Room) asks for offers instead of pushes, and accepts only those messages
+//! that fit. Its neighbours then owe more, and so the wait reaches the publisher, which is `Busy`.
 //!
 //! A message waits only for lower numbers of its own origin, so waiting peers form no cycle. No
 //! peer waits for a neighbour that is slow or stuck (docs/design/slow-links.md).
@@ -43,7 +41,9 @@ const MARGIN_BYTES: usize = 5 * MAX_PAYLOAD;
 /// lacks.
 pub(super) const FIRST_COMPARISON: Duration = Duration::from_secs(2);
 
-/// The backlogs of this peer at one time, from which its room follows.
+/// The backlogs of this peer at one time, from which its room follows. The *backlog* of an origin
+/// is its held messages from the lowest one that is owed to a neighbour, or waits for its delivery
+/// here.
 pub(crate) struct Room<'a> {
     now: Time,
     /// This peer as an origin.
@@ -156,9 +156,9 @@ impl Room<'_> {
         }
 
         // Part of this peer's quota in the list is a margin for sent messages that may be requested
-        // again. A slow link takes long to free it. A small, unordered message (an *alarm*) should
-        // not wait for that, and may use the margin. Their count is limited, so that together they
-        // are no longer than one payload of the greatest length.
+        // again. A slow link takes long to free it. A small, unordered message, such as an alarm,
+        // should not wait for that, and may use the margin. Their count is limited, so that
+        // together they are no longer than one payload of the greatest length.
         let own = self.list.origin_of(&self.own);
         let may_use_margin = own.is_some_and(|own| own.unordered.len() < MAX_PAYLOAD / LARGE);
         let is_alarm = !is_ordered && bytes < LARGE && may_use_margin;
@@ -211,12 +211,13 @@ impl Room<'_> {
             return true;
         }
 
-        // The message is safe if no neighbour still waits for it. It may be queued for a link
-        // (`owes`). The oldest releases get no such queue: if their link is congested, the message
-        // is only announced, and they have yet to request it (`has_not_fetched`).
-        let is_lacking =
-            self.links.iter().any(|link| link.owes(position) || link.has_not_fetched(position));
-        if !is_lacking {
+        // A message that waits for the next batch has not left yet.
+        if self.links.iter().any(|link| link.gathered.binary_search(&position).is_ok()) {
+            return true;
+        }
+
+        // The message is safe if it is queued for no link.
+        if !self.links.iter().any(|link| link.owes(position)) {
             return false;
         }
 

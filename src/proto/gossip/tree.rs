@@ -34,25 +34,31 @@ pub(super) struct Tree {
 }
 
 impl Tree {
-    pub fn new(config: &PeerConfig) -> Self {
+    pub(crate) fn new(config: &PeerConfig) -> Self {
         Self { watches_parent: config.topology.overlay == Overlay::ScaleFree, ..Self::default() }
     }
 
-    pub fn parent(&self) -> Option<Conn> {
+    pub(crate) fn parent(&self) -> Option<Conn> {
         self.parent
     }
 
     /// Whether a link is part of the tree, so that this peer pushes messages over it.
-    pub fn includes(&self, link: &Link) -> bool {
+    pub(crate) fn includes(&self, link: &Link) -> bool {
         link.edge.eager || self.parent == Some(link.conn)
     }
 
-    pub fn link_down(&mut self, conn: Conn) {
+    pub(crate) fn link_down(&mut self, conn: Conn) {
         self.parent.take_if(|parent| *parent == conn);
     }
 
     /// Records a new position. `update_edges` has to follow.
-    pub fn set_parent(&mut self, now: Time, links: &mut Links, parent: Option<Conn>, root: bool) {
+    pub(crate) fn set_parent(
+        &mut self,
+        now: Time,
+        links: &mut Links,
+        parent: Option<Conn>,
+        root: bool,
+    ) {
         if parent != self.parent {
             // The former parent continues to push until the new one has received the graft. The
             // overlap covers messages that the new parent forwarded before the graft arrived.
@@ -82,7 +88,7 @@ impl Tree {
     /// This peer wants pushes from its parent. Until `grafted_until` it also wants them from a
     /// former parent, or from a neighbour that stands in for a silent one. If it has no parent and
     /// is not the root, it wants them from all neighbours.
-    pub fn update_edges(
+    pub(crate) fn update_edges(
         &self,
         turn: &mut PeerTurn<'_>,
         links: &mut Links,
@@ -90,8 +96,7 @@ impl Tree {
         counters: &mut Counters,
     ) {
         let is_orphan = self.parent.is_none() && !self.is_root;
-        // A *guest* is linked for one comparison of lists only. It is no neighbour, and never
-        // pushes.
+        // A guest (`LinkKind::Guest`) is no neighbour, and never pushes.
         for link in links.iter_mut().filter(|link| !link.guest) {
             link.edge.grafted_until = link.edge.grafted_until.filter(|until| *until > turn.now);
             let wants_push =
@@ -119,7 +124,13 @@ impl Tree {
 
     /// Lets the neighbour of the link `conn` push for a while, if the parent is silent.
     /// `update_edges` has to follow.
-    pub fn choose_stand_in(&self, now: Time, downlink: &Downlink, links: &mut Links, conn: Conn) {
+    pub(crate) fn choose_stand_in(
+        &self,
+        now: Time,
+        downlink: &Downlink,
+        links: &mut Links,
+        conn: Conn,
+    ) {
         let parent = self.parent.and_then(|parent| downlink.link(parent));
         let is_parent_silent =
             parent.is_none_or(|parent| now.since(parent.last_message) > PARENT_SILENCE);
@@ -138,7 +149,12 @@ impl Tree {
 
     /// Records the arrival of a small message. While those come often from the parent, a short
     /// silence shows that it hangs. The timer checks for that.
-    pub fn small_message_arrived(&mut self, now: Time, timers: &mut GossipTimers, conn: Conn) {
+    pub(crate) fn small_message_arrived(
+        &mut self,
+        now: Time,
+        timers: &mut GossipTimers,
+        conn: Conn,
+    ) {
         let is_watched = self.watches_parent && self.parent == Some(conn);
         if is_watched && let Some(at) = self.watch.pushed(now) {
             timers.set(PlumtreeTimer::WatchParent, at);
@@ -148,7 +164,7 @@ impl Tree {
     /// Checks whether the parent in the tree still pushes messages, and pings it if it does not. A
     /// parent that does not answer either *hangs*: its link is returned, so that this peer chooses
     /// another one. A parent that answers is only idle. In both cases the checks end.
-    pub fn watch_parent(
+    pub(crate) fn watch_parent(
         &mut self,
         turn: &mut PeerTurn<'_>,
         downlink: &Downlink,

@@ -1,9 +1,4 @@
-//! Anchors let a few entries stand for the context of a large store (docs/design/store.md).
-//!
-//! An *anchor* is a write without a key that names the context of its replica. It lists only the
-//! entries that have changed since that replica's last anchor. A client whose metadata has an
-//! anchor has seen all that the anchor names. So the last anchor and the writes after it are the
-//! whole context (`summary`).
+//! [Anchors] let a few entries stand for the context of a large store (docs/design/store.md).
 //!
 //! Anchors are kept in memory, and neighbours pass them to a replica that starts. A forgotten
 //! anchor costs only siblings, because the replica then takes the client to have seen less.
@@ -17,6 +12,11 @@ use crate::proto::message::progress::AnchorChain;
 const MAX_ENTRIES: usize = 2_048;
 
 /// The anchors that a replica remembers.
+///
+/// An *anchor* is a write without a key that names the context of its replica. It lists only the
+/// entries that have changed since that replica's last anchor. A client whose metadata has an
+/// anchor has seen all that the anchor names, so one entry stands for all of that. The last anchor
+/// and the writes after it are the whole context (`summary`).
 #[derive(Clone, Debug, Default)]
 pub(super) struct Anchors {
     /// One chain for each replica that has made anchors. The chain with the latest anchor is the
@@ -71,13 +71,13 @@ impl AnchorChain {
 
 impl Anchors {
     /// The index of the chain of this maker.
-    pub fn position(&self, maker: &str) -> Option<usize> {
+    pub(crate) fn position(&self, maker: &str) -> Option<usize> {
         self.chains.iter().position(|chain| *chain.maker == *maker)
     }
 
     /// Forgets old anchors until the rest fits the limit. Former makers get at most half of the
     /// room.
-    pub fn shorten(&mut self, context: &VersionVector) {
+    pub(crate) fn shorten(&mut self, context: &VersionVector) {
         let room = 2 * context.len() + Bound::AnchorEntries.of(MAX_ENTRIES);
         while Bound::AnchorEntries.note(entries_of(&self.chains) > room)
             && let Some((latest, former)) = self.chains.split_last_mut()

@@ -38,21 +38,22 @@ pub(super) struct CausalBuffer {
 }
 
 impl CausalBuffer {
-    pub fn is_empty(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
         self.writes.is_empty()
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub fn contains(&self, dot: &Dot) -> bool {
+    pub(crate) fn contains(&self, dot: &Dot) -> bool {
         self.writes.contains_key(dot)
     }
 
     /// Stores a write that depends on the missing write `cause`. Returns the number of older writes
     /// evicted to make room. Anti-entropy resends the evicted writes.
-    pub fn insert(&mut self, write: Arc<Write>, cause: Dot) -> usize {
+    pub(crate) fn insert(&mut self, write: Arc<Write>, cause: Dot) -> usize {
         let dot = write.dot.clone();
         let arrival = self.arrivals;
         self.arrivals += 1;
@@ -73,7 +74,7 @@ impl CausalBuffer {
     }
 
     /// Removes and returns the writes that wait for `after`, or for an earlier dot of that replica.
-    pub fn take_ready(&mut self, after: &Dot) -> Vec<Arc<Write>> {
+    pub(crate) fn take_ready(&mut self, after: &Dot) -> Vec<Arc<Write>> {
         // No write has the count 0, so this pair sorts before all pairs whose cause is of that
         // replica.
         let before_first = |replica: Replica| Dot { replica, count: 0 };
@@ -84,7 +85,7 @@ impl CausalBuffer {
     }
 
     /// Removes and returns all writes.
-    pub fn take_all(&mut self) -> Vec<Arc<Write>> {
+    pub(crate) fn take_all(&mut self) -> Vec<Arc<Write>> {
         let all = std::mem::take(self);
         self.arrivals = all.arrivals;
         all.writes.into_values().map(|waiting| waiting.write).collect()

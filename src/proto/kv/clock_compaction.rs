@@ -62,9 +62,8 @@ impl StoreState {
         ended
     }
 
-    /// Makes and applies a *seal*: a write without a key that lists the `last` writes of replicas
-    /// that no longer run. A version vector with the seal implies those writes, and drops their
-    /// entries. None if the context has no room for the seal, or no entry of `last` is current.
+    /// Makes and applies a [seal](super::seal::Seals) for the `last` writes of replicas that no
+    /// longer run. None if the context has no room for the seal, or no entry of `last` is current.
     pub fn seal(&mut self, now: Time, last: &VersionVector) -> Option<Arc<Write>> {
         let replica = seal::seal_name(&self.me);
         let has_room = self.context.has_room_for(&replica);

@@ -6,11 +6,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::request::{KeyChange, Reply, StoreChange, StoreError};
+use super::request::{Copies, KeyChange, Reply, StoreChange, StoreError};
 use super::shown::Shown;
 use super::write::Write;
 use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::flow::payloads::Payloads;
+use crate::proto::machine::claims::Fence;
 use crate::proto::machine::operator::OperatorReply;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, DiskRoom};
@@ -25,6 +26,15 @@ const LEAST_ROOM: u64 = 1 << 10;
 /// Bytes of room with which a disk does not count as full, whatever it has refused. The longest
 /// value fits.
 const AMPLE_ROOM: u64 = 3 << 20;
+
+/// The answer to a client's write, which leaves once enough replicas have the write.
+#[derive(Debug)]
+pub(crate) struct Uncopied {
+    pub token: u64,
+    pub reply: Reply,
+    pub copies: Copies,
+    pub fences: Vec<Fence>,
+}
 
 /// An action that runs once the changes that it depends on are durable.
 #[derive(Debug)]
@@ -41,6 +51,8 @@ pub(crate) enum DeferredAction {
     Close(Conn),
     /// Answer the client's request with this token.
     Answer(u64, Reply),
+    /// Begin the wait of a client's write for further copies.
+    AwaitCopies(Box<Uncopied>),
     /// Answer the operator's command with this token.
     Operated(u64, OperatorReply),
     /// Report changes to the program that follows the store, with the number of omitted changes.
@@ -66,6 +78,9 @@ impl DeferredAction {
         match self {
             Self::Answer(token, reply) => {
                 turn.stored(*token, Err(StoreError::DiskStalled.instead_of(reply)));
+            }
+            Self::AwaitCopies(write) => {
+                turn.stored(write.token, Err(StoreError::DiskStalled.instead_of(&write.reply)));
             }
             Self::Operated(token, _) => {
                 turn.operated(
@@ -112,6 +127,8 @@ pub(crate) struct DurableQueue {
     pub sent: Payloads,
     /// The writes in the answers and changes that have left this queue.
     pub shown: Shown,
+    /// The writes that have reached the disk in the present turn, and now wait for their copies.
+    pub uncopied: Vec<Uncopied>,
     is_stalled: bool,
 }
 
@@ -127,7 +144,11 @@ impl DurableQueue {
     /// Records that all batches up to `batch` are on disk, and runs the actions that waited for
     /// them. Only the caller can push writes to the neighbours. So at such an action it returns the
     /// writes, and has to be called again until it returns None.
-    pub fn persisted(&mut self, turn: &mut PeerTurn<'_>, batch: u64) -> Option<Vec<Arc<Write>>> {
+    pub(crate) fn persisted(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        batch: u64,
+    ) -> Option<Vec<Arc<Write>>> {
         while self.durable < batch.min(self.last_batch()) {
             self.durable += 1;
             self.unwritten_bytes -= self.unwritten_batches.pop_front().unwrap_or(0);
@@ -152,13 +173,13 @@ impl DurableQueue {
     /// The first own write that waits for the disk, for each of this replica's names. Anchors and
     /// seals have names of their own, and as heads of the store they may stand for the writes of a
     /// release.
-    pub fn first_unconfirmed(&self) -> &VersionVector {
+    pub(crate) fn first_unconfirmed(&self) -> &VersionVector {
         &self.first_unconfirmed
     }
 
-    /// The store's `context` without the own writes that wait for the disk. No neighbour can get
-    /// those yet.
-    pub fn confirmed(&self, context: &VersionVector) -> VersionVector {
+    /// The *confirmed* writes: the store's `context` without the own writes that wait for the disk.
+    /// No neighbour can get the waiting writes yet.
+    pub(crate) fn confirmed(&self, context: &VersionVector) -> VersionVector {
         let mut context = context.clone();
         let first_unconfirmed = self.first_unconfirmed.iter();
         let last_confirmed =
@@ -170,11 +191,11 @@ impl DurableQueue {
     /// The writes of the store's `context` that a neighbour can get. An own write that waits for
     /// the disk counts, because it may still be confirmed. It no longer counts once the disk has
     /// stalled, because its client has got an error then.
-    pub fn deliverable(&self, context: &VersionVector) -> VersionVector {
+    pub(crate) fn deliverable(&self, context: &VersionVector) -> VersionVector {
         if self.is_stalled { self.confirmed(context) } else { context.clone() }
     }
 
-    pub fn is_stalled(&self) -> bool {
+    pub(crate) fn is_stalled(&self) -> bool {
         self.is_stalled
     }
 
@@ -188,41 +209,34 @@ impl DurableQueue {
 
     /// Whether the disk backlog exceeds `MAX_UNWRITTEN`, so that replicated writes should be
     /// dropped.
-    pub fn is_far_behind(&self) -> bool {
+    pub(crate) fn is_far_behind(&self) -> bool {
         self.unwritten_bytes > MAX_UNWRITTEN
     }
 
-    pub fn unwritten_bytes(&self) -> usize {
+    pub(crate) fn unwritten_bytes(&self) -> usize {
         self.unwritten_bytes
     }
 
     /// Number of the last batch that was given to the disk.
-    pub fn last_batch(&self) -> u64 {
+    pub(crate) fn last_batch(&self) -> u64 {
         self.durable + self.unwritten_batches.len() as u64
     }
 
-    pub fn is_durable(&self, batch: u64) -> bool {
+    pub(crate) fn is_durable(&self, batch: u64) -> bool {
         batch <= self.durable
     }
 
-    /// Whether writes for this link wait for the disk.
-    pub fn has_writes_for(&self, link: Conn) -> bool {
-        self.deferred.iter().any(|Deferred { action, .. }| {
-            matches!(action, DeferredAction::Send(conn, StoreSync::Writes(_)) if *conn == link)
-        })
-    }
-
     /// Whether any message for this link waits for the disk.
-    pub fn has_messages_for(&self, link: Conn) -> bool {
+    pub(crate) fn has_messages_for(&self, link: Conn) -> bool {
         let mut actions = self.deferred.iter().map(|deferred| &deferred.action);
         actions.any(|action| matches!(action, DeferredAction::Send(conn, _) if *conn == link))
     }
 
-    pub fn room(&self) -> Option<DiskRoom> {
+    pub(crate) fn room(&self) -> Option<DiskRoom> {
         self.room
     }
 
-    pub fn set_room(&mut self, room: DiskRoom) {
+    pub(crate) fn set_room(&mut self, room: DiskRoom) {
         self.room = Some(room);
         if self.refused <= room.for_clients {
             self.refused = 0;
@@ -231,7 +245,7 @@ impl DurableQueue {
 
     /// Whether the disk has room for changes of this many bytes that a client requests. Remembers a
     /// refusal.
-    pub fn admit_for_client(&mut self, bytes: usize) -> bool {
+    pub(crate) fn admit_for_client(&mut self, bytes: usize) -> bool {
         let fits =
             self.room.is_none_or(|room| (self.unwritten_bytes + bytes) as u64 <= room.for_clients);
         if !fits {
@@ -242,24 +256,24 @@ impl DurableQueue {
 
     /// Whether the disk has room for hardly any value of a client, or still has none for the last
     /// refused one.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.room.is_some_and(|room| room.for_clients < self.refused.max(LEAST_ROOM))
     }
 
     /// Whether the disk has room for changes of this many bytes that another replica has accepted.
-    pub fn has_room_for_replica(&self, bytes: usize) -> bool {
+    pub(crate) fn has_room_for_replica(&self, bytes: usize) -> bool {
         bytes as u64 <= self.room_for_replicas()
     }
 
     /// Bytes that the disk can still take for the writes of other replicas, beyond the batches on
     /// their way to it.
-    pub fn room_for_replicas(&self) -> u64 {
+    pub(crate) fn room_for_replicas(&self) -> u64 {
         let room = self.room.unwrap_or(DiskRoom::UNLIMITED).for_replicas;
         room.saturating_sub(self.unwritten_bytes as u64)
     }
 
     /// Runs an action once all batches given to the disk so far are durable.
-    pub fn when_durable(&mut self, turn: &mut PeerTurn<'_>, action: DeferredAction) {
+    pub(crate) fn when_durable(&mut self, turn: &mut PeerTurn<'_>, action: DeferredAction) {
         if self.unwritten_batches.is_empty() {
             self.perform(turn, action);
             return;
@@ -273,12 +287,17 @@ impl DurableQueue {
     }
 
     /// Sends a message over a link once all batches given to the disk so far are durable.
-    pub fn send_when_durable(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, message: StoreSync) {
+    pub(crate) fn send_when_durable(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        conn: Conn,
+        message: StoreSync,
+    ) {
         self.when_durable(turn, DeferredAction::Send(conn, message));
     }
 
     /// Sends a message now, and counts its writes or versions.
-    pub fn send(&mut self, turn: &mut PeerTurn<'_>, conns: Vec<Conn>, message: StoreSync) {
+    pub(crate) fn send(&mut self, turn: &mut PeerTurn<'_>, conns: Vec<Conn>, message: StoreSync) {
         let bytes = message.payload_bytes();
         self.sent.send(turn, conns, message, bytes);
     }
@@ -302,6 +321,10 @@ impl DurableQueue {
             DeferredAction::Answer(token, reply) => {
                 self.shown.add_answer(&reply);
                 turn.stored(token, reply);
+            }
+            DeferredAction::AwaitCopies(write) => {
+                self.shown.add_answer(&write.reply);
+                self.uncopied.push(*write);
             }
             DeferredAction::Operated(token, outcome) => turn.operated(token, outcome),
             DeferredAction::NotifyFollower(changes, missed) => {

@@ -66,13 +66,8 @@ impl StoreState {
     }
 
     /// Whether this replica may write. The number of replicas in a version vector is limited.
-    pub fn has_room_to_write(&self) -> bool {
+    pub(crate) fn has_room_to_write(&self) -> bool {
         self.context.has_room_to_begin(&self.me)
-    }
-
-    /// Whether a client that has seen `seen` may write to a key. The number of siblings is limited.
-    pub fn has_room_for_sibling(&self, key: &str, seen: Option<&Seen>) -> bool {
-        self.may_add_sibling(key, &self.writer_knowledge(seen, [key], []))
     }
 
     /// Whether a write would leave few enough siblings on a key. It leaves the versions that its
@@ -108,7 +103,7 @@ impl StoreState {
     /// Each edit becomes a write with the next dot of this replica, so other replicas apply them
     /// one after another. The writer of one edit does not count as having seen the others, so they
     /// do not replace each other's versions.
-    pub fn edit_within(
+    pub(crate) fn edit_within(
         &mut self,
         most: usize,
         now: Time,

@@ -1,10 +1,10 @@
 //! Few dots that stand for many writes (docs/design/store.md).
 //!
 //! A replica applies a write only after the writes that it depends on. So to have a write is to
-//! have its whole past. The *heads* of a replica are its writes on which no other one depends, and
-//! they stand for its context. A *barrier* is a write without an effect that depends on all heads,
-//! and so takes their place. Anchors are barriers too, and the oldest members make them now and
-//! then (`replica::upkeep`). Other replicas make a barrier only when a client needs one.
+//! have its whole past. The [heads](StoreState::heads) of a replica therefore stand for its
+//! context, and a [barrier](StoreState::barrier) takes their place. Anchors are barriers too, and
+//! the oldest members make them now and then (`replica::upkeep`). Other replicas make a barrier
+//! only when a client needs one.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ impl StoreState {
     /// Updates the heads, and the writes that stand for the deletes, after a write was applied.
     pub(super) fn advance_heads(&mut self, write: &Write) {
         // The writes on which the new one depends are heads no longer.
-        let Seen { clock, extra, floor } = &write.past;
+        let Seen { clock, extra, floor, .. } = &write.past;
         let singles = extra.iter().chain(&write.replaces).map(|dot| (&dot.replica, dot.count));
         for (replica, count) in clock.iter().chain(floor.iter()).chain(singles) {
             self.heads.remove_up_to(replica, count);
@@ -72,9 +72,9 @@ impl StoreState {
         }
     }
 
-    /// Shortens this replica's *heads*, the few writes that imply all that it has, with those that
-    /// a neighbour has reported. After a start or a snapshot it does not know its true heads, and
-    /// has one for each writer. The report is used only once its writes have arrived.
+    /// Shortens this replica's [heads](StoreState::heads) with those that a neighbour has reported.
+    /// After a start or a snapshot it does not know its true heads, and has one for each writer.
+    /// The report is used only once its writes have arrived.
     fn use_neighbour_heads(&mut self) {
         let have_arrived =
             self.neighbour_heads.as_ref().is_some_and(|reported| self.covers(&reported.heads));
@@ -98,15 +98,14 @@ impl StoreState {
         }
     }
 
-    /// Makes a barrier: a write without an effect that depends on all heads, and so becomes the
+    /// Makes a *barrier*: a write without an effect that depends on all heads, and so becomes the
     /// only head.
-    #[doc(hidden)]
     pub fn barrier(&mut self, now: Time) -> Arc<Write> {
         self.write_keyless(now, self.me.clone(), self.heads.without(&self.me))
     }
 
-    /// Makes the next write of `replica`, which depends on `floor` and has no effect. To release
-    /// 0.1.1 it is a delete that replaces nothing.
+    /// Makes the next write of `replica`, which depends on `floor` and has no effect. On the
+    /// wire it is a delete that replaces nothing.
     pub(super) fn write_keyless(
         &mut self,
         now: Time,
@@ -129,7 +128,6 @@ impl StoreState {
 
     /// Puts the heads in place of the floor of a client's metadata, if that metadata does not fit a
     /// header. If the heads are too many as well, first makes a barrier, and returns it.
-    #[doc(hidden)]
     pub fn barrier_for(&mut self, now: Time, seen: &mut Seen) -> Option<Arc<Write>> {
         if self.bounds.fits(seen) {
             return None;

@@ -70,7 +70,7 @@ impl Merge {
     /// # Errors
     ///
     /// If its seals are inconsistent, or the merged version vector would be too large.
-    pub fn begin(
+    pub(crate) fn begin(
         store: &StoreState,
         mut snapshot: Snapshot,
         incoming: &mut VecDeque<SharedEntry>,
@@ -131,12 +131,12 @@ impl Merge {
     }
 
     /// The versions that a key has in the result so far.
-    pub fn get(&self, key: &str) -> &[Version] {
+    pub(crate) fn get(&self, key: &str) -> &[Version] {
         self.merged.get(key)
     }
 
     /// Queues writes that the store has just applied, so that the result gets them too.
-    pub fn note(&mut self, applied: &[Arc<Write>]) {
+    pub(crate) fn note(&mut self, applied: &[Arc<Write>]) {
         self.applied_meanwhile.extend(applied.iter().cloned());
     }
 
@@ -146,7 +146,7 @@ impl Merge {
     /// # Errors
     ///
     /// If the snapshot is inconsistent, or the version vector has no room for a later write.
-    pub fn step(&mut self, changed: &mut Vec<Arc<str>>) -> Result<bool, WriteError> {
+    pub(crate) fn step(&mut self, changed: &mut Vec<Arc<str>>) -> Result<bool, WriteError> {
         let mut work = self.merge_keys(changed)?;
 
         // Once all keys are merged, the result catches up with the writes that the store has
@@ -235,7 +235,11 @@ impl Merge {
     }
 
     /// Puts the complete result in place of the store. Returns the new seals.
-    pub fn finish(mut self, store: &mut StoreState, garbage: &mut Garbage) -> Vec<Arc<Write>> {
+    pub(crate) fn finish(
+        mut self,
+        store: &mut StoreState,
+        garbage: &mut Garbage,
+    ) -> Vec<Arc<Write>> {
         self.seals.retain(|seal| !store.has(&seal.dot));
         garbage.add_table(store.adopt(self.merged).table);
         garbage.add_table(self.held);
@@ -243,7 +247,7 @@ impl Merge {
     }
 
     /// Gives the merge up, and leaves its data to be freed in steps.
-    pub fn abandon(self, garbage: &mut Garbage) {
+    pub(crate) fn abandon(self, garbage: &mut Garbage) {
         garbage.add_table(self.merged.table);
         garbage.add_table(self.held);
         garbage.add_entries(self.incoming);

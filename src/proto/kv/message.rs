@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
 pub use super::numbered::Numbered;
 use super::numbered::ValueTtl;
 use super::value::Value;

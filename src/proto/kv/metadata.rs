@@ -1,32 +1,27 @@
 //! The JSON form of a client's metadata, which always fits a header (docs/design/store.md).
 //!
 //! Short metadata names each of its writes. Long metadata names only its floor, which stands for
-//! all of them, and the newest few. The whole list is *packed* into one text, newest first, with
-//! fingerprints for names.
+//! all of them. The whole list is [packed](Packed).
 //!
-//! Long metadata may have *notes*. `Seen` is released and cannot gain a field, so a note is a
-//! single write with the count 0. It stands for no write, and `Seen::normalize` drops it.
+//! Long metadata may also have a [`Note`].
 
 use sha2::{Digest, Sha256};
 
 use super::write::MAX_WRITERS;
 use crate::proto::base::bound::Bound;
-use crate::proto::base::hex::Hex;
+use crate::proto::base::hex::{self, Hex};
 use crate::proto::base::planted::StoreFlaw;
 use crate::proto::base::replica_name::{Fingerprint, Replica, fingerprint};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
-use crate::proto::base::version_vector::{Dot, MAX_COUNT, MAX_SHOWN, Seen, VersionVector};
+use crate::proto::base::version_vector::{Dot, MAX_COUNT, MAX_SHOWN, Note, Seen, VersionVector};
 
-/// The key of the packed list. Release 0.1.1 ignores this key, and refuses any other that is no
-/// replica.
+/// The key of the packed list. No replica has this name.
 pub(crate) const PACKED: &str = "null";
 /// The start of the packed list, which names its format.
 const FORMAT: &str = "p1.";
 /// Maximum bytes of metadata. By default nginx refuses an answer with more than 4,096 bytes of
 /// headers.
 pub(crate) const MAX_METADATA: usize = 3_000;
-/// Maximum bytes of the newest writes that long metadata also names, for peers of release 0.1.1.
-const MAX_NEWEST: usize = 350;
 /// Bytes of the key and the format of the packed list, with quotes, braces and a note.
 const PACKED_BYTES: usize = 17 + NOTE_BYTES;
 /// The digits of the packed list. They have one case, because some clients lower all headers.
@@ -37,51 +32,26 @@ const MAX_SHORT: usize = 1_000;
 /// Maximum bytes of the floor of long metadata. It has room for [`MAX_WRITERS`] entries.
 const MAX_FLOOR: usize = 700;
 
-/// The note that the metadata has to be spelled out.
-const PLAIN_NOTE: &str = "plain";
 /// Separates the note about a key from the packed list.
 const NOTE_SIGN: char = '.';
 /// Bytes of the note about a key, in hexadecimal digits.
-const NOTE_BYTES: usize = 32;
-
-/// The forms of metadata. A replica uses the latest form that all members can read, since a client
-/// may go to any member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
-    /// Each write is spelled out.
-    Plain,
-    /// Long metadata is packed. Since protocol version 12.
-    Packed,
-    /// Metadata may refer to anchors, and have a note about a key. Since protocol version 13.
-    Anchored,
-}
-
-/// The note that makes [`Seen::to_metadata`] spell each write out, for members that read no packed
-/// list.
-pub(super) fn plain_note() -> Dot {
-    Dot { replica: PLAIN_NOTE.into(), count: 0 }
-}
+const NOTE_BYTES: usize = 2 * size_of::<Note>();
 
 /// The note that the client has seen all versions of this key that are within this floor. It names
 /// the floor too, because a client may raise that by merging metadata.
-pub(super) fn key_note(key: &str, floor: &VersionVector) -> Dot {
+pub(super) fn key_note(key: &str, floor: &VersionVector) -> Note {
     note_of(Sha256::new().chain_update(floor.to_string()).chain_update(key))
 }
 
 /// The same note for all keys with this prefix. The byte 0xff, which no text has, keeps the two
 /// kinds apart.
-pub(super) fn prefix_note(prefix: &str, floor: &str) -> Dot {
+pub(super) fn prefix_note(prefix: &str, floor: &str) -> Note {
     note_of(Sha256::new().chain_update(prefix).chain_update([0xff]).chain_update(floor))
 }
 
-/// A note whose name is the start of the hash of its subject.
-fn note_of(subject: Sha256) -> Dot {
+fn note_of(subject: Sha256) -> Note {
     let hash = subject.finalize();
-    Dot { replica: Hex(&hash[..NOTE_BYTES / 2]).to_string().into(), count: 0 }
-}
-
-pub(super) fn is_note(dot: &Dot) -> bool {
-    dot.count == 0
+    Note(std::array::from_fn(|index| hash[index]))
 }
 
 /// The bounds of vectors and metadata. Only simulations and the model of the store have smaller
@@ -165,8 +135,7 @@ impl Bounds {
         if self.fits_floor(&seen.floor) {
             return true;
         }
-        let has_note = seen.extra.last().is_some_and(is_note);
-        !has_note && self.is_short(seen)
+        seen.note.is_none() && self.is_short(seen)
     }
 
     /// How many of these writes, from the first on, fit into the packed list of a client's metadata
@@ -177,11 +146,11 @@ impl Bounds {
         seen: &Seen,
         newest_first: impl Iterator<Item = &'a Dot>,
     ) -> usize {
-        // The JSON also has the floor (the writes that a replica needs to serve the client), the
-        // newest writes in plain text, and punctuation. The list gets the rest, and its text takes
+        // The JSON also has the floor (the writes that a replica needs to serve the client), and
+        // punctuation. The list gets the rest, and its text takes
         // eight characters for five bytes.
         let floor = bytes_of(&seen.floor).sum::<usize>().min(self.floor);
-        let most = MAX_METADATA.saturating_sub(floor + MAX_NEWEST + PACKED_BYTES) * 5 / 8;
+        let most = MAX_METADATA.saturating_sub(floor + PACKED_BYTES) * 5 / 8;
 
         // The size of a packed write depends on the writes before it, so only packing shows it.
         let mut packer = Packer::default();
@@ -341,18 +310,18 @@ fn from_text(text: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// The packed list of a client's metadata.
+/// The *packed* list of a client's metadata: all of its writes in one text, newest first, with
+/// fingerprints for names.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Packed {
     writes: Vec<PackedWrite>,
-    key_note: Option<Dot>,
+    key_note: Option<Note>,
 }
 
 impl Packed {
     /// Whether the value of the key [`PACKED`] is such a list. Clients of similar stores send other
     /// values.
-    pub fn is_one(value: &serde_json::Value) -> bool {
+    pub(crate) fn is_one(value: &serde_json::Value) -> bool {
         value.as_str().is_some_and(|text| text.starts_with(FORMAT))
     }
 
@@ -361,10 +330,7 @@ impl Packed {
     pub fn read(value: &serde_json::Value) -> Option<Self> {
         let text = value.as_str()?.strip_prefix(FORMAT)?;
         let (list, key_note) = match text.split_once(NOTE_SIGN) {
-            Some((list, note)) if note.len() == NOTE_BYTES => {
-                (list, Some(Dot { replica: note.into(), count: 0 }))
-            }
-            Some(_) => return None,
+            Some((list, note)) => (list, Some(Note(hex::parse(note)?.try_into().ok()?))),
             None => (text, None),
         };
         Some(Self { writes: unpack(&from_text(list)?)?, key_note })
@@ -396,13 +362,11 @@ impl Packed {
             seen.extra.push(dot);
         }
 
-        // The newest writes may be spelled out as well as packed, and must not appear twice.
+        // Release 0.1.8 spells the newest writes out as well, and they must not appear twice.
         let listed: SortedSet<Dot> = seen.extra.iter().cloned().collect();
         seen.extra.extend(spelled_out.into_iter().filter(|dot| !listed.contains(dot)));
 
-        // The note is a pseudo-write which records that the client has seen all versions of some
-        // keys. Its readers look only at the last entry.
-        seen.extra.extend(self.key_note.clone());
+        seen.note = self.key_note.map(Box::new);
     }
 
     /// Resolves the fingerprints (hashes of replica names) in this list. `writer` is a quick lookup
@@ -433,34 +397,22 @@ impl Packed {
 
 impl Seen {
     /// The JSON that an HTTP client gets for metadata that a store has made. Short metadata spells
-    /// each write out, and so does metadata with the note that some member reads no other form. All
-    /// other metadata is packed.
+    /// each write out. All other metadata is packed.
     #[doc(hidden)]
     pub fn to_metadata(&self) -> serde_json::Value {
         let mut normal = self.clone();
         normal.normalize();
-        let note = self.extra.last().filter(|dot| is_note(dot));
-        match note {
-            // The floor stays whole, so that a header can leave other entries out.
-            Some(note) if *note == plain_note() => {
-                return Seen { floor: self.floor.clone(), ..normal }.to_json();
-            }
-            None if Bounds::default().is_short(&normal) => return normal.to_json(),
-            _ => {}
+        if self.note.is_none() && Bounds::default().is_short(&normal) {
+            return normal.to_json();
         }
 
-        self.to_packed_json(note)
+        self.to_packed_json()
     }
 
     /// The JSON of a client's metadata that is too long to spell each write out. All its writes are
-    /// packed into one text. Peers of release 0.1.1 ignore that text, so plain entries have the
-    /// newest writes again, and the floor: the writes that a replica needs to serve the client.
-    ///
-    /// Metadata has a `note` if a read has shown more versions than it can list. The note lets the
-    /// client's next write replace all versions of those keys within the floor. It is a pseudo-dot
-    /// in `extra`, whose `replica` is a hash of the key or prefix and of the floor. That hash is
-    /// appended to the text.
-    fn to_packed_json(&self, note: Option<&Dot>) -> serde_json::Value {
+    /// packed into one text, which ends with the note if there is one. Plain entries have the
+    /// floor: the writes that a replica needs to serve the client.
+    fn to_packed_json(&self) -> serde_json::Value {
         // Only the writes in `extra` are packed. So the store repeats each entry of the version
         // vector `clock` there when it shortens metadata.
         debug_assert!(
@@ -468,32 +420,13 @@ impl Seen {
             "long metadata that no store has shortened would lose its clock"
         );
 
-        // Bytes left for spelled-out writes, or None if no further one is spelled out. With a note
-        // none is. A store makes notes only once all members can read the packed text. And the
-        // parser drops each entry of the floor that a spelled-out write covers, so the note's hash
-        // would no longer match.
-        let mut room = if note.is_none() { Some(MAX_NEWEST) } else { None };
-        let mut spelled_out = Seen { floor: self.floor.clone(), ..Seen::default() };
         let mut packer = Packer::default();
-        for dot in self.extra.iter().rev().filter(|dot| !is_note(dot)) {
-            let includes_earlier = self.clock.contains(dot);
-            packer.push(dot, includes_earlier);
-
-            // Once a write has not fitted, no older one is spelled out.
-            room =
-                room.and_then(|room| room.checked_sub(entry_bytes(&dot.replica, &[dot.count; 2])));
-            if room.is_none() {
-                continue;
-            }
-            if includes_earlier {
-                spelled_out.clock.add(dot);
-            } else {
-                spelled_out.extra.push(dot.clone());
-            }
+        for dot in self.extra.iter().rev() {
+            packer.push(dot, self.clock.contains(dot));
         }
 
-        let mut json = spelled_out.to_json();
-        let note = note.map(|note| format!("{NOTE_SIGN}{}", note.replica));
+        let mut json = Seen { floor: self.floor.clone(), ..Seen::default() }.to_json();
+        let note = self.note.as_ref().map(|note| format!("{NOTE_SIGN}{}", Hex(&note.0)));
         json[PACKED] = (to_text(&packer.bytes) + &note.unwrap_or_default()).into();
         json
     }

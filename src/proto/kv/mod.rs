@@ -28,24 +28,22 @@
 mod anchors;
 mod causal_buffer;
 mod clock_compaction;
-pub mod condition;
+pub(crate) mod condition;
 pub(crate) mod durability;
 mod edits;
 mod heads;
 mod merge;
 pub mod message;
-#[doc(hidden)]
 pub mod metadata;
 mod neighbour_limits;
 mod normal_form;
-#[doc(hidden)]
-pub mod numbered;
-pub mod replica;
+pub(crate) mod numbered;
+pub(crate) mod replica;
 pub mod request;
-pub mod seal;
+pub(crate) mod seal;
 mod session;
 mod shown;
-pub mod snapshot;
+pub(crate) mod snapshot;
 pub mod store;
 mod summary;
 mod table;
@@ -54,5 +52,3 @@ pub mod value;
 pub(crate) mod view;
 pub mod write;
 pub(crate) mod write_off;
-
-pub use crate::compat::proto::kv::*;

@@ -1,5 +1,5 @@
 //! The frequent messages of the store, with numbers for replicas and with only the changes of a
-//! context. Since protocol version 12. The hosts convert them (`net::codec::Numbering`), so no
+//! context. The hosts convert them (`net::codec::Numbering`), so no
 //! machine sees one.
 
 use std::sync::Arc;
@@ -13,9 +13,9 @@ use crate::proto::base::time::Time;
 
 /// `(index, time to live)` of an expiring value. The index counts the writes or versions in one
 /// message, from 0.
-pub type ValueTtl = (u32, Duration);
+pub(crate) type ValueTtl = (u32, Duration);
 /// Numbers of replicas, each with a count.
-pub type Entries = Vec<(u32, u64)>;
+pub(crate) type Entries = Vec<(u32, u64)>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Numbered {
@@ -26,8 +26,8 @@ pub struct Numbered {
     pub message: NumberedMessage,
 }
 
-/// A context has only the entries that differ from the last one of its lane, and 0 for one that is
-/// gone.
+/// A context has only the entries that differ from the last context with the same urgency
+/// ([`Numbered::goes_ahead`]), and 0 for an entry that is gone.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum NumberedMessage {
     Write(Box<NumberedWrite>, Vec<ValueTtl>),
@@ -55,8 +55,8 @@ pub struct NumberedWrite {
 }
 
 impl Numbered {
-    /// Whether this message may overtake queued payloads. It takes the same lane as the message
-    /// that it stands for.
+    /// Whether this message may overtake queued payloads. It is as urgent as the message that it
+    /// stands for.
     pub(crate) fn goes_ahead(&self) -> bool {
         matches!(self.message, NumberedMessage::Accept(_) | NumberedMessage::Decline(_))
     }

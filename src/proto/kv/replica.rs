@@ -29,17 +29,16 @@ use std::time::Duration;
 
 use super::durability::{DeferredAction, DurableQueue};
 use super::message::{FRAME, ReplicaMessage};
-use super::metadata::Form;
 use super::neighbour_limits::NeighbourLimits;
-pub use super::request::{KeyChange, Request, StoreChange, StoreCounters, StoreError};
+pub(crate) use super::request::StoreCounters;
+pub(crate) use super::request::{KeyChange, Request, StoreChange, StoreError};
 use super::snapshot::Snapshot;
 use super::store::{StoreState, WriteError};
 use super::transfers::{FETCH_TIMEOUT, SnapshotTransfers};
 use super::value::Value;
 use super::view::View;
-pub use super::write::Edit;
+pub(crate) use super::write::Edit;
 use super::write::{Version, Write};
-pub use crate::compat::proto::kv_replica::*;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::replica_name::Replica;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
@@ -64,6 +63,7 @@ mod client_view;
 mod clients;
 mod contexts;
 mod continuity;
+mod downtime;
 mod expiry;
 mod feeds;
 mod fetching;
@@ -98,8 +98,6 @@ enum ReplicaTimer {
     Progress,
     /// Check whether the writes that a neighbour has announced have arrived.
     Missing(Conn),
-    /// Send a neighbour the writes that its last context lacks.
-    Repair(Conn),
     /// Check for ended incarnations of replicas.
     CompactClocks,
     /// Make an anchor.
@@ -128,10 +126,10 @@ impl ReplicaTimers {
 
 /// This peer's replica of the store: it serves clients, and exchanges writes with the neighbours.
 ///
-/// `StoreState` has the data and the rules for merging it. This type decides *when* a request is
+/// `StoreState` has the data and the rules for merging it. This type decides when a request is
 /// served, and what goes to the disk and to each link. There is no leader, so any replica accepts
-/// writes. A write is identified by a *dot*: the name of its replica and a counter, such as `A:5`.
-/// A replica's *context* is the version vector of all writes that it has applied.
+/// writes. A write is identified by a [dot](Dot), such as `A:5` for the fifth write of replica A.
+/// Replicas compare their [contexts](StoreState::context) to find missing writes.
 ///
 /// # Driving it
 ///
@@ -203,6 +201,9 @@ pub struct Replication {
     renames: RateLimit,
     /// Whether client requests are blocked because other replicas may have newer writes.
     is_on_hold: bool,
+    downtime: downtime::Downtime,
+    /// Whether the requests wait whose answer depends on the content of this replica.
+    are_reads_on_hold: bool,
     is_stopping: bool,
     upkeep: upkeep::Upkeep,
     /// Whether the application has subscribed to the changes of the store.
@@ -236,6 +237,8 @@ impl Replication {
             now: Time::default(),
             renames: RateLimit::default(),
             is_on_hold: false,
+            downtime: downtime::Downtime::default(),
+            are_reads_on_hold: false,
             is_stopping: false,
             is_followed: false,
             timers: Timers::default(),
@@ -267,11 +270,6 @@ impl Replication {
         View::of(&self.store, self.now)
     }
 
-    /// Sets the form of metadata that all members read.
-    pub(crate) fn set_form(&mut self, form: Form) {
-        self.store.form = form;
-    }
-
     /// Notes whether the disk has stopped answering. Callers that wait for a stalled disk get an
     /// error.
     pub(crate) fn set_disk_stalled(&mut self, turn: &mut PeerTurn<'_>, is_stalled: bool) {
@@ -293,7 +291,8 @@ impl Replication {
 
         self.upkeep.schedule_compaction(turn.now, &mut self.timers, &self.store);
         self.date_recovered(turn);
-        self.expiries.schedule(&mut self.timers, &self.store);
+        self.downtime = downtime::Downtime::of(&self.store);
+        self.follow_downtime();
     }
 
     /// A number that changes whenever the store gets writes.
@@ -339,9 +338,9 @@ impl Replication {
         }
         self.expiries.schedule_for(&mut self.timers, &self.store, applied);
 
-        // The version vector may have grown long. An *anchor* is a write that names the whole
-        // vector, so that clients' metadata needs only one entry for it. Compaction removes the
-        // entries of stopped replicas from the vector itself.
+        // The version vector may have grown long. With an anchor (`Anchors`), clients' metadata
+        // needs only one entry for it. Compaction removes the entries of stopped replicas from the
+        // vector itself.
         self.upkeep.schedule_anchor(turn.now, &mut self.timers, &self.store);
         self.upkeep.schedule_compaction(turn.now, &mut self.timers, &self.store);
         keys
@@ -365,7 +364,6 @@ impl Replication {
         self.neighbours.link_down(conn);
         self.backlog.link_down(conn);
         self.announcements.link_down(conn);
-        self.timers.cancel(&ReplicaTimer::Repair(conn));
 
         self.transfers.link_down(conn);
         if self.transfers.fetch_from(conn).is_some() {
@@ -412,12 +410,12 @@ impl Replication {
 
         let downlink = &mut flow.downlink;
         match message {
-            // These are the messages that all releases know.
+            // These messages carry writes, contexts and snapshots.
             ReplicaMessage::Sync(message) => match message {
                 StoreSync::Write(write) => self.on_writes(turn, flow, conn, vec![write], paths)?,
                 StoreSync::Writes(writes) => self.on_writes(turn, flow, conn, writes, paths)?,
                 StoreSync::Context { context, answer } => {
-                    self.on_context(turn, flow, conn, &context, answer)
+                    self.on_context(turn, downlink, conn, &context, answer)
                 }
                 StoreSync::SnapshotOffer => self.on_snapshot_offer(turn, downlink, conn),
                 StoreSync::SnapshotAsk { round, seen } => {
@@ -491,7 +489,6 @@ impl Replication {
                     turn.timed_out("snapshot");
                     self.end_fetch(turn.now);
                 }
-                ReplicaTimer::Repair(conn) => self.repair_deferred(turn, &flow.uplink, conn),
                 ReplicaTimer::CompactClocks => {
                     self.compact_clocks(turn, self.store.ended_lives(&is_member))
                 }

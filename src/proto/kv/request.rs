@@ -3,19 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use super::condition::{Condition, ETag};
+pub use super::condition::Condition;
+#[cfg(feature = "planted")]
+pub use super::condition::ETag;
 use super::store::{Entry, Listing, RESERVED_KEY};
 use super::value::{Value, ValueError};
 pub use super::write::{Edit, Edited};
 use super::write::{Version, Write, size_of};
-pub use crate::compat::proto::kv_request::*;
 use crate::proto::base::replica_name::Replica;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::version_vector::{Seen, VersionVector};
+use crate::proto::machine::claims::Fence;
 
 /// Maximum number of writes in one batch. A batch runs in a single turn, which blocks all other
 /// work.
-pub const MAX_EDITS: usize = 1_000;
+pub(crate) const MAX_EDITS: usize = 1_000;
 
 /// A request of a client to the store.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -33,12 +35,61 @@ pub enum Request {
     List(Listing),
     /// A write or delete relayed by a replica of another implementation, with its version vector.
     Relayed(Arc<str>, Option<Value>, VersionVector),
+    /// Write these values of a backup, all or none. With `adds` they become siblings, and may have
+    /// the same key. Otherwise each replaces the values of its key.
+    Restore { values: Vec<(Arc<str>, Value)>, adds: bool },
 }
 
 impl Request {
     /// Whether it may change a key.
     pub fn writes(&self) -> bool {
-        matches!(self, Self::Edit(..) | Self::All(_) | Self::AllIf(_) | Self::Relayed(..))
+        !matches!(self, Self::Get(_) | Self::List(_))
+    }
+
+    /// Whether its outcome depends on the keys that the replica has. That includes conditions, and
+    /// deletes, which do nothing to an absent key.
+    pub(crate) fn reads(&self) -> bool {
+        let is_delete = |edit: &Edit| edit.value.is_none();
+        match self {
+            Self::Get(_) | Self::AllIf(_) => true,
+            Self::List(listing) => listing.limit != Some(0),
+            Self::Edit(edit, condition) => is_delete(edit) || *condition != Condition::default(),
+            Self::All(edits) => edits.iter().any(is_delete),
+            Self::Relayed(..) | Self::Restore { .. } => false,
+        }
+    }
+}
+
+/// The number of replicas that need a write on their disks before it is confirmed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Copies {
+    /// Two. A plain write does with one while no neighbour takes it, and a fenced one only in a
+    /// network without a second member.
+    #[default]
+    Default,
+    /// Only this replica.
+    One,
+    /// This many, this replica included. The write fails if they take longer than `within`.
+    Exactly { count: usize, within: Duration },
+}
+
+/// A request, with all that decides when it is served and answered.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ClientRequest {
+    /// Its answer carries this number.
+    pub token: u64,
+    pub request: Request,
+    /// The writes that the client has seen. `None` means every write that this replica has.
+    pub seen: Option<Seen>,
+    pub copies: Copies,
+    /// The grants that have to last. There are several if one lock was taken inside another.
+    pub fences: Vec<Fence>,
+}
+
+impl ClientRequest {
+    /// A request with the default copies, and without a lock.
+    pub fn plain(token: u64, request: Request, seen: Option<Seen>) -> Self {
+        Self { token, request, seen, copies: Copies::Default, fences: Vec::new() }
     }
 }
 
@@ -59,6 +110,9 @@ pub struct Done {
     /// The new metadata of the client. Empty after a relayed write, which has no client at this
     /// replica.
     pub seen: Seen,
+    /// Number of replicas that are known to have a write on disk, this one included. 0 after a
+    /// read.
+    pub copies: usize,
 }
 
 /// Why a request failed. HTTP and the console show these texts.
@@ -181,7 +235,6 @@ pub enum StoreError {
     CopiedLate,
     /// The write was applied, and this error came before it was confirmed. Only the HTTP API sees
     /// this variant. A program gets the inner error, see [`StoreError::may_have_taken_effect`].
-    #[doc(hidden)]
     #[error(transparent)]
     Unconfirmed(Box<StoreError>),
 }
@@ -234,7 +287,7 @@ pub enum KeyError {
 /// # Errors
 ///
 /// If the key is reserved or too long.
-pub fn check_key(key: &str, most: usize) -> Result<(), KeyError> {
+pub(crate) fn check_key(key: &str, most: usize) -> Result<(), KeyError> {
     if key == RESERVED_KEY {
         Err(KeyError::Reserved)
     } else if key.chars().count() > most {
@@ -250,7 +303,7 @@ pub fn check_key(key: &str, most: usize) -> Result<(), KeyError> {
 /// # Errors
 ///
 /// If the key is empty, `.`, `..`, reserved or too long.
-pub fn check_new_key(key: &str, most: usize) -> Result<(), StoreError> {
+pub(crate) fn check_new_key(key: &str, most: usize) -> Result<(), StoreError> {
     match key {
         "" => Err(StoreError::NoKey),
         "." | ".." => Err(StoreError::Step),
@@ -284,18 +337,17 @@ impl Request {
             }
             Request::All(edits) => check_edits(edits.iter(), max_key),
             Request::AllIf(edits) => check_edits(edits.iter().map(|(edit, _)| edit), max_key),
+            Request::Restore { values, .. } => {
+                values.iter().try_for_each(|(key, value)| check_write(key, value, max_key))
+            }
             Request::Get(_) | Request::Edit(..) | Request::List(_) => Ok(()),
         }
     }
 }
 
-/// A key with one value.
-#[doc(hidden)]
-pub type KeyValue = (Arc<str>, Value);
-
 /// Checks whether other replicas would accept this write. They apply this replica's writes in
 /// order, so one refused write would block all later ones.
-pub(super) fn check_write(key: &str, value: &Value, max_key: usize) -> Result<(), StoreError> {
+fn check_write(key: &str, value: &Value, max_key: usize) -> Result<(), StoreError> {
     check_new_key(key, max_key)?;
     Ok(value.check()?)
 }

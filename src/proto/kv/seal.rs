@@ -1,12 +1,8 @@
-//! Clock compaction: *seals* keep version vectors short by ending incarnations of replicas that no
-//! longer write.
+//! Clock compaction: [seals](Seals) keep version vectors short by ending incarnations of replicas
+//! that no longer write.
 //!
 //! Each incarnation of a replica that ever wrote adds one entry to every version vector. A seal
-//! removes such entries. It is a keyless write that lists the last write of each ended incarnation.
-//! Replica `NAME` numbers its seals under `NAME!`. The listed writes belong to the seal's causal
-//! past, so every replica applies them before the seal. A version vector that contains the seal
-//! therefore implies these writes, and needs no entries for them. The seal *covers* these writes,
-//! and also everything that the seals in its past cover.
+//! removes such entries. Replica `NAME` numbers its seals under `NAME!`.
 //!
 //! A write that was not seen never counts as seen. If an incarnation seemed to have ended and
 //! writes again, it gets a new entry. A replica that was away receives a seal like any write that
@@ -69,6 +65,12 @@ struct SealedCount {
 }
 
 /// The seals that a replica has seen.
+///
+/// A *seal* is a write without a key that lists the last write of each of some ended incarnations.
+/// The listed writes belong to the seal's causal past, so every replica applies them before the
+/// seal. A version vector that contains the seal therefore implies these writes, and needs no
+/// entries for them. The seal *covers* these writes, and also everything that the seals in its past
+/// cover.
 #[derive(Clone, Debug, Default)]
 pub struct Seals {
     /// The seals in the order of their arrival. The *index* of a seal is its position here.
@@ -91,29 +93,29 @@ pub(super) struct ClockView<'a> {
 
 impl ClockView<'_> {
     /// Whether the first `count` writes of a replica were seen.
-    pub fn has(&self, replica: &str, count: u64) -> bool {
+    pub(crate) fn has(&self, replica: &str, count: u64) -> bool {
         self.clock.get(replica) >= count || self.is_implied(replica, count)
     }
 
-    pub fn contains(&self, dot: &Dot) -> bool {
+    pub(crate) fn contains(&self, dot: &Dot) -> bool {
         self.has(&dot.replica, dot.count)
     }
 
     /// Whether this view includes every write in `other`.
-    pub fn covers(&self, other: &VersionVector) -> bool {
+    pub(crate) fn covers(&self, other: &VersionVector) -> bool {
         let mut counts = self.clock.zip_counts(other);
         counts.all(|(replica, count, here)| here >= count || self.is_implied(replica, count))
     }
 
     /// Whether this view includes every write that a client has seen.
-    pub fn includes(&self, seen: &Seen) -> bool {
+    pub(crate) fn includes(&self, seen: &Seen) -> bool {
         self.covers(&seen.clock)
             && self.covers(&seen.floor)
             && seen.extra.iter().all(|single| self.contains(single))
     }
 
     /// Number of writes of a replica that were seen.
-    pub fn count(&self, replica: &str) -> u64 {
+    pub(crate) fn count(&self, replica: &str) -> u64 {
         let implied =
             self.seals.counts_of(replica).filter(|sealed| self.covers_seal(sealed.seal, None));
         implied.map(|sealed| sealed.count).fold(self.clock.get(replica), u64::max)
@@ -258,9 +260,7 @@ impl Seals {
         })
     }
 
-    /// Stores a *seal*: a write that lists the last writes of stopped replicas, so that version
-    /// vectors can drop their entries. Returns false if it depends on a seal that this replica
-    /// lacks.
+    /// Stores a seal. Returns false if it depends on a seal that this replica lacks.
     pub(super) fn insert(&mut self, write: &Write) -> bool {
         let Write { dot, past, lamport, at, replaces, .. } = write;
         let Ok(index) = u32::try_from(self.records.len()) else { return false };

@@ -7,14 +7,14 @@
 
 use std::cmp::Reverse;
 
-use super::metadata::{Form, Packed, is_note, key_note, plain_note, prefix_note};
+use super::metadata::{Packed, key_note, prefix_note};
 use super::store::{Entry, Listing, StoreState};
 use super::write::Version;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::planted::StoreFlaw;
 use crate::proto::base::replica_name::{is_anchor_name, is_seal_name};
 use crate::proto::base::sorted::{SortedMap, SortedSet, sort_by_key};
-use crate::proto::base::version_vector::{Dot, MAX_EXTRA, MAX_SHOWN, Seen, VersionVector};
+use crate::proto::base::version_vector::{Dot, MAX_EXTRA, MAX_SHOWN, Note, Seen, VersionVector};
 
 /// Number of earlier writes that a client keeps if one answer shows more than its metadata can
 /// hold.
@@ -85,16 +85,14 @@ impl StoreState {
             None => self.normal(sent.clone()),
         };
 
-        // The version vector also includes the writes of stopped replicas whose entries were
-        // replaced by a single one (a *seal*).
+        // The version vector also includes the writes that its seals cover (`Seals`).
         let clock = self.seals.view(&seen.clock);
 
-        // Two further kinds of entries stand for versions that the metadata does not list. An
-        // *anchor* is a write without a key that records a version vector, so its one entry means
-        // all of those writes. A *note* is a hash of a key or prefix whose versions were too many
-        // to list. It is read from `sent`, since normalising drops it.
+        // Two further kinds of entries stand for versions that the metadata does not list: anchors
+        // (`Anchors`) and a note (`Note`). The note is read from `sent`, since normalising drops
+        // it.
         let anchored = self.anchored_in(&clock);
-        let note = sent.extra.last().filter(|dot| is_note(dot));
+        let note = sent.note.as_deref();
         let is_explicit = anchored.is_empty() && note.is_none();
 
         // The versions of the written keys that the client has seen only through those entries.
@@ -142,12 +140,11 @@ impl StoreState {
         self.seen_with_note(key_note(key, &floor), floor, before, &shown)
     }
 
-    /// The floor of a note, if `seen` could not list all versions that were `shown` and replicas
-    /// understand notes.
+    /// The floor of a note, if `seen` could not list all versions that were `shown`.
     fn floor_for_note(&self, seen: &Seen, shown: &[Dot]) -> Option<VersionVector> {
         let clock = self.seals.view(&seen.clock);
         let lists_all = shown.iter().all(|dot| clock.contains(dot) || seen.extra.contains(dot));
-        if lists_all || self.form != Form::Anchored {
+        if lists_all {
             return None;
         }
 
@@ -167,7 +164,7 @@ impl StoreState {
     /// `floor`. It also lists as many of `shown` as fit.
     fn seen_with_note(
         &self,
-        note: Dot,
+        note: Note,
         floor: VersionVector,
         before: Option<&Seen>,
         shown: &[Dot],
@@ -179,13 +176,17 @@ impl StoreState {
         self.keep_current(&mut seen);
         seen.floor = floor;
         self.forget_oldest(&mut seen, before, shown);
-        seen.extra.push(note);
+        seen.note = Some(Box::new(note));
         seen
     }
 
     /// The metadata of a client after it was shown all versions of several keys. The result has no
     /// bound, so it serves only for the writes of the same request.
-    pub fn seen_with_keys<'a>(&self, keys: impl Iterator<Item = &'a str>, before: &Seen) -> Seen {
+    pub(crate) fn seen_with_keys<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a str>,
+        before: &Seen,
+    ) -> Seen {
         let (mut seen, _) = self.with_versions(Some(before), keys.flat_map(|key| self.get(key)));
         seen.floor.merge(&self.deletes);
         self.normal(seen)
@@ -194,12 +195,13 @@ impl StoreState {
     /// The metadata of a client after it was shown this list. The list also shows which keys are
     /// absent, and any write here may have caused that. So from now on, only replicas with all of
     /// this replica's writes may serve the client.
-    pub fn seen_with_list(&self, entries: &[Entry], before: Option<&Seen>) -> Seen {
+    #[cfg(test)]
+    pub(crate) fn seen_with_list(&self, entries: &[Entry], before: Option<&Seen>) -> Seen {
         self.seen_with_listed(None, entries.iter().flat_map(|(_, versions)| versions), before)
     }
 
-    /// Like [`Self::seen_with_list`], for the result of a listing. If that has all keys with a
-    /// prefix, the metadata may get a note about them.
+    /// The metadata of a client after it was shown the result of a listing. If that has all keys
+    /// with a prefix, the metadata may get a note about them.
     pub(super) fn seen_with_listing(
         &self,
         listing: &Listing,
@@ -286,7 +288,7 @@ impl StoreState {
         for version in versions {
             shown.push(version.dot.clone());
 
-            // A version of release 0.1.1 may list any number of writers in its past. That would
+            // A version in old data may list any number of writers in its past. That would
             // bloat the metadata, so the client then gets only the version's own dot.
             let has_long_past = version.past.clock.len() > self.bounds.entries;
             if Bound::Writers.note(has_long_past) {
@@ -307,7 +309,6 @@ impl StoreState {
 
     /// Adds the packed list of a client's metadata to the rest of it, `seen`. This replica must
     /// have all writes of `seen`, so that it knows the names in the list.
-    #[doc(hidden)]
     pub fn unpack(&self, packed: &Packed, seen: &mut Seen) {
         let others = self.anchor_makers().chain(self.context.iter().map(|(name, _)| name));
         packed.add_to(seen, |fingerprint| self.table.live_writer(fingerprint), others);
@@ -355,11 +356,6 @@ impl StoreState {
             seen.floor = floor;
         }
         self.forget_oldest(&mut seen, before, used);
-
-        // If some member cannot read the packed form, this marker makes the JSON spell all out.
-        if self.form == Form::Plain {
-            seen.extra.push(plain_note());
-        }
         seen
     }
 
@@ -438,12 +434,9 @@ fn last_dots(clock: &VersionVector) -> impl Iterator<Item = Dot> {
 /// metadata that the client has sent, and `used` are the writes that the request has shown or made.
 fn take_ranked(seen: &mut Seen, before: Option<&Seen>, used: &[Dot]) -> Vec<RankedWrite> {
     // `before` lists its writes in the order of their last use, so their positions are their ranks.
-    // After a read of more versions than fit, the list ends with a *note*: a hash of the key or
-    // prefix, which stands for them. That is no write, and gets no rank.
     let earlier = before
         .iter()
-        .flat_map(|before| last_dots(&before.clock).chain(before.extra.iter().cloned()))
-        .filter(|dot| !is_note(dot));
+        .flat_map(|before| last_dots(&before.clock).chain(before.extra.iter().cloned()));
     let used = used.iter().map(|dot| (dot.clone(), USED_NOW));
 
     // A write within the version vector gives its rank to the entry that includes it.
@@ -468,7 +461,7 @@ fn take_ranked(seen: &mut Seen, before: Option<&Seen>, used: &[Dot]) -> Vec<Rank
 }
 
 /// Whether a note is about this key, or about one of its prefixes.
-fn is_noted(note: &Dot, key: &str, floor: &VersionVector) -> bool {
+fn is_noted(note: &Note, key: &str, floor: &VersionVector) -> bool {
     let mut prefixes = (0..=key.len().min(MAX_NOTED_PREFIX)).filter_map(|length| key.get(..length));
     let text = floor.to_string();
     *note == key_note(key, floor) || prefixes.any(|prefix| *note == prefix_note(prefix, &text))

@@ -26,18 +26,18 @@ pub(crate) struct Shown {
 }
 
 impl Shown {
-    pub fn confirmed(&self) -> Option<&Dot> {
+    pub(crate) fn confirmed(&self) -> Option<&Dot> {
         self.confirmed.as_ref()
     }
 
     /// The last write that was accepted from a client. It may still wait for the disk.
-    pub fn accepted(&self) -> Option<&Dot> {
+    pub(crate) fn accepted(&self) -> Option<&Dot> {
         self.accepted.as_ref()
     }
 
     /// Dots that stand for all confirmed and shown writes. If they are many and the heads of the
     /// store are fewer, the heads take their place.
-    pub fn writes(&mut self, store: &StoreState) -> &VersionVector {
+    pub(crate) fn writes(&mut self, store: &StoreState) -> &VersionVector {
         if self.writes.len() > SHORT_PAST && store.cover().len() + 1 < self.writes.len() {
             self.writes = store.cover().clone();
             // A head may never reach the disk, and the next holder of a lock then goes on without
@@ -49,11 +49,11 @@ impl Shown {
         &self.writes
     }
 
-    pub fn add(&mut self, writes: &VersionVector) {
+    pub(crate) fn add(&mut self, writes: &VersionVector) {
         self.writes.merge(writes);
     }
 
-    fn add_seen(&mut self, Seen { clock, extra, floor }: &Seen) {
+    fn add_seen(&mut self, Seen { clock, extra, floor, .. }: &Seen) {
         self.writes.merge(clock);
         self.writes.merge(floor);
         for dot in extra {
@@ -65,7 +65,7 @@ impl Shown {
     /// meanwhile.
     ///
     /// The own writes that a read has found are left out, because they may never reach the disk.
-    pub fn add_waiting_answer(&mut self, reply: &Reply, me: &str) {
+    pub(crate) fn add_waiting_answer(&mut self, reply: &Reply, me: &str) {
         if let Some(dot) = last_write_of(reply) {
             self.accepted = Some(dot.clone());
         } else if let Some(seen) = seen_of(reply) {
@@ -74,7 +74,7 @@ impl Shown {
     }
 
     /// Notes an answer that a client gets now.
-    pub fn add_answer(&mut self, reply: &Reply) {
+    pub(crate) fn add_answer(&mut self, reply: &Reply) {
         if let Some(seen) = seen_of(reply) {
             self.add_seen(seen);
         }
@@ -84,7 +84,7 @@ impl Shown {
     }
 
     /// Notes changes that the host gets now. It shows only those of watched keys.
-    pub fn add_changes(&mut self, changes: &[KeyChange]) {
+    pub(crate) fn add_changes(&mut self, changes: &[KeyChange]) {
         for change in changes {
             if self.watched.at_prefixes_of(&change.key).next().is_some() {
                 self.add_seen(&change.seen);
@@ -92,11 +92,11 @@ impl Shown {
         }
     }
 
-    pub fn watch(&mut self, prefix: Arc<str>) {
+    pub(crate) fn watch(&mut self, prefix: Arc<str>) {
         *self.watched.entry(prefix).or_default() += 1;
     }
 
-    pub fn unwatch(&mut self, prefix: &str) {
+    pub(crate) fn unwatch(&mut self, prefix: &str) {
         match self.watched.get_mut(prefix) {
             Some(count) if *count > 1 => *count -= 1,
             _ => {

@@ -43,7 +43,7 @@ pub struct Merged {
 
 impl Snapshot {
     /// Whether the snapshot is well-formed and within limits. Check every received snapshot.
-    pub fn is_sane(&self) -> bool {
+    pub(crate) fn is_sane(&self) -> bool {
         let Self { context, lamport, seals, standing, versions } = self;
         context.is_sane()
             && *lamport <= MAX_COUNT
@@ -75,7 +75,7 @@ impl StoreState {
     /// The present state for a replica with the context `seen`: the versions that it lacks, and the
     /// dots of the others. Unlike [`Self::snapshot`], it leaves out the seals (the writes of clock
     /// compaction), which may be many.
-    pub fn snapshot_without_seals(&self, seen: &VersionVector) -> Snapshot {
+    pub(crate) fn snapshot_without_seals(&self, seen: &VersionVector) -> Snapshot {
         // For a version that the receiver has seen, the dot is enough to show that it is still
         // current (`standing`). The receiver removes those that are not listed.
         let mut standing: SortedMap<&Replica, Vec<u64>> = SortedMap::new();

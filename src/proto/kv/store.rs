@@ -13,13 +13,12 @@ use std::sync::Arc;
 
 use super::anchors::Anchors;
 use super::causal_buffer::CausalBuffer;
-use super::metadata::{Bounds, Form};
+use super::metadata::Bounds;
 use super::seal::Seals;
 use super::table::Table;
 use super::value::{Value, ValueError};
 use super::write::{Edited, sort_versions};
 pub use super::write::{Version, Write};
-pub use crate::compat::proto::kv_store::*;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::cow_map::Cursor;
 use crate::proto::base::replica_name;
@@ -31,7 +30,7 @@ use crate::proto::base::version_vector::{Dot, MAX_COUNT, Seen, VersionVector};
 /// which applies only to its own clients.
 pub const MAX_KEY: usize = 1_024;
 /// Not a valid key: HTTP serves the whole store at this path.
-pub const RESERVED_KEY: &str = "sync";
+pub(crate) const RESERVED_KEY: &str = "sync";
 /// Maximum number of writes that are kept for replicas that lack them.
 const MAX_LOG_WRITES: usize = 16_384;
 /// Maximum bytes of the writes that are kept for replicas that lack them.
@@ -131,17 +130,18 @@ pub struct StoreState {
     /// disk. After a start or a snapshot, deletes cannot be distinguished from other writes, so it
     /// then covers all writes that were seen.
     pub(super) deletes: VersionVector,
-    /// The writes on which no other one is known to depend (`heads`). After a start or a snapshot,
-    /// these are the last ones of all replicas.
+    /// The *heads*: the writes on which no other one is known to depend. They stand for the whole
+    /// context. After a start or a snapshot, these are the last ones of all replicas.
     pub(super) heads: VersionVector,
     /// The last report of a neighbour's heads, until this replica has those writes.
     pub(super) neighbour_heads: Option<NeighbourHeads>,
     pub(super) anchors: Arc<Anchors>,
     /// The entries of the context that no anchor names, with those of the anchors (`anchors`).
     pub(super) unanchored: VersionVector,
-    /// The form of metadata that all members read.
-    pub(super) form: Form,
     pub(super) bounds: Bounds,
+    /// Time for which the replica was down before its recovery, by the wall clock, if that is
+    /// known.
+    pub(crate) downtime: Option<std::time::Duration>,
 }
 
 impl StoreState {
@@ -190,8 +190,8 @@ impl StoreState {
             neighbour_heads: None,
             anchors: Arc::default(),
             unanchored: context.clone(),
-            form: Form::Anchored,
             bounds: Bounds::default(),
+            downtime: None,
             context,
             seals: recovered_seals,
             table: Arc::new(table),
@@ -201,7 +201,6 @@ impl StoreState {
 
     /// The same store with other bounds or a planted defect.
     #[cfg(feature = "planted")]
-    #[doc(hidden)]
     #[must_use]
     pub fn with_bounds(self, bounds: Bounds) -> Self {
         Self { bounds, ..self }
@@ -222,8 +221,8 @@ impl StoreState {
             neighbour_heads: None,
             anchors: self.anchors.clone(),
             unanchored: self.unanchored.clone(),
-            form: self.form,
             bounds: self.bounds,
+            downtime: None,
         }
     }
 
@@ -236,7 +235,6 @@ impl StoreState {
         fork.buffer = std::mem::take(&mut self.buffer);
         fork.neighbour_heads = self.neighbour_heads.take();
         fork.anchors = std::mem::take(&mut self.anchors);
-        fork.form = self.form;
 
         fork.shorten_summary();
         fork.shorten_covers();
@@ -252,7 +250,8 @@ impl StoreState {
         self.me = me;
     }
 
-    /// The writes that this replica has seen, without the entries that clock compaction removed.
+    /// The *context*: the version vector of all writes that this replica has applied. It lacks the
+    /// entries that clock compaction removed.
     pub fn context(&self) -> &VersionVector {
         &self.context
     }
@@ -296,24 +295,24 @@ impl StoreState {
     }
 
     /// Whether a replica with this context has everything that this one has.
-    pub fn is_covered_by(&self, context: &VersionVector) -> bool {
+    pub(crate) fn is_covered_by(&self, context: &VersionVector) -> bool {
         self.seals.view(context).covers(&self.context)
     }
 
     /// Whether a replica with context `one` has everything that a replica with context `other` has.
-    pub fn is_as_far(&self, one: &VersionVector, other: &VersionVector) -> bool {
+    pub(crate) fn is_as_far(&self, one: &VersionVector, other: &VersionVector) -> bool {
         self.seals.view(one).covers(other)
     }
 
     /// Whether a replica with this context has seen a write.
-    pub fn is_known_with(&self, context: &VersionVector, dot: &Dot) -> bool {
+    pub(crate) fn is_known_with(&self, context: &VersionVector, dot: &Dot) -> bool {
         self.seals.view(context).contains(dot)
     }
 
     /// The context to send to a replica whose context is `theirs`. Entries removed by clock
     /// compaction are added back if `theirs` still lists them. That replica may lack the seal that
     /// replaces them.
-    pub fn context_for(&self, theirs: &VersionVector) -> VersionVector {
+    pub(crate) fn context_for(&self, theirs: &VersionVector) -> VersionVector {
         let only_theirs = self.context.zip_counts(theirs).filter(|(_, _, here)| *here == 0);
         let sealed = only_theirs.map(|(replica, ..)| (replica.clone(), self.seals.count(replica)));
         let context = self.context.with_entries(sealed.filter(|(_, count)| *count > 0));
@@ -640,7 +639,8 @@ impl StoreState {
     }
 
     /// Whether a write waits for its causal past.
-    pub fn is_waiting(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_waiting(&self) -> bool {
         !self.buffer.is_empty()
     }
 
@@ -694,7 +694,7 @@ fn check_value(write: &mut Arc<Write>) -> Result<(), ValueError> {
 
 /// The result of writes that were made for a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EditResult {
+pub(crate) struct EditResult {
     /// The writes, which are already applied.
     pub writes: Vec<Arc<Write>>,
     /// The result of each edit.
@@ -738,7 +738,7 @@ pub(super) struct ListCursor {
 }
 
 impl ListCursor {
-    pub fn new(table: &Table, Listing { prefix, after, limit, .. }: &Listing) -> Self {
+    pub(crate) fn new(table: &Table, Listing { prefix, after, limit, .. }: &Listing) -> Self {
         let is_before = |key: &Arc<str>| {
             **key < **prefix || after.as_deref().is_some_and(|after| **key <= *after)
         };
@@ -746,7 +746,7 @@ impl ListCursor {
         Self { cursor, prefix: prefix.clone(), left: limit.unwrap_or(usize::MAX) }
     }
 
-    pub fn next<'a>(&mut self, table: &'a Table) -> Option<(&'a Arc<str>, &'a [Version])> {
+    pub(crate) fn next<'a>(&mut self, table: &'a Table) -> Option<(&'a Arc<str>, &'a [Version])> {
         self.left = self.left.checked_sub(1)?;
         let (key, versions) = table.versions().advance(&mut self.cursor)?;
         key.starts_with(&self.prefix).then_some((key, versions))

@@ -1,9 +1,8 @@
-//! The *summary* of a context: its last anchor, and the entries that have changed since
-//! (`anchors`).
+//! Keeps the [summary](StoreState::summary) of the context short, by means of
+//! [anchors](super::anchors::Anchors).
 
 use std::sync::Arc;
 
-use super::metadata::Form;
 use super::seal::ClockView;
 use super::store::StoreState;
 use super::write::Write;
@@ -13,13 +12,10 @@ use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::message::progress::AnchorChain;
 
 impl StoreState {
-    /// Entries that stand for the whole context, in the metadata of a client.
+    /// The *summary*: entries that stand for the whole context in the metadata of a client. In a
+    /// large store they are the last anchor, and the entries that have changed since.
     pub(super) fn summary(&self) -> &VersionVector {
-        if self.is_large() && self.form == Form::Anchored {
-            &self.unanchored
-        } else {
-            &self.context
-        }
+        if self.is_large() { &self.unanchored } else { &self.context }
     }
 
     /// Whether so many replicas have written since the last anchor that a write could soon no
@@ -30,10 +26,8 @@ impl StoreState {
             && (writers.count() > self.bounds.entries / 2 || self.heads.len() > self.bounds.entries)
     }
 
-    /// Makes an anchor. To a process before protocol version 13 it is a barrier. None if this
-    /// replica cannot make one.
-    #[doc(hidden)]
-    pub fn anchor(&mut self, now: Time) -> Option<Arc<Write>> {
+    /// Makes an anchor. None if this replica cannot make one.
+    pub(crate) fn anchor(&mut self, now: Time) -> Option<Arc<Write>> {
         let maker = anchor_name(&self.me).filter(|maker| self.context.has_room_for(maker))?;
 
         // The first anchor of a chain names the whole context. Later ones name only the entries
@@ -81,18 +75,16 @@ impl StoreState {
     }
 
     /// The anchors that this replica remembers.
-    #[doc(hidden)]
     pub fn anchor_chains(&self) -> &[AnchorChain] {
         &self.anchors.chains
     }
 
-    /// Adds the anchors that a neighbour has sent, since they are in no snapshot and on no disk.
+    /// Adds the [anchors](super::anchors::Anchors) that a neighbour has sent, since they are in no
+    /// snapshot and on no disk.
     ///
-    /// An *anchor* is a write that names a whole version vector, so that a client's metadata can
-    /// refer to that by one entry. A *chain* has the anchors of one replica: the first lists a
-    /// whole vector, and later ones only the changes. An anchor counts once its write is applied.
-    #[doc(hidden)]
-    pub fn learn_anchors(&mut self, chains: Vec<AnchorChain>) {
+    /// In each [chain](AnchorChain) the first anchor lists a whole vector, and later ones only the
+    /// changes. An anchor counts once its write is applied.
+    pub(crate) fn learn_anchors(&mut self, chains: Vec<AnchorChain>) {
         let anchors = Arc::make_mut(&mut self.anchors);
 
         // `shorten` below keeps more anchors for a larger context. A replica that starts has no
@@ -122,8 +114,8 @@ impl StoreState {
             }
         }
 
-        // Drop old anchors beyond the limit. Then shorten the *summary*, the form of the context
-        // that clients get, by the entries that the anchors now stand for.
+        // Drop old anchors beyond the limit. Then shorten the summary by the entries that the
+        // anchors now stand for.
         anchors.shorten(&largest);
         self.shorten_summary();
     }

@@ -47,47 +47,47 @@ pub(super) struct Table {
 }
 
 impl Table {
-    pub fn versions(&self) -> &CowMap<Arc<str>, Arc<[Version]>> {
+    pub(crate) fn versions(&self) -> &CowMap<Arc<str>, Arc<[Version]>> {
         &self.versions
     }
 
-    pub fn live(&self) -> &SortedMap<Replica, CowMap<u64, ()>> {
+    pub(crate) fn live(&self) -> &SortedMap<Replica, CowMap<u64, ()>> {
         &self.live
     }
 
-    pub fn deadlines(&self) -> &SortedMap<Replica, Deadlines> {
+    pub(crate) fn deadlines(&self) -> &SortedMap<Replica, Deadlines> {
         &self.deadlines
     }
 
-    pub fn has_undated(&self) -> bool {
+    pub(crate) fn has_undated(&self) -> bool {
         self.undated > 0
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Number of versions beyond the first of each key.
-    pub fn siblings(&self) -> usize {
+    pub(crate) fn siblings(&self) -> usize {
         self.version_count - self.versions.len()
     }
 
     #[cfg(feature = "http")]
-    pub fn replaced_while_shared(&self) -> u64 {
+    pub(crate) fn replaced_while_shared(&self) -> u64 {
         *self.replaced_while_shared
     }
 
-    pub fn get(&self, key: &str) -> &[Version] {
+    pub(crate) fn get(&self, key: &str) -> &[Version] {
         self.versions.get(key).map_or(&[], |versions| versions)
     }
 
     /// Keys and their versions, in order of key.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&Arc<str>, &[Version])> {
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (&Arc<str>, &[Version])> {
         Iter { table: self, cursor: Cursor::default(), left: self.versions.len() }
     }
 
     /// Replaces the versions of a key. Without versions, the key is removed.
-    pub fn set(&mut self, key: &Arc<str>, versions: impl Into<Arc<[Version]>>) {
+    pub(crate) fn set(&mut self, key: &Arc<str>, versions: impl Into<Arc<[Version]>>) {
         let versions: Arc<[Version]> = versions.into();
         self.set_shared(key, if versions.is_empty() { None } else { Some(versions) });
     }
@@ -154,23 +154,23 @@ impl Table {
     }
 
     /// Whether a current version has this dot.
-    pub fn is_live(&self, dot: &Dot) -> bool {
+    pub(crate) fn is_live(&self, dot: &Dot) -> bool {
         self.live.get(&dot.replica).is_some_and(|counts| counts.contains_key(&dot.count))
     }
 
     /// The replica with this fingerprint, if it has written a current version.
-    pub fn live_writer(&self, fingerprint: &Fingerprint) -> Option<&Replica> {
+    pub(crate) fn live_writer(&self, fingerprint: &Fingerprint) -> Option<&Replica> {
         self.live_writers.get(fingerprint)
     }
 
     /// Whether one of the first `count` writes of a replica is a current version.
-    pub fn has_live_up_to(&self, replica: &str, count: u64) -> bool {
+    pub(crate) fn has_live_up_to(&self, replica: &str, count: u64) -> bool {
         let first = self.live.get(replica).and_then(|counts| counts.at(Cursor::default()));
         first.is_some_and(|(first, ())| *first <= count)
     }
 
     /// Whether `before.replica` has a live dot strictly between `after` and `before.count`.
-    pub fn is_any_live_between(&self, after: u64, before: &Dot) -> bool {
+    pub(crate) fn is_any_live_between(&self, after: u64, before: &Dot) -> bool {
         if after + 1 >= before.count {
             return false;
         }
@@ -240,23 +240,23 @@ pub(super) struct Garbage {
 
 impl Garbage {
     /// Takes a table. If the table has another owner, that owner frees it.
-    pub fn add_table(&mut self, table: Arc<Table>) {
+    pub(crate) fn add_table(&mut self, table: Arc<Table>) {
         self.tables.extend(Arc::into_inner(table));
     }
 
-    pub fn add_entries(&mut self, entries: VecDeque<SharedEntry>) {
+    pub(crate) fn add_entries(&mut self, entries: VecDeque<SharedEntry>) {
         if !entries.is_empty() {
             self.entries.push(entries);
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.tables.is_empty() && self.entries.is_empty()
     }
 
     /// Frees as much as one step allows: first tables, a chunk at a time, and then the keys of
     /// snapshots.
-    pub fn step(&mut self) {
+    pub(crate) fn step(&mut self) {
         let mut work = 0;
         while work < MAX_STEP
             && let Some(table) = self.tables.last_mut()

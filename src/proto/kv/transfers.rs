@@ -119,31 +119,36 @@ pub(super) struct SnapshotTransfers {
 
 impl SnapshotTransfers {
     /// Stops serving over a link. The caller ends a fetch over it.
-    pub fn link_down(&mut self, conn: Conn) {
+    pub(crate) fn link_down(&mut self, conn: Conn) {
         self.end_serving(|link, _| link == conn);
         self.begun.remove(&conn);
         self.finished.remove(&conn);
     }
 
     /// Gives up the snapshot being fetched.
-    pub fn give_up(&mut self) {
+    pub(crate) fn give_up(&mut self) {
         if let Some(fetching) = self.fetching.take() {
             self.garbage.add_entries(fetching.entries);
         }
     }
 
-    pub fn is_fetching_any(&self) -> bool {
+    pub(crate) fn is_fetching_any(&self) -> bool {
         self.fetching.is_some()
     }
 
     /// The snapshot that is being fetched over this link.
-    pub fn fetch_from(&mut self, conn: Conn) -> Option<&mut Transfer> {
+    pub(crate) fn fetch_from(&mut self, conn: Conn) -> Option<&mut Transfer> {
         let fetch = self.fetching.as_mut().filter(|fetch| fetch.from == conn)?;
         Some(&mut fetch.transfer)
     }
 
     /// Whether no snapshot is being fetched, or the neighbour at `rival` outruns it.
-    pub fn gives_way(&self, turn: &mut PeerTurn<'_>, downlink: &mut Downlink, rival: Conn) -> bool {
+    pub(crate) fn gives_way(
+        &self,
+        turn: &mut PeerTurn<'_>,
+        downlink: &mut Downlink,
+        rival: Conn,
+    ) -> bool {
         self.fetching.as_ref().is_none_or(|fetch| {
             let terms = Terms::restart(fetch.restarts);
             downlink.challenge(turn, rival, fetch.from, &fetch.transfer, terms) == Challenge::Won
@@ -162,12 +167,12 @@ impl SnapshotTransfers {
     }
 
     /// Whether `step` has work to do.
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         !self.garbage.is_empty() || self.serving.values().any(|served| served.requested.is_some())
     }
 
     /// Continues the requested parts, and frees some garbage. Returns the parts that are complete.
-    pub fn step(&mut self, store: &StoreState, now: Time) -> Vec<(Conn, StoreSync)> {
+    pub(crate) fn step(&mut self, store: &StoreState, now: Time) -> Vec<(Conn, StoreSync)> {
         self.garbage.step();
 
         let conns: Vec<Conn> = self.serving.keys().copied().collect();
@@ -181,7 +186,7 @@ impl SnapshotTransfers {
     }
 
     /// Does one step on the requested part. Returns the part if it is complete.
-    pub fn continue_part(
+    pub(crate) fn continue_part(
         &mut self,
         store: &StoreState,
         now: Time,
@@ -205,7 +210,7 @@ impl SnapshotTransfers {
     ///
     /// `has_room` is given the bytes of the parts that no request has confirmed. So a snapshot that
     /// its receiver has given up stops after one window.
-    pub fn request_ahead(&mut self, has_room: impl Fn(Conn, u64) -> bool) -> bool {
+    pub(crate) fn request_ahead(&mut self, has_room: impl Fn(Conn, u64) -> bool) -> bool {
         let mut has_work = false;
         for (conn, serving) in self.serving.iter_mut() {
             let unconfirmed = (serving.parts * FRAME as u64).saturating_sub(serving.transfer.bytes);
@@ -263,7 +268,7 @@ pub(super) enum PartOutcome {
 impl SnapshotTransfers {
     /// Begins to fetch a snapshot that the replica at `conn` has offered, in place of any other
     /// one. Returns the request, with this replica's context `seen`.
-    pub fn begin_fetch(&mut self, now: Time, conn: Conn, seen: &VersionVector) -> StoreSync {
+    pub(crate) fn begin_fetch(&mut self, now: Time, conn: Conn, seen: &VersionVector) -> StoreSync {
         let restarts = self.fetching.as_ref().map_or(0, |outrun| outrun.restarts + 1);
         self.give_up();
 
@@ -287,7 +292,7 @@ impl SnapshotTransfers {
     /// Accepts a neighbour's request for a part of the snapshot that it has numbered `round`. With
     /// its context `seen` the request begins a new snapshot, and otherwise asks for the next part.
     /// Returns false if no new one may begin now, or if this one is not being served.
-    pub fn request_part(
+    pub(crate) fn request_part(
         &mut self,
         store: &StoreState,
         now: Time,
@@ -322,14 +327,14 @@ impl SnapshotTransfers {
 
     /// Ends a transfer whose receiver has got the writes in another way, as its context `theirs`
     /// shows, and has requested no further part.
-    pub fn end_needless(&mut self, store: &StoreState, conn: Conn, theirs: &VersionVector) {
+    pub(crate) fn end_needless(&mut self, store: &StoreState, conn: Conn, theirs: &VersionVector) {
         self.end_serving(|link, serving| {
             link == conn && serving.requested.is_none() && store.is_as_far(theirs, &serving.context)
         });
     }
 
     /// Whether a part with this `round` and from this link belongs to the snapshot being fetched.
-    pub fn is_fetching(&self, conn: Conn, round: u64) -> bool {
+    pub(crate) fn is_fetching(&self, conn: Conn, round: u64) -> bool {
         let fetching = self.fetching.as_ref();
         fetching.is_some_and(|fetching| fetching.from == conn && fetching.round == round)
     }
@@ -337,7 +342,7 @@ impl SnapshotTransfers {
     /// Receives a part of the snapshot being fetched: its number, its content, and whether more
     /// follow. The parts are only collected here. The caller merges the whole snapshot after the
     /// last one.
-    pub fn receive_part(
+    pub(crate) fn receive_part(
         &mut self,
         now: Time,
         store: &StoreState,

@@ -16,7 +16,7 @@ use serde_json::Map;
 use sha2::{Digest, Sha256};
 
 /// Maximum nesting of a value, because reading and comparing it is recursive.
-pub const MAX_DEPTH: usize = 64;
+pub(crate) const MAX_DEPTH: usize = 64;
 /// Longest value as text, in bytes. It has to fit an HTTP body and a frame.
 pub const MAX_VALUE: usize = 1 << 20;
 
@@ -37,7 +37,7 @@ impl fmt::Debug for Cid {
 }
 
 /// Longest time to live of a value: about a hundred years.
-pub const MAX_TTL: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
+pub(crate) const MAX_TTL: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
 
 /// A JSON value as it is stored and sent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -70,7 +70,7 @@ enum End {
 }
 
 /// The JSON form of a value on disk, with its TTL inline. On the wire, TTLs follow the message
-/// instead, because protocol version 9 has no field for them.
+/// instead, because a value has no field for them there.
 #[derive(Serialize, Deserialize)]
 struct ValueOnDisk {
     #[serde(serialize_with = "as_string")]
@@ -257,7 +257,7 @@ impl Value {
 
     /// Sets the time to live. It begins when the value is written. Each replica counts it by its
     /// own clock, so no two clocks have to agree. Times are rounded to milliseconds, from 1 ms to
-    /// [`MAX_TTL`].
+    /// `MAX_TTL`.
     #[must_use]
     pub fn with_ttl(mut self, ttl: Duration) -> Self {
         let millis = u64::try_from(ttl.min(MAX_TTL).as_millis()).unwrap_or(u64::MAX);

@@ -10,7 +10,8 @@ use super::write::exported;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Seen, VersionVector};
 
-/// The state of a replica at one moment. Cheap to clone.
+/// A *view*: the state of a replica at one moment, which later writes do not change. Cheap to
+/// clone.
 #[derive(Clone, Debug)]
 pub(crate) struct View {
     store: Arc<StoreState>,
@@ -24,23 +25,23 @@ impl View {
 
     /// The writes that the replica had seen.
     #[cfg_attr(not(feature = "http"), allow(dead_code))]
-    pub fn context(&self) -> &VersionVector {
+    pub(crate) fn context(&self) -> &VersionVector {
         self.store.context()
     }
 
     #[cfg_attr(not(feature = "http"), allow(dead_code))]
-    pub fn key_count(&self) -> usize {
+    pub(crate) fn key_count(&self) -> usize {
         self.store.keys().len()
     }
 
     /// The value of [`StoreState::replaced_while_shared`] when this view was taken.
     #[cfg(feature = "http")]
-    pub fn replaced_before(&self) -> u64 {
+    pub(crate) fn replaced_before(&self) -> u64 {
         self.store.replaced_while_shared()
     }
 
     /// Lists keys in order, one at a time.
-    pub fn entries(&self, listing: &Listing) -> impl Iterator<Item = Entry> + use<> {
+    pub(crate) fn entries(&self, listing: &Listing) -> impl Iterator<Item = Entry> + use<> {
         let table = self.store.table.clone();
         let now = self.now;
         let with_values = listing.values;
@@ -53,7 +54,7 @@ impl View {
 
     /// The metadata of a client after it was shown this list. With values, this may visit every
     /// listed key.
-    pub fn seen_with(&self, listing: &Listing, before: Option<&Seen>) -> Seen {
+    pub(crate) fn seen_with(&self, listing: &Listing, before: Option<&Seen>) -> Seen {
         let Listing { prefix, after, limit, values } = listing;
         let is_whole_store = prefix.is_empty() && after.is_none() && limit.is_none();
         if *values && is_whole_store {
@@ -75,18 +76,18 @@ impl View {
 
     /// The metadata of a client that was shown only this key.
     #[cfg(feature = "http")]
-    pub fn seen_with_key(&self, key: &str) -> Seen {
+    pub(crate) fn seen_with_key(&self, key: &str) -> Seen {
         self.store.seen_with(key, None)
     }
 
     /// The metadata of a client after it was shown all values.
-    pub fn seen_with_all(&self, before: Option<&Seen>) -> Seen {
+    pub(crate) fn seen_with_all(&self, before: Option<&Seen>) -> Seen {
         self.store.seen_with_all(before)
     }
 
     /// Lets a few later writes stand for all writes of this view, in place of its heads. `later` is
     /// the metadata of a client that has listed keys since the view was taken.
-    pub fn covered_by(mut self, later: &Seen) -> Self {
+    pub(crate) fn covered_by(mut self, later: &Seen) -> Self {
         Arc::make_mut(&mut self.store).heads = later.bound();
         self
     }

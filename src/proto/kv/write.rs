@@ -23,6 +23,9 @@ const KEY_OVERHEAD: usize = 64;
 pub(super) const MAX_ENDED: usize = 4_096;
 
 /// A value with its metadata.
+///
+/// A key has several versions if their writers had not seen the writes of each other. Such versions
+/// are *siblings*, and stay until a client that has seen them replaces them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Version {
     /// The write that created it.
@@ -54,7 +57,7 @@ impl Version {
     /// A version vector with this write and all that its writer had seen. It is shown as the vector
     /// clock.
     pub fn clock(&self) -> VersionVector {
-        // Release 0.1.1 stores every floor, and all replicas have to show the same.
+        // Old data may have a floor that is no longer kept, and all replicas have to show the same.
         let mut clock = kept_past(&self.past, self.own).bound();
         clock.add(&self.dot);
         clock

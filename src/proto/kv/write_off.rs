@@ -1,5 +1,4 @@
-//! A *write-off* gives up the lost writes of all locks at once, as after a restore
-//! (docs/design/order.md).
+//! Makes and finds [write-offs](StoreState::write_off) (docs/design/order.md).
 //!
 //! The seeds remember which writes the next holder of each lock needs, for up to a hundred thousand
 //! locks. After a restore no member has many of those writes. So the restored store gets a write
@@ -27,6 +26,9 @@ const PREFIX: &str = "0.0.0.0:0@";
 
 impl StoreState {
     /// The latest write-off that this replica has.
+    ///
+    /// A *write-off* is a write without an effect, with which an operator gives up the lost writes
+    /// of all locks at once, as after a restore.
     pub(crate) fn write_off(&self) -> Option<Dot> {
         Some(Dot { replica: format_name(NO_WRITER, self.time_of_write_off()?).into(), count: 1 })
     }

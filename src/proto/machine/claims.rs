@@ -17,7 +17,8 @@ use crate::proto::message::claims::{FencingToken, MAX_NAME, MAX_NAMES, NamedClai
 /// The lease of a claim that names none.
 pub const DEFAULT_LEASE: Duration = Duration::from_secs(5);
 
-/// A program's request for a name.
+/// A *claim*: a program's request for a lock. A lock is identified by its name, so it is also
+/// called a *name*.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ClaimRequest {
     pub name: Arc<str>,
@@ -126,7 +127,6 @@ impl fmt::Display for MissingWrites {
 }
 
 /// The state of a holder's work at the end of its claim.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Work {
     Finished,
@@ -137,15 +137,28 @@ pub enum Work {
 }
 
 /// One grant of a name.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct HeldName {
     pub name: Arc<str>,
     pub token: FencingToken,
 }
 
+/// A grant on which a request to the store depends.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Fence {
+    pub held: HeldName,
+    /// Whether the client may go on after the release of the grant, as a server does that the
+    /// holder has started. Its requests are plain then, and are refused only if the grant was lost.
+    pub outlives_release: bool,
+}
+
+impl From<HeldName> for Fence {
+    fn from(held: HeldName) -> Self {
+        Self { held, outlives_release: false }
+    }
+}
+
 /// The end of a claim, besides a release and the loss of the seeds.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ClaimTerm {
@@ -156,24 +169,9 @@ pub enum ClaimTerm {
     Client,
     /// It ends after this time, unless it is renewed. The name stays taken for that time.
     Ttl(Duration),
-    /// As `Program`, for the console's `claim`. [`Releaser::Console`] counts as its holder.
-    Console,
-}
-
-/// The sender of a release without a token. It decides whether the lock counts as lost.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Releaser {
-    /// A client, which may be the holder itself. The lock is released.
-    Client,
-    /// An operator, who takes the lock from its holder.
-    Operator,
-    /// The console's `release`. It releases the console's own claim, and takes any other away.
-    Console,
 }
 
 /// A command about claims. The reply repeats its `request`.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ClaimCommand {
     /// Claim a name. Without `data` the claim does without the order. Answered with
@@ -184,9 +182,9 @@ pub enum ClaimCommand {
     Renew { request: RequestId, name: Arc<str>, token: FencingToken, ttl: Duration },
     /// Give up the name if it was granted with this token.
     Release { name: Arc<str>, token: FencingToken },
-    /// As `Release`. Without a token, end any claim that holds the name at this peer.
+    /// As `Release`. Without a token, take the name from any claim at this peer.
     /// Answered with [`ClaimReply::Ended`].
-    End { request: RequestId, name: Arc<str>, token: Option<FencingToken>, by: Releaser },
+    End { request: RequestId, name: Arc<str>, token: Option<FencingToken> },
     /// Set the state of the work that the next holder sees, however this claim ends.
     Finish { held: HeldName, work: Work },
     /// End the claim or the watch of this request, whether it is still pending or was granted.
@@ -200,10 +198,10 @@ pub enum ClaimCommand {
 }
 
 /// A peer's reply to a [`ClaimCommand`], or a notification about a claim that it holds.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ClaimReply {
-    /// The fencing token, or why the name was not granted.
+    /// The fencing token of the *grant*, which is the success of a claim, or why the name was not
+    /// granted.
     Claimed { request: RequestId, result: Result<FencingToken, ClaimError> },
     /// A claim is valid up to this time now. The first one of a claim comes just before its grant.
     Valid { name: Arc<str>, token: FencingToken, until: Time },
@@ -278,7 +276,6 @@ pub struct StoredClaim {
 }
 
 /// The holders that a seed may have missed or forgotten.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct MissedHolders {
     /// Their greatest token. 0 if there are none.

@@ -52,7 +52,7 @@ struct Offset {
 
 /// The measured clock skew of other processes.
 #[derive(Clone, Debug, Default)]
-pub struct Clocks {
+pub(crate) struct Clocks {
     offsets: SortedMap<Addr, Offset>,
     /// The last measurement of each clock that seemed a little behind in a handshake.
     unconfirmed: SortedMap<Addr, i64>,
@@ -212,7 +212,8 @@ impl Clocks {
     }
 
     /// The largest skew in either direction, in milliseconds (positive means ahead). 0 if none.
-    pub fn worst(&self) -> i64 {
+    #[cfg(test)]
+    pub(crate) fn worst(&self) -> i64 {
         let offsets = self.offsets.values().map(|offset| offset.ahead);
         offsets.max_by_key(|offset| offset.unsigned_abs()).unwrap_or(0)
     }

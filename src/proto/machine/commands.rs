@@ -2,26 +2,27 @@
 //! They fill in the associated types of [`StateMachine`](super::interface::StateMachine).
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::RequestId;
 pub use super::calls::ReplyTo;
 use super::calls::{CallCommand, CallReply};
-use super::claims::{ClaimCommand, ClaimReply, ClaimRequest, HeldName, MissedHolders, StoredClaim};
+use super::claims::{ClaimCommand, ClaimReply, HeldName, MissedHolders, StoredClaim};
 use super::delivery::Delivered;
 pub use super::delivery::Delivery;
 use super::members::MemberDiff;
 pub use super::members::MemberEvent;
 use super::operator::{OperatorCommand, OperatorReply};
-pub use crate::compat::proto::commands::*;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
-use crate::proto::base::version_vector::{Seen, VersionVector};
-use crate::proto::kv::request::{KeyChange, KeyValue, Reply, Request};
+#[cfg(any(test, feature = "planted"))]
+use crate::proto::base::version_vector::Seen;
+#[cfg(any(test, feature = "planted"))]
+use crate::proto::kv::request::Request;
+use crate::proto::kv::request::{ClientRequest, KeyChange, Reply};
 use crate::proto::machine::network::listed::SeedEntry;
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::Record;
@@ -31,15 +32,24 @@ use crate::proto::message::id::MessageId;
 use crate::proto::message::last_holders::LastHolders;
 use crate::proto::message::seed::AcceptorState;
 
-/// A command to a peer. Unlike [`PeerCommand`] it may gain variants.
-#[doc(hidden)]
+/// A command to a peer. A reply repeats the `token` of its command.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum ToPeerMachine {
-    /// A released command that has no successor. `From` converts any released command.
-    Base(PeerCommand),
+pub enum PeerCommand {
+    /// Publish a payload. Answered with [`ToHost::Published`].
+    Publish {
+        token: u64,
+        payload: Bytes,
+    },
+    /// Set the tags of this peer.
+    Tag(TagMap),
+    /// A command of an operator. Answered with [`ToHost::Operated`].
+    Operate {
+        token: u64,
+        order: OperatorCommand,
+    },
     Claim(ClaimCommand),
     Call(CallCommand),
-    /// As [`PeerCommand::Leave`]. This many messages that the program has posted are still to be
+    /// Leave the network and stop. This many messages that the program has posted are still to be
     /// published.
     Leave {
         posted: u64,
@@ -49,28 +59,10 @@ pub enum ToPeerMachine {
     KeepStore,
     /// Ends the hand-over of a stop, with a warning about what is left.
     LeaveNow,
-    /// Wait until `copies` replicas have these writes on disk. Answered with [`ToHost::Copied`].
-    AwaitCopies {
-        request: RequestId,
-        writes: VersionVector,
-        copies: usize,
-        within: Duration,
-    },
-    /// Writes values of a backup. With `adds` they become siblings of the present ones. Answered
-    /// with [`ToHost::Stored`].
-    Restore {
-        token: u64,
-        values: Vec<KeyValue>,
-        adds: bool,
-    },
-    /// As [`PeerCommand::Store`], but only while all these names are held, and the writes of their
-    /// last holders are here.
-    StoreAsHolder {
-        held: Vec<HeldName>,
-        token: u64,
-        request: Request,
-        seen: Option<Seen>,
-    },
+    /// Read or write the store. Answered with [`ToHost::Stored`].
+    Store(ClientRequest),
+    /// The client of the write with this token no longer waits for its copies.
+    StopAwaitingCopies(u64),
     /// Lets the holder of this name go on without the writes of its last holders that no member
     /// has. Answered with [`ToHost::Stored`].
     GiveUpLostWrites {
@@ -97,8 +89,9 @@ pub enum ToPeerMachine {
     TagUnordered(TagMap),
     /// The subscribers that want only new messages have all begun at this time or later.
     NewSince(Time),
-    /// As [`PeerCommand::Follow`], but a client is shown only the changes of keys with this prefix,
-    /// or none. A client that `resumes` also gets earlier ones.
+    /// Report each change of the store from now on, as [`ToHost::Changed`]. A client is shown only
+    /// the changes of keys with this prefix, or none. A client that `resumes` also gets earlier
+    /// ones.
     Watch {
         prefix: Option<Arc<str>>,
         resumes: bool,
@@ -115,16 +108,28 @@ pub enum ToPeerMachine {
     },
 }
 
-/// A command to a seed. Unlike [`SeedCommand`] it may gain variants.
-#[doc(hidden)]
+#[cfg(any(test, feature = "planted"))]
+impl PeerCommand {
+    /// A request to the store with the default copies, and without a lock.
+    pub fn store(token: u64, request: Request, seen: Option<Seen>) -> Self {
+        Self::Store(ClientRequest::plain(token, request, seen))
+    }
+
+    /// Report the changes of all keys.
+    pub fn follow() -> Self {
+        Self::Watch { prefix: Some("".into()), resumes: false }
+    }
+}
+
+/// A command to a seed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum ToSeedMachine {
-    Base(SeedCommand),
+pub enum SeedCommand {
+    /// Stop. Ends in [`Effect::Stopped`](super::interface::Effect::Stopped).
+    Stop,
     Seeds(AboutSeeds),
 }
 
 /// News of the host about the seeds, for a peer or a seed.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum AboutSeeds {
     /// CONFIG was read again. Without `identities`, those of the last one stay.
@@ -144,9 +149,7 @@ impl AboutSeeds {
     }
 }
 
-/// A peer's reply to a command, or a notification for its program. Each fact is one value. `compat`
-/// makes the released [`PeerReply`] from it.
-#[doc(hidden)]
+/// A peer's reply to a command, or a notification for its program. Each fact is one value.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ToHost {
     /// The identity of a published message, or why it was not published.
@@ -181,15 +184,10 @@ pub enum ToHost {
     Call(CallReply),
     /// This many messages were dropped before this peer could fetch them.
     Missed(u64),
-    /// A change of a member, after [`ToPeerMachine::FollowMembers`].
+    /// A change of a member, after [`PeerCommand::FollowMembers`].
     Member(Arc<MemberDiff>),
     /// A message for the subscribers.
     Delivered(Delivered),
-    /// This many replicas have the write of the request on disk, this one included.
-    Copied {
-        request: RequestId,
-        copies: usize,
-    },
     /// The first payloads of the request have become these messages. `rest` is the reason why the
     /// others have not.
     Accepted {
@@ -209,16 +207,19 @@ pub struct LeaveReport {
     pub writes: u64,
     /// Number of messages.
     pub messages: u64,
+    /// Whether another member may stay, and so lack them. False if the whole network stops.
+    pub may_others_stay: bool,
 }
 
 impl LeaveReport {
     /// Whether everything was passed on.
     pub fn is_complete(&self) -> bool {
-        *self == Self::default()
+        self.writes == 0 && self.messages == 0
     }
 }
 
-macro_rules! into_outer {
+/// Implements `From` for the content of these variants.
+macro_rules! into_variant {
     ($($outer:ident::$variant:ident($inner:ident))*) => {$(
         impl From<$inner> for $outer {
             fn from(inner: $inner) -> Self {
@@ -228,54 +229,11 @@ macro_rules! into_outer {
     )*};
 }
 
-into_outer! {
-    ToPeerMachine::Claim(ClaimCommand) ToPeerMachine::Call(CallCommand) ToSeedMachine::Base(SeedCommand)
-    ToPeerMachine::Seeds(AboutSeeds) ToSeedMachine::Seeds(AboutSeeds)
+into_variant! {
+    PeerCommand::Claim(ClaimCommand) PeerCommand::Call(CallCommand)
+    PeerCommand::Store(ClientRequest) PeerCommand::Seeds(AboutSeeds)
+    SeedCommand::Seeds(AboutSeeds)
     ToHost::Claim(ClaimReply) ToHost::Call(CallReply)
-}
-
-/// A command to a peer. The reply repeats its `token`.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum PeerCommand {
-    /// Publish a payload. Answered with [`PeerReply::Published`].
-    Publish { token: u64, payload: Bytes },
-    /// Read or write the store. Answered with [`PeerReply::Stored`]. `seen` are the writes that the
-    /// client has seen. `None` means every write that this replica has.
-    Store { token: u64, request: Request, seen: Option<Seen> },
-    /// Report each change of the store from now on, as [`PeerReply::Changed`].
-    Follow,
-    /// Claim a name that only one member may hold at a time. Answered with [`PeerReply::Claimed`].
-    Claim { token: u64, request: ClaimRequest },
-    /// Release the claim on `name` that was granted with this fencing token.
-    Release { name: Arc<str>, token: u64 },
-    /// Cancel the `Claim` command with this token, whether it is still pending or was granted.
-    CancelClaim { token: u64 },
-    /// List the claims that members hold. Answered with [`PeerReply::Claims`].
-    Claims { token: u64 },
-    /// Any other command of an operator. Answered with [`PeerReply::Operated`].
-    Operate { token: u64, order: OperatorCommand },
-    /// Set the tags of this peer.
-    Tag(TagMap),
-    /// Send a request to the application at a member. Answered with [`PeerReply::Replied`].
-    Call { token: u64, to: Addr, payload: Bytes },
-    /// Start delivering requests from applications on other members, as [`PeerReply::Called`].
-    TakeCalls,
-    /// Reply to a request from another member's application. `to` comes from
-    /// [`PeerReply::Called`].
-    Reply { to: ReplyTo, payload: Bytes },
-    /// Leave the network and stop. Ends in [`Effect::Stopped`](super::Effect::Stopped).
-    Leave,
-    /// CONFIG was read again.
-    Configure(ConfiguredSeeds),
-}
-
-/// A command to a seed.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum SeedCommand {
-    /// Stop. Ends in [`Effect::Stopped`](super::Effect::Stopped).
-    Stop,
-    /// CONFIG was read again.
-    Configure(ConfiguredSeeds),
 }
 
 /// The seeds that a CONFIG lists.
@@ -309,7 +267,6 @@ pub struct KeptLists {
 #[cfg(any(test, feature = "planted"))]
 impl KeptLists {
     /// Applies a change in memory, for tests that simulate a disk.
-    #[doc(hidden)]
     pub fn keep(&mut self, change: &SeedChange) {
         match change {
             SeedChange::Lists(lists) => {
@@ -357,15 +314,10 @@ pub enum SeedChange {
     /// Store this seed's vote on which member holds a claim.
     Claim(StoredClaim),
     /// Delete a claim. Store `floor`, the highest fencing token of all deleted claims.
-    ForgetClaim { name: Arc<str>, floor: u64 },
-}
-
-/// One change of a seed's durable state. Unlike [`SeedChange`] it may gain variants.
-#[doc(hidden)]
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum SeedWrite {
-    /// `Retire` also deletes what the other variants have stored.
-    Base(SeedChange),
+    ForgetClaim {
+        name: Arc<str>,
+        floor: u64,
+    },
     /// Store the last holders of a name, or delete them.
     LastHolders(Arc<str>, Option<LastHolders>),
     HoldersMissed(MissedHolders),

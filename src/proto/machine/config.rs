@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::network::Network;
 use crate::proto::base::address::Addr;
+use crate::proto::base::advice::Reader;
 use crate::proto::base::planted::Flaw;
 use crate::proto::kv::store::MAX_KEY;
 use crate::proto::membership::tags::{MAX_TAGS, TagMap, size_of};
@@ -34,7 +35,8 @@ pub enum Membership {
     /// Without seeds: a fixed list of members, oldest first, including this peer.
     Fixed(Vec<Addr>),
     /// Without seeds: any peer that connects becomes a member, and peers exchange member lists. The
-    /// addresses are the initial contacts, and may be host names.
+    /// addresses are the initial *contacts*: peers through which this one finds the network. They
+    /// may be host names, and an operator can add more.
     Open(Vec<Addr>),
 }
 
@@ -50,10 +52,10 @@ impl Membership {
 
 /// Maximum interval or timeout. A longer one was probably given in the wrong unit, and could
 /// overflow.
-pub const MAX_WAIT: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+pub(crate) const MAX_WAIT: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// Maximum number of seeds in a network, because a vote identifies its seed by a 16-bit index.
-pub const MAX_SEEDS: usize = 65_535;
+pub(crate) const MAX_SEEDS: usize = 65_535;
 
 /// Why settings cannot be used, and how to fix them.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
@@ -74,6 +76,11 @@ pub enum InvalidConfig {
         "{0} is not in the network's list of seeds; add it at every node, or start the seed where it is listed"
     )]
     NotASeed(Addr),
+    /// A seed has no data directory, and its settings do not allow that.
+    #[error(
+        "a seed without a disk forgets its votes, so a lock can be granted twice; call data_dir(..) of its Setup, or accept that with ephemeral()"
+    )]
+    SeedWithoutDisk,
     /// The history is longer than any peer keeps messages.
     #[error(
         "a history of {0:?} is too long; choose at most 1h, for which other peers keep messages"
@@ -95,7 +102,7 @@ pub enum InvalidConfig {
     /// There are more seeds than votes can identify.
     #[error("{0} seeds are more than {MAX_SEEDS}; three to seven are enough for any network")]
     TooManySeeds(usize),
-    /// A duration that is zero, or longer than [`MAX_WAIT`].
+    /// A duration that is zero, or longer than `MAX_WAIT`.
     #[error("{what} is {given:?}; give more than zero and at most 30 days")]
     Duration {
         /// Name of the setting.
@@ -171,10 +178,10 @@ pub(crate) const SUSPECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Default maximum number of members. Each member costs about 520 bytes on a seed and 350 on a
 /// peer, and a joining peer downloads the whole list. Without a limit, any process that may join
 /// could fill every node's memory and disks.
-pub const MAX_MEMBERS: usize = 131_072;
+pub(crate) const MAX_MEMBERS: usize = 131_072;
 /// Default maximum number of members per source IP. A test may run ten thousand peers on one
 /// machine, but one machine must not dominate a large network.
-pub const MAX_MEMBERS_PER_SOURCE: usize = 16_384;
+pub(crate) const MAX_MEMBERS_PER_SOURCE: usize = 16_384;
 
 /// A seed's settings.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -199,6 +206,7 @@ pub struct SeedConfig {
     /// Maximum number of members per source. A source is an IPv4 address or an IPv6 /64 prefix,
     /// which belongs to one subscriber.
     pub max_members_per_source: usize,
+    pub(crate) reader: Reader,
     #[cfg(feature = "planted")]
     flaw: Flaw,
 }
@@ -215,6 +223,7 @@ impl SeedConfig {
             suspect_timeout: SUSPECT_TIMEOUT,
             max_members: MAX_MEMBERS,
             max_members_per_source: MAX_MEMBERS_PER_SOURCE,
+            reader: Reader::default(),
             #[cfg(feature = "planted")]
             flaw: Flaw::None,
         }
@@ -402,6 +411,7 @@ pub struct PeerConfig {
     /// Time for which this peer keeps messages, and for which it fetches earlier ones when it
     /// starts or was cut off. The default of an hour is also the most.
     pub history: Duration,
+    pub(crate) reader: Reader,
     #[cfg(feature = "planted")]
     flaw: Flaw,
 }
@@ -450,6 +460,7 @@ impl PeerConfig {
             drain_timeout: Duration::from_secs(25),
             delivery_wait: Duration::from_secs(5),
             history: MAX_AGE,
+            reader: Reader::default(),
             #[cfg(feature = "planted")]
             flaw: Flaw::None,
         }

@@ -7,6 +7,7 @@ use crate::proto::message::id::MessageId;
 
 /// A gossip message handed to the application.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub struct Delivery {
     /// SHA-256 over origin, incarnation, number, time and payload.
     pub id: MessageId,
@@ -15,6 +16,12 @@ pub struct Delivery {
     /// The neighbour that passed it on, which need not be its publisher. None for this peer's own
     /// message.
     pub from: Option<Addr>,
+    /// Set if earlier writes or messages of its publisher are missing. The message has waited for
+    /// those until they stopped arriving
+    /// ([`PeerConfig::delivery_wait`](crate::PeerConfig::delivery_wait)). A message that comes too
+    /// late for its turn is incomplete too. A program that only reads the store need not mind any
+    /// reason but [`Incomplete::Writes`].
+    pub incomplete: Option<Incomplete>,
 }
 
 /// Why a message is incomplete.
@@ -65,7 +72,6 @@ pub struct Delivered {
     pub at: Time,
     /// The time of its arrival. It is earlier than `at` if the delivery has waited.
     pub arrived: Time,
-    pub mark: Option<Incomplete>,
     pub audience: Audience,
 }
 

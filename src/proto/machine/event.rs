@@ -12,7 +12,7 @@ use crate::proto::membership::change::ChangeKind;
 use crate::proto::membership::registry::Status;
 use crate::proto::message::Records;
 use crate::proto::message::gossip::Gossip;
-use crate::proto::message::topic::topic_of;
+use crate::proto::message::topic::{split_topic, topic_of};
 
 /// How important an event is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -118,29 +118,20 @@ pub enum Event {
 
 impl Event {
     /// Demotes the event to debug level unless `worth` is true.
-    #[doc(hidden)]
-    pub fn aside_unless(self, worth: bool) -> Self {
+    pub(crate) fn aside_unless(self, worth: bool) -> Self {
         if worth { self } else { Event::Aside(Box::new(self)) }
     }
 
     /// Throttles `OverLimit` events to one per limit per hour, and passes other events through.
     /// Returns None for a suppressed event, whose count is added to the next logged one.
-    #[doc(hidden)]
-    pub fn counted(self, now: Time, drops: &mut Drops) -> Option<Self> {
+    pub(crate) fn counted(self, now: Time, drops: &mut Drops) -> Option<Self> {
         let Event::OverLimit { limit, from, times } = self else { return Some(self) };
         let times = drops.count(now, limit, times)?;
         Some(Event::OverLimit { limit, from, times })
     }
 
-    /// A compact copy for keeping in memory, with long payloads and lists truncated as in the log.
-    /// Otherwise a peer joining a large network would retain several lists of 100,000 members.
-    #[doc(hidden)]
-    pub fn to_keep(&self) -> Self {
-        self.clone().into_kept()
-    }
-
-    /// As [`Event::to_keep`], without a copy. An event with a long payload or list becomes a note
-    /// with the same words and shortened values.
+    /// The form in which an event is kept in memory. An event with a long payload or list becomes a
+    /// note with the same words and shortened values.
     pub(crate) fn into_kept(self) -> Self {
         let what = match &self {
             Event::GossipSent { message } if message.len() > SHOWN_PAYLOAD => "gossip sent",
@@ -162,7 +153,7 @@ impl Event {
         let fields = gossip(&message.payload).into_iter().map(|(key, value)| (key, value.text()));
         let addresses = [("from", from.to_string()), ("origin", message.origin.to_string())];
         Event::Note {
-            severity: Severity::Info,
+            severity: severity_of_gossip(&message.payload),
             what: "gossip received",
             keys: fields.chain(addresses).collect(),
         }
@@ -182,6 +173,9 @@ impl Event {
         match self {
             Event::Note { severity, .. } => *severity,
             Event::Aside(_) => Severity::Debug,
+            Event::GossipSent { message } | Event::GossipReceived { message, .. } => {
+                severity_of_gossip(message)
+            }
             // These limits lose no message. It only takes another way.
             Event::OverLimit { limit: Limit::Forwarded | Limit::Own, .. } => Severity::Info,
             // Each burst turns the list over. A peer that misses a message for that reason warns.
@@ -298,11 +292,17 @@ impl fmt::Display for Field<'_> {
 fn gossip(message: &Bytes) -> Vec<(&'static str, Field<'_>)> {
     match topic_of(message) {
         None => vec![("message", Field::Payload(message))],
-        Some((topic, payload)) => {
-            let payload = message.get(message.len() - payload.len()..).unwrap_or_default();
-            vec![("message", Field::Payload(payload)), ("topic", Field::Text(topic.into()))]
-        }
+        Some((topic, payload)) => vec![
+            ("topic", Field::Text(topic.into())),
+            ("bytes", Field::Text(payload.len().to_string().into())),
+        ],
     }
+}
+
+/// The level of the line about a message. One with a topic is an application's data, so it is
+/// logged only for debugging, and without its text.
+fn severity_of_gossip(message: &[u8]) -> Severity {
+    if split_topic(message).is_some() { Severity::Debug } else { Severity::Info }
 }
 
 /// Whether a character makes a value need quotes in a log line.

@@ -3,9 +3,6 @@
 //! A machine takes one [`Input`] and the time, and returns [`Effect`]s. Nothing else changes it. It
 //! has no sockets, files, clocks, threads or global randomness. So the same code runs on tokio, in
 //! the simulator and in a model checker (docs/architecture.md).
-//!
-//! These types may grow. The released ones, `Machine` with its `Input` and `Effect`, are in
-//! `compat`.
 
 use std::time::Duration;
 
@@ -15,7 +12,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::protocol_version::ProtocolVersion;
 use crate::proto::base::time::Time;
 use crate::proto::message::lineage::Origin;
-use crate::proto::message::{Answer, Envelope, Greeting, Refusal, Refused, Response, Welcome};
+use crate::proto::message::{Answer, Envelope, Hello, Refusal, Refused, Response, Welcome};
 
 /// An input of a machine. `C` is the type of its commands ([`StateMachine::Command`]).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -24,7 +21,7 @@ pub enum Input<C> {
     Start,
     /// Another process has opened this connection and sent its hello. The host has already checked
     /// the name of the network. The machine has to respond with [`Effect::Answer`].
-    Incoming { conn: Conn, hello: Greeting, version: ProtocolVersion },
+    Incoming { conn: Conn, hello: Hello, version: ProtocolVersion },
     /// A connection that this machine opened was accepted.
     Opened { conn: Conn, welcome: Welcome, version: ProtocolVersion },
     /// A connection that this machine wanted to open has failed. Its number is not used again.
@@ -63,9 +60,6 @@ pub enum OpenFailure {
     Base(OpenError),
     /// A peer of another network without seeds has refused it.
     Stranger(Origin),
-    /// DNS has answered that the host name does not exist, or has no address. A lookup without such
-    /// an answer is only [`OpenError::Unresolved`].
-    NoSuchName,
     /// The connection was closed without an answer, and [`DialLimits::redials`] forbids another.
     /// This proves no more than [`OpenError::TimedOut`].
     Closed,
@@ -89,7 +83,6 @@ impl OpenFailure {
     pub fn into_error(self) -> OpenError {
         match self {
             Self::Base(error) => error,
-            Self::NoSuchName => OpenError::Unresolved,
             Self::Closed => OpenError::TimedOut,
             Self::Stranger(_) => {
                 OpenError::Refused(Refusal { reason: Refused::Network, others: Vec::new() })
@@ -129,7 +122,7 @@ impl DialLimits {
 pub enum Effect<R, K> {
     /// Open a connection and send a hello. Answered with [`Input::Opened`] or
     /// [`Input::OpenFailed`].
-    Open { conn: Conn, to: Addr, hello: Greeting, limits: DialLimits },
+    Open { conn: Conn, to: Addr, hello: Hello, limits: DialLimits },
     /// Answer an incoming connection. If the answer is a refusal, the host then closes the
     /// connection.
     Answer { conn: Conn, answer: Response },

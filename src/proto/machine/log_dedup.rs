@@ -42,7 +42,13 @@ pub(crate) struct LogDedup {
 impl LogDedup {
     /// Whether this text about a peer should be logged: it is new, or was last logged a minute ago.
     /// If so, it counts as logged from now on.
-    pub fn should_log(&mut self, now: Time, what: &'static str, peer: Addr, words: &str) -> bool {
+    pub(crate) fn should_log(
+        &mut self,
+        now: Time,
+        what: &'static str,
+        peer: Addr,
+        words: &str,
+    ) -> bool {
         let subject = Subject { what, peer };
         if let Some(last) = self.logged.get(&subject)
             && last.words == words
@@ -77,7 +83,7 @@ pub(crate) struct RateLimit {
 
 impl RateLimit {
     /// Counts an attempt, and returns whether it is within the limit of `most` per minute.
-    pub fn allows(&mut self, now: Time, most: u32) -> bool {
+    pub(crate) fn allows(&mut self, now: Time, most: u32) -> bool {
         if now.since(self.since) >= REPEAT_AFTER {
             *self = Self { used: 0, since: now };
         }

@@ -4,19 +4,15 @@
 //! Connections are numbers. The machine uses even numbers for the connections that it opens, and
 //! the host uses odd ones for incoming connections. No number is used twice.
 
-#[doc(hidden)]
 pub mod calls;
 pub mod claims;
-pub mod clock_skew;
+pub(crate) mod clock_skew;
 pub mod commands;
 pub mod config;
-#[doc(hidden)]
 pub mod delivery;
 pub mod event;
-#[doc(hidden)]
 pub mod interface;
 pub(crate) mod log_dedup;
-#[doc(hidden)]
 pub mod members;
 pub mod network;
 pub mod operator;
@@ -28,7 +24,6 @@ pub(super) mod turn;
 use std::fmt;
 
 use super::message::{Refusal, Refused, Welcome};
-pub use crate::compat::machine::*;
 use crate::proto::base::address::Addr;
 
 /// The number of a connection.
@@ -42,7 +37,6 @@ pub(crate) struct Remote {
 }
 
 /// The number by which a host matches a reply to its command.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
@@ -66,7 +60,6 @@ impl DiskRoom {
 
     /// The room of a simulated disk.
     #[cfg(feature = "planted")]
-    #[doc(hidden)]
     pub fn new(for_clients: u64, for_replicas: u64, used: u64) -> Self {
         Self { for_clients, for_replicas, used }
     }
@@ -109,7 +102,7 @@ impl OpenError {
     /// Whether the failure proves nothing about the process at that address. Either no process was
     /// dialled, or the one that answered has another version. Counting that as a death would remove
     /// the first members to be upgraded.
-    pub fn proves_nothing(&self) -> bool {
+    pub(crate) fn proves_nothing(&self) -> bool {
         match self {
             OpenError::Local | OpenError::Unresolved => true,
             OpenError::Refused(refusal) => refusal.reason == Refused::Version,

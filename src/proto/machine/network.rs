@@ -9,7 +9,6 @@ pub(crate) mod chain;
 mod course;
 mod hints;
 pub(crate) mod listed;
-#[doc(hidden)]
 pub mod notes;
 mod pins;
 
@@ -26,12 +25,12 @@ use crate::proto::message::{Hello, Purpose, Refused, Role};
 
 /// Maximum number of recent seed lists kept. Operators change lists by hand, so there are few. Old
 /// lists are rarely needed, since a record refers only to the list of its latest vote.
-pub const MAX_LISTS: usize = 1_024;
+pub(crate) const MAX_LISTS: usize = 1_024;
 
 /// Maximum number of seed addresses in a hello. More would not fit the opening frame. A process
 /// that has only its CONFIG sends them, so receivers can tell an upcoming seed list from another
 /// network's.
-pub const MAX_NAMED: usize = 32;
+pub(crate) const MAX_NAMED: usize = 32;
 
 /// The network that this process belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -53,6 +52,8 @@ pub struct Network {
     own: Option<OwnPin>,
     /// Where each seed with a host name was last seen.
     hints: SortedMap<Addr, Hint>,
+    /// Set while it is unknown whether a peer's data is of this network.
+    descent: Option<Box<notes::Descent>>,
     /// Rises with each change that the host has to write to disk.
     revision: IgnoredInEq<u64>,
 }
@@ -87,7 +88,8 @@ struct Config {
     read_at: u64,
 }
 
-/// Where a seed with a host name was last seen.
+/// The *hint* of a seed with a host name: the IP addresses at which it was last reached. They are
+/// tried after those from DNS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct Hint {
     /// The address at which this process has last reached the seed.
@@ -113,6 +115,7 @@ impl Network {
             identities: SortedMap::new(),
             own: None,
             hints: SortedMap::new(),
+            descent: None,
             revision: IgnoredInEq(0),
         }
     }
@@ -165,14 +168,12 @@ impl Network {
     }
 
     /// The list with this number, if it is remembered.
-    #[doc(hidden)]
-    pub fn list_of(&self, number: u64) -> Option<&SeedList> {
+    pub(crate) fn list_of(&self, number: u64) -> Option<&SeedList> {
         self.lists.get(&number).map(|kept| &kept.list)
     }
 
     /// Whether no seed has reported the list in force yet.
-    #[doc(hidden)]
-    pub fn is_assumed(&self) -> bool {
+    pub(crate) fn is_assumed(&self) -> bool {
         self.assumed
     }
 
@@ -184,8 +185,7 @@ impl Network {
     }
 
     /// Whether a list with these seeds is or was in force, according to the lists of this process.
-    #[doc(hidden)]
-    pub fn has_had(&self, seeds: &[Addr]) -> bool {
+    pub(crate) fn has_had(&self, seeds: &[Addr]) -> bool {
         self.lists.values().any(|kept| kept.list.seeds == seeds)
     }
 
@@ -220,8 +220,7 @@ impl Network {
     }
 
     /// The lists after this number, for a process that lacks them.
-    #[doc(hidden)]
-    pub fn lists_after(&self, number: u64) -> Vec<SeedList> {
+    pub(crate) fn lists_after(&self, number: u64) -> Vec<SeedList> {
         self.lists.range(number + 1..).map(|(_, kept)| kept.list.clone()).collect()
     }
 
@@ -235,8 +234,7 @@ impl Network {
     /// Whether the consecutive `lists` extend this process's history without a gap. Votes cast
     /// under a missing list could not be checked. Lists imposed by `--force-new-network` are
     /// exempt, because they skip numbers.
-    #[doc(hidden)]
-    pub fn is_continued_by(&self, lists: &[SeedList]) -> bool {
+    pub(crate) fn is_continued_by(&self, lists: &[SeedList]) -> bool {
         let first = lists.first().map_or(u64::MAX, |list| list.number);
         let leaves_no_gap = first <= self.told_number() + 1;
         let is_forced = first.is_multiple_of(FORCED_STEP);
@@ -284,8 +282,7 @@ impl Network {
     }
 
     /// Starts again with the seeds in CONFIG.
-    #[doc(hidden)]
-    pub fn assume(&mut self, seeds: impl IntoIterator<Item = Addr>) {
+    pub(crate) fn assume(&mut self, seeds: impl IntoIterator<Item = Addr>) {
         let fresh = Self::new("", seeds);
         self.lists = fresh.lists;
         self.in_force = fresh.in_force;
@@ -341,6 +338,7 @@ impl Network {
             incarnation,
             purpose,
             clock: 0,
+            introduction: None,
             identity: None,
         }
     }
@@ -348,8 +346,7 @@ impl Network {
     /// Refuses a caller whose seed list shows that it belongs to another network. A newer or older
     /// list of this network is accepted. So is a CONFIG that holds the next list, or equals this
     /// one's.
-    #[doc(hidden)]
-    pub fn objection(&self, hello: &Hello) -> Option<Refused> {
+    pub(crate) fn objection(&self, hello: &Hello) -> Option<Refused> {
         if self.is_of_this_network(hello) { None } else { Some(Refused::SeedList) }
     }
 

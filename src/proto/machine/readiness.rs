@@ -37,7 +37,7 @@ pub(crate) enum ObstacleKind {
 
 impl ObstacleKind {
     /// Each kind with its label in the metrics.
-    pub const LABELS: [(Self, &str); 8] = [
+    pub(crate) const LABELS: [(Self, &str); 8] = [
         (Self::Stopping, "stopping"),
         (Self::Disk, "disk"),
         (Self::Refused, "refused"),
@@ -50,11 +50,11 @@ impl ObstacleKind {
 }
 
 impl Obstacle {
-    pub fn new(kind: ObstacleKind, words: impl Into<String>) -> Self {
+    pub(crate) fn new(kind: ObstacleKind, words: impl Into<String>) -> Self {
         Self { kind, words: words.into() }
     }
 
-    pub fn stalled_disk() -> Self {
+    pub(crate) fn stalled_disk() -> Self {
         Self::new(ObstacleKind::Disk, format!("the disk does not answer; {}", advice::CHECK_VOLUME))
     }
 }

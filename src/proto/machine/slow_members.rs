@@ -1,5 +1,5 @@
-//! The members that have lately reported that they *limp*: they run, but are slow. Seeds and peers
-//! show them to operators.
+//! The members that have lately reported that they
+//! [limp](crate::proto::message::slowness::Slowness). Seeds and peers show them to operators.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ pub(crate) struct SlowMembers {
 
 impl SlowMembers {
     /// Takes a member's report. Returns whether it is news, and is kept.
-    pub fn add(&mut self, now: Time, report: SlowReport) -> bool {
+    pub(crate) fn add(&mut self, now: Time, report: SlowReport) -> bool {
         self.reports.retain(|_, kept| now < kept.until);
 
         // A later report replaces the last one. A further member needs room, and has to be slow.
@@ -47,7 +47,7 @@ impl SlowMembers {
     }
 
     /// How slow a member is. Without a recent report it is not slow at all.
-    pub fn of(&self, now: Time, peer: &Addr) -> Slowness {
+    pub(crate) fn of(&self, now: Time, peer: &Addr) -> Slowness {
         match self.reports.get(peer) {
             Some(kept) if now < kept.until => kept.report.slowness,
             _ => Slowness::default(),
@@ -55,13 +55,13 @@ impl SlowMembers {
     }
 
     /// Whether most of this many members lag, as far as the kept reports show.
-    pub fn do_most_lag(&self, now: Time, members: usize) -> bool {
+    pub(crate) fn do_most_lag(&self, now: Time, members: usize) -> bool {
         let lagging = self.all(now).filter(|(_, slowness)| !slowness.lag.is_zero());
         2 * lagging.count() > members.min(MAX_SLOW_MEMBERS)
     }
 
     /// The members that are slow now.
-    pub fn all(&self, now: Time) -> impl Iterator<Item = (Addr, Slowness)> {
+    pub(crate) fn all(&self, now: Time) -> impl Iterator<Item = (Addr, Slowness)> {
         self.reports
             .keys()
             .map(move |peer| (*peer, self.of(now, peer)))

@@ -65,7 +65,7 @@ pub(crate) struct TimeLimits {
 }
 
 impl TimeLimits {
-    pub fn new(probe_timeout: Duration) -> Self {
+    pub(crate) fn new(probe_timeout: Duration) -> Self {
         Self { probe_timeout, ..Self::default() }
     }
 
@@ -85,7 +85,7 @@ impl TimeLimits {
     }
 
     /// Records that an answer took this long, which is at least a round trip.
-    pub fn add_round_trip(&mut self, now: Time, to: Addr, sample: Duration) {
+    pub(crate) fn add_round_trip(&mut self, now: Time, to: Addr, sample: Duration) {
         // A later answer shows that the process has paused, and not that it is far away.
         if sample > MAX_ROUND_TRIP {
             return;
@@ -103,12 +103,12 @@ impl TimeLimits {
     }
 
     /// Records that a handshake took this long.
-    pub fn add_handshake(&mut self, now: Time, to: Addr, took: Duration) {
+    pub(crate) fn add_handshake(&mut self, now: Time, to: Addr, took: Duration) {
         self.add_round_trip(now, to, (took / HANDSHAKE).min(MAX_ROUND_TRIP));
     }
 
     /// Takes over the distance of a link, which is known better than by the dials.
-    pub fn set_round_trip(&mut self, now: Time, to: Addr, least: Duration) {
+    pub(crate) fn set_round_trip(&mut self, now: Time, to: Addr, least: Duration) {
         let path = self.path(now, to);
         if least <= MAX_ROUND_TRIP {
             path.shortest = None;
@@ -134,24 +134,24 @@ impl TimeLimits {
     }
 
     /// The allowance for a process. Zero unless its round trip was measured.
-    pub fn measured_allowance(&self, to: &Addr) -> Duration {
+    pub(crate) fn measured_allowance(&self, to: &Addr) -> Duration {
         self.allowance_of(self.round_trip(to))
     }
 
     /// Whether the handshake with a process has needed patience. That may have been a queue and no
     /// distance, so the caller sends a ping, whose shorter round trip replaces the measurement.
-    pub fn was_slow(&self, to: &Addr) -> bool {
+    pub(crate) fn was_slow(&self, to: &Addr) -> bool {
         self.round_trip(to).is_some_and(|time| time * HANDSHAKE > self.probe_timeout)
     }
 
     /// The allowance for the nearest process. It is large if this process is far from all others.
-    pub fn least_allowance(&self) -> Duration {
+    pub(crate) fn least_allowance(&self) -> Duration {
         let round_trips = self.paths.values().filter_map(|path| Some(path.shortest?.round_trip));
         self.allowance_of(round_trips.min())
     }
 
     /// The allowance for a process. One that was never measured counts as the nearest one.
-    pub fn allowance(&self, to: &Addr) -> Duration {
+    pub(crate) fn allowance(&self, to: &Addr) -> Duration {
         match self.round_trip(to) {
             None => self.least_allowance(),
             known => self.allowance_of(known),
@@ -160,7 +160,7 @@ impl TimeLimits {
 
     /// The time limit of a dial. If a silent address has no recent round trip, every fourth dial
     /// gets 6 s more. The node may only be far away.
-    pub fn of_dial(&self, now: Time, to: &Addr) -> Duration {
+    pub(crate) fn of_dial(&self, now: Time, to: &Addr) -> Duration {
         let searches = self.paths.get(to).is_some_and(|path| {
             let is_unmeasured =
                 path.shortest.is_none_or(|shortest| now.since(shortest.at) >= 2 * LIFETIME);
@@ -172,18 +172,18 @@ impl TimeLimits {
 
     /// The further time for a process whose machine has accepted a dial. It is for the dials of a
     /// start. A new dial would only repeat the handshake, and make a busy machine busier.
-    pub fn patience(&self) -> Duration {
+    pub(crate) fn patience(&self) -> Duration {
         self.probe_timeout.saturating_mul(PATIENCE)
     }
 
     /// As [`patience`](Self::patience), for a dial that may wait behind a fleet. A new dial would
     /// lose its place in the seed's queue.
-    pub fn queue_patience(&self) -> Duration {
+    pub(crate) fn queue_patience(&self) -> Duration {
         self.probe_timeout.saturating_mul(QUEUE_PATIENCE)
     }
 
     /// Notes the start of a dial, so that its duration can give the distance.
-    pub fn begin_dial(&mut self, now: Time, conn: Conn, to: Addr) {
+    pub(crate) fn begin_dial(&mut self, now: Time, conn: Conn, to: Addr) {
         // `end_dial` is not called for a dial that was given up, so old ones are dropped here.
         while self.dials.first_key_value().is_some_and(|(_, dial)| now.since(dial.began) > LIFETIME)
         {
@@ -194,7 +194,7 @@ impl TimeLimits {
 
     /// Learns from the end of a dial, if `begin_dial` was called for it. A refusal is an answer
     /// too, and so shows the distance.
-    pub fn end_dial(&mut self, now: Time, conn: Conn, error: Option<&OpenError>) {
+    pub(crate) fn end_dial(&mut self, now: Time, conn: Conn, error: Option<&OpenError>) {
         let Some(Dial { to, began }) = self.dials.remove(&conn) else { return };
         match error {
             None | Some(OpenError::Refused(_)) => self.add_handshake(now, to, now.since(began)),

@@ -4,7 +4,7 @@
 use std::convert::Infallible;
 
 use super::Conn;
-use super::commands::{SeedWrite, ToHost};
+use super::commands::{SeedChange, ToHost};
 use super::event::{Event, Severity};
 use super::interface::{DialLimits, Effect};
 use super::operator::OperatorReply;
@@ -12,9 +12,10 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::Time;
 use crate::proto::kv::request::{KeyChange, Reply, StoreChange};
-use crate::proto::message::{Answer, Envelope, Greeting, Refusal, Refused, Response, Welcome};
+use crate::proto::message::{Answer, Envelope, Hello, Refusal, Refused, Response, Welcome};
 
-/// A turn of a machine with replies `R` and durable changes `K`.
+/// A *turn*, in which a machine handles one input. The machine has replies `R` and durable changes
+/// `K`.
 pub(crate) struct Turn<'a, R, K> {
     pub now: Time,
     /// By how much the wall clock is ahead of `now`, in microseconds.
@@ -26,20 +27,20 @@ pub(crate) struct Turn<'a, R, K> {
 pub(crate) type PeerTurn<'a> = Turn<'a, ToHost, StoreChange>;
 
 /// A turn of a seed. A seed has no replies, because it answers only over its links.
-pub(crate) type SeedTurn<'a> = Turn<'a, Infallible, SeedWrite>;
+pub(crate) type SeedTurn<'a> = Turn<'a, Infallible, SeedChange>;
 
 impl<R, K> Turn<'_, R, K> {
     /// The wall clock. It can jump backwards, so no timer uses it.
-    pub fn wall(&self) -> Time {
+    pub(crate) fn wall(&self) -> Time {
         self.now.shifted(self.ahead)
     }
 
-    pub fn send(&mut self, conn: Conn, message: impl Into<Envelope>) {
+    pub(crate) fn send(&mut self, conn: Conn, message: impl Into<Envelope>) {
         self.effects.push(Effect::Send { conn, message: message.into() });
     }
 
     /// Sends one message over several connections. Does nothing if there are none.
-    pub fn send_many(&mut self, conns: Vec<Conn>, message: impl Into<Envelope>) {
+    pub(crate) fn send_many(&mut self, conns: Vec<Conn>, message: impl Into<Envelope>) {
         match conns[..] {
             [] => {}
             [conn] => self.send(conn, message),
@@ -48,18 +49,18 @@ impl<R, K> Turn<'_, R, K> {
     }
 
     /// Opens a connection, and adds the time to the hello.
-    pub fn open(&mut self, conn: Conn, to: Addr, mut hello: Greeting, limits: DialLimits) {
-        hello.base.clock = self.wall().millis();
+    pub(crate) fn open(&mut self, conn: Conn, to: Addr, mut hello: Hello, limits: DialLimits) {
+        hello.clock = self.wall().millis();
         self.effects.push(Effect::Open { conn, to, hello, limits });
     }
 
-    pub fn close(&mut self, conn: Conn) {
+    pub(crate) fn close(&mut self, conn: Conn) {
         self.effects.push(Effect::Close { conn });
     }
 
     /// Closes a connection because of a message that is not allowed there. `from` is the process at
     /// the other end, if that is known.
-    pub fn close_for_breach(&mut self, conn: Conn, from: Option<Addr>) {
+    pub(crate) fn close_for_breach(&mut self, conn: Conn, from: Option<Addr>) {
         let from = from.map(|from| ("from", from.to_string()));
         let reason = ("reason", "message not allowed on this link".to_owned());
         self.note(Severity::Warn, "link closed", from.into_iter().chain([reason]).collect());
@@ -67,40 +68,40 @@ impl<R, K> Turn<'_, R, K> {
     }
 
     /// Accepts a caller, and adds the time to the welcome.
-    pub fn welcome(&mut self, conn: Conn, mut welcome: Welcome) {
+    pub(crate) fn welcome(&mut self, conn: Conn, mut welcome: Welcome) {
         welcome.clock = self.wall().millis();
         self.respond(conn, Answer::Welcome(welcome).into());
     }
 
-    pub fn refuse(&mut self, conn: Conn, reason: Refused, others: Vec<Addr>) {
+    pub(crate) fn refuse(&mut self, conn: Conn, reason: Refused, others: Vec<Addr>) {
         self.respond(conn, Answer::Refused(Refusal { reason, others }).into());
     }
 
-    pub fn respond(&mut self, conn: Conn, answer: Response) {
+    pub(crate) fn respond(&mut self, conn: Conn, answer: Response) {
         self.effects.push(Effect::Answer { conn, answer });
     }
 
     /// Makes changes durable. `Input::Persisted` repeats the number of the batch.
-    pub fn persist(&mut self, batch: u64, changes: Vec<K>) {
+    pub(crate) fn persist(&mut self, batch: u64, changes: Vec<K>) {
         self.effects.push(Effect::Persist { batch, changes });
     }
 
     /// Reports that the machine has nothing more to do.
-    pub fn stopped(&mut self) {
+    pub(crate) fn stopped(&mut self) {
         self.effects.push(Effect::Stopped);
     }
 
-    pub fn log(&mut self, event: Event) {
+    pub(crate) fn log(&mut self, event: Event) {
         self.effects.push(Effect::Log(event));
     }
 
     /// Reports that something was dropped because of a limit. `from` is the sender, if known.
-    pub fn over_limit(&mut self, limit: Limit, from: Option<Addr>) {
+    pub(crate) fn over_limit(&mut self, limit: Limit, from: Option<Addr>) {
         self.over_limit_times(limit, from, 1);
     }
 
     /// Reports that several things were dropped because of the same limit.
-    pub fn over_limit_times(&mut self, limit: Limit, from: Option<Addr>, times: u64) {
+    pub(crate) fn over_limit_times(&mut self, limit: Limit, from: Option<Addr>, times: u64) {
         if times > 0 {
             self.log(Event::OverLimit { limit, from, times });
         }
@@ -108,11 +109,11 @@ impl<R, K> Turn<'_, R, K> {
 
     /// Logs that the wait for an answer has reached its time limit. That never happens without a
     /// fault.
-    pub fn timed_out(&mut self, awaited: &str) {
+    pub(crate) fn timed_out(&mut self, awaited: &str) {
         self.note(Severity::Debug, "timed out", vec![("awaited", awaited.to_owned())]);
     }
 
-    pub fn note(
+    pub(crate) fn note(
         &mut self,
         severity: Severity,
         what: &'static str,
@@ -124,23 +125,23 @@ impl<R, K> Turn<'_, R, K> {
 
 impl PeerTurn<'_> {
     /// Sends a reply or a report to the program in which the peer is embedded.
-    pub fn reply(&mut self, reply: impl Into<ToHost>) {
+    pub(crate) fn reply(&mut self, reply: impl Into<ToHost>) {
         self.effects.push(Effect::Reply(reply.into()));
     }
 
     /// Answers a request to the store.
-    pub fn stored(&mut self, token: u64, reply: Reply) {
+    pub(crate) fn stored(&mut self, token: u64, reply: Reply) {
         self.reply(ToHost::Stored { token, reply });
     }
 
     /// Reports changes to the program that follows the store. `missed` is the number of earlier
     /// changes that were left out.
-    pub fn changed(&mut self, changes: Vec<KeyChange>, missed: u64) {
+    pub(crate) fn changed(&mut self, changes: Vec<KeyChange>, missed: u64) {
         self.reply(ToHost::Changed { changes, missed });
     }
 
     /// Answers a command of an operator.
-    pub fn operated(&mut self, token: u64, outcome: OperatorReply) {
+    pub(crate) fn operated(&mut self, token: u64, outcome: OperatorReply) {
         self.reply(ToHost::Operated { token, outcome });
     }
 }

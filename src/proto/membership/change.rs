@@ -6,7 +6,7 @@ use super::registry::Status;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
 
-/// A seed's bootstrap stage: whether its registry is known to hold every change confirmed to a
+/// A seed's bootstrap *stage*: whether its registry is known to hold every change confirmed to a
 /// peer. The value is persisted. A seed that has lost its disk is [`BootstrapStage::Fresh`] again.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,

@@ -4,4 +4,4 @@ pub mod change;
 pub mod registry;
 pub mod seed_list;
 pub mod tags;
-pub mod topology;
+pub(crate) mod topology;

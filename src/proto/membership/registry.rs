@@ -30,15 +30,15 @@ use crate::proto::base::time::Time;
 /// must exceed any incarnation recorded for its address, even one taken from a wrong clock. Without
 /// a limit, a reported incarnation near `u64::MAX` would use up all numbers. The address could then
 /// never register again.
-pub const MAX_RISE_MILLIS: u64 = 10 * 365 * 86_400_000;
+pub(crate) const MAX_RISE_MILLIS: u64 = 10 * 365 * 86_400_000;
 
 /// How far another peer's incarnation may be ahead of the clock, in milliseconds. It must exceed
 /// [`MAX_RISE_MILLIS`]. Otherwise an attacker could push a peer's incarnation right to the limit,
 /// and nodes with slightly slower clocks would refuse that peer.
-pub const MAX_AHEAD_MILLIS: u64 = 2 * MAX_RISE_MILLIS;
+pub(crate) const MAX_AHEAD_MILLIS: u64 = 2 * MAX_RISE_MILLIS;
 
 /// Time for which the record of a member is kept after it has died or left.
-pub const RETENTION: Duration = Duration::from_secs(86_400);
+pub(crate) const RETENTION: Duration = Duration::from_secs(86_400);
 
 /// The state of a peer in one incarnation. In a merge, `Alive` < `Left` < `Dead`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -372,7 +372,7 @@ impl Registry {
     }
 
     /// The members that have this identity: their addresses and incarnations.
-    pub fn lives_of(&self, who: Identity) -> impl Iterator<Item = (Addr, Incarnation)> {
+    pub(crate) fn lives_of(&self, who: Identity) -> impl Iterator<Item = (Addr, Incarnation)> {
         // The index is sorted by identity and then by address, so the entries of one identity are
         // adjacent.
         let lowest_address = Addr::from(([0, 0, 0, 0], 0));
@@ -384,7 +384,7 @@ impl Registry {
     }
 
     /// The new address of the member at `peer`, if it rejoined elsewhere in a later incarnation.
-    pub fn moved_to(&self, peer: &Addr) -> Option<Addr> {
+    pub(crate) fn moved_to(&self, peer: &Addr) -> Option<Addr> {
         let record = self.alive(peer)?;
         let lives = self.lives_of(record.identity?);
 
@@ -395,7 +395,7 @@ impl Registry {
 
     /// Whether the last owner of this address is still a member, perhaps at another address. If so,
     /// a store replica named after this address may still exist.
-    pub fn lives_on(&self, peer: &Addr) -> bool {
+    pub(crate) fn lives_on(&self, peer: &Addr) -> bool {
         let Some(record) = self.get(peer) else { return false };
         if record.status == Status::Alive {
             return true;
@@ -468,7 +468,7 @@ impl Registry {
 
     /// SHA-256 over addresses, incarnations and statuses, in order of address. Peers and seeds
     /// compare it to check that they have the same members. It is computed once after a change.
-    pub fn status_digest(&self) -> [u8; 32] {
+    pub(crate) fn status_digest(&self) -> [u8; 32] {
         *self.0.derived.status_digest.get_or_init(|| {
             let mut hash = Sha256::new();
             for (addr, record) in self.iter() {
@@ -497,12 +497,12 @@ pub(crate) struct Ranking<'a> {
 }
 
 impl Ranking<'_> {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.indices.len()
     }
 
     /// Time of joining and address of the member with this rank. Ranks begin with 0.
-    pub fn get(&self, rank: usize) -> Option<Seniority> {
+    pub(crate) fn get(&self, rank: usize) -> Option<Seniority> {
         self.member_at(*self.indices.get(rank)?)
     }
 
@@ -513,13 +513,13 @@ impl Ranking<'_> {
     }
 
     /// The index in address order of the member with this rank.
-    pub fn index(&self, rank: usize) -> Option<usize> {
+    pub(crate) fn index(&self, rank: usize) -> Option<usize> {
         usize::try_from(*self.indices.get(rank)?).ok()
     }
 
     /// The rank of a member, given by its time of joining and its address. None if there is no such
     /// member.
-    pub fn rank(&self, member: &Seniority) -> Option<usize> {
+    pub(crate) fn rank(&self, member: &Seniority) -> Option<usize> {
         let rank = self
             .indices
             .partition_point(|index| self.member_at(*index).is_some_and(|other| other < *member));

@@ -17,7 +17,7 @@ use crate::proto::base::sorted::SortedSet;
 /// A list imposed by `--force-new-network` is numbered with the next multiple of this: 1,000
 /// follows 7. The gap exceeds the number of lists that the other seeds could have agreed on
 /// meanwhile.
-pub const FORCED_STEP: u64 = 1_000;
+pub(crate) const FORCED_STEP: u64 = 1_000;
 
 /// Greatest number of a list. It leaves room for all sums.
 const MAX_NUMBER: u64 = 1 << 48;
@@ -44,7 +44,7 @@ pub struct SeedList {
 }
 
 /// The names of the seeds that are listed by host name.
-pub fn names_of(seeds: &[Addr]) -> BTreeMap<Addr, String> {
+pub(crate) fn names_of(seeds: &[Addr]) -> BTreeMap<Addr, String> {
     seeds.iter().filter_map(|seed| Some((*seed, seed.name()?.to_string()))).collect()
 }
 
@@ -97,20 +97,20 @@ impl SeedList {
     }
 
     /// The index of a seed, which identifies it in votes.
-    pub fn index_of(&self, seed: &Addr) -> Option<u16> {
+    pub(crate) fn index_of(&self, seed: &Addr) -> Option<u16> {
         self.seeds.binary_search(seed).ok().and_then(|index| u16::try_from(index).ok())
     }
 
     /// Builds a successor that an operator imposes without the seeds' consent. Its number exceeds
     /// that of any list the seeds may have agreed on meanwhile.
-    pub fn forced(&self, network: &str, since: u64, seeds: &[Addr]) -> Self {
+    pub(crate) fn forced(&self, network: &str, since: u64, seeds: &[Addr]) -> Self {
         let number = (self.number / FORCED_STEP + 1) * FORCED_STEP;
         let before = self.statement(network).0;
         Self { number, since, before, ..Self::first(seeds.iter().copied()) }
     }
 
     /// Whether this list or an earlier one was imposed by `--force-new-network`.
-    pub fn is_forced(&self) -> bool {
+    pub(crate) fn is_forced(&self) -> bool {
         self.number >= FORCED_STEP
     }
 
@@ -124,7 +124,7 @@ impl SeedList {
 
     /// Whether `other` is this list with one seed more, one less, or one replaced. Lists without a
     /// common seed belong to two networks.
-    pub fn is_near(&self, other: &[Addr]) -> bool {
+    pub(crate) fn is_near(&self, other: &[Addr]) -> bool {
         let Difference { added, removed } = self.difference(other);
         let has_common_seed = removed.len() < self.seeds.len();
         added.len() <= 1 && removed.len() <= 1 && has_common_seed
@@ -132,14 +132,14 @@ impl SeedList {
 
     /// Whether a process that starts from `config` belongs to this network. It does if `is_near`
     /// holds or most seeds in `config` are in this list. Its CONFIG is then merely older or newer.
-    pub fn admits(&self, config: &[Addr]) -> bool {
+    pub(crate) fn admits(&self, config: &[Addr]) -> bool {
         let common = config.iter().filter(|seed| self.contains(seed)).count();
         self.is_near(config) || common > config.len() / 2
     }
 
     /// Whether this list may follow `before`. It must have the next number, be sorted, and add or
     /// remove exactly one seed.
-    pub fn follows(&self, before: &SeedList) -> bool {
+    pub(crate) fn follows(&self, before: &SeedList) -> bool {
         let Difference { added, removed } = before.difference(&self.seeds);
         let changes_one_seed = added.len() + removed.len() == 1;
         self.number == before.number + 1 && self.is_well_formed() && changes_one_seed
@@ -176,12 +176,6 @@ impl SeedList {
         decided
     }
 
-    /// The identities of seeds added since `before`.
-    pub fn newly_named(&self, before: &SeedList) -> impl Iterator<Item = (Addr, Identity)> {
-        let new = self.identities.iter().filter(|(seed, _)| !before.contains(seed));
-        new.map(|(seed, identity)| (*seed, *identity))
-    }
-
     /// SHA-256 over the seeds.
     pub fn digest(&self) -> [u8; 32] {
         let mut hash = Sha256::new();
@@ -192,7 +186,7 @@ impl SeedList {
     }
 
     /// The statement that a seed signs to accept this list.
-    pub fn statement(&self, network: &str) -> Statement {
+    pub(crate) fn statement(&self, network: &str) -> Statement {
         Statement::new("seed list", network, |hash| {
             hash.update(self.number.to_le_bytes());
             hash.update(self.since.to_le_bytes());

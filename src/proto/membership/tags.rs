@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 /// Maximum total bytes of one member's tags. Tags are meant for a role, zone or version, and every
 /// member stores every other member's tags.
-pub const MAX_TAGS: usize = 512;
+pub(crate) const MAX_TAGS: usize = 512;
 /// The tags of one member, by name.
 pub type TagMap = BTreeMap<Arc<str>, Arc<str>>;
 
 /// Bytes of all names and values.
-pub fn size_of(tags: &TagMap) -> usize {
+pub(crate) fn size_of(tags: &TagMap) -> usize {
     tags.iter().map(|(name, value)| name.len() + value.len()).sum()
 }
 

@@ -1,4 +1,4 @@
-//! One signature for the messages that an origin has published together. Since protocol version 12.
+//! One signature for the messages that an origin has published together.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -12,8 +12,8 @@ pub(crate) const MAX_BURST: usize = 64;
 /// The first half of a SHA-256 over the id of a message and its own signature.
 pub type Stamp = [u8; 16];
 
-/// The signature of an origin over consecutive messages. It is sent before those messages, and
-/// holds for that link until the next burst.
+/// A *burst*: one signature of an origin over consecutive messages. It is sent before those
+/// messages, and holds for that link until the next burst.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Burst {
     /// The number of the first message. The others follow without a gap.

@@ -36,7 +36,7 @@ pub enum Call {
         number: u64,
         result: Result<Bytes, Undelivered>,
     },
-    /// The program has received the request, and will not reply. Since protocol version 12.
+    /// The program has received the request, and will not reply.
     Dropped {
         number: u64,
     },

@@ -1,7 +1,7 @@
 //! The messages about claims, between a peer and a seed and between seeds (docs/design/claims.md).
 //!
-//! A *name* is a lock, and a claim is a request for it. The peer that claims a name is the
-//! *claimant*, and each seed is a *voter*. A *token* is a fencing token.
+//! A [claimant](ToClaimant) requests a [name](crate::proto::machine::claims::ClaimRequest) from the
+//! [voters](ToVoter). A token is always a [fencing token](super::fencing_token::FencingToken) here.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,22 +9,21 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub use super::fencing_token::FencingToken;
-use super::last_holders::{Gap, LastHolders, LastHolders13, Release, Release13};
+use super::last_holders::{Gap, LastHolders, Release};
 use super::order::is_past;
+use super::retired::Retired;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 
 /// Longest name in bytes.
-pub const MAX_NAME: usize = 255;
+pub(crate) const MAX_NAME: usize = 255;
 /// Shortest lease, and shortest time to live. A shorter lease would end during a pause of the
 /// holder's machine.
 pub(crate) const SHORTEST_LEASE: Duration = Duration::from_millis(500);
 /// Longest lease, and longest time to live. After a crash, nobody gets the name until the lease is
 /// over.
 pub(crate) const LONGEST_LEASE: Duration = Duration::from_secs(600);
-/// Shortest and longest lease.
-pub const LEASES: (Duration, Duration) = (SHORTEST_LEASE, LONGEST_LEASE);
 /// Maximum number of names that are held at the same time. A network needs one for each of its
 /// tasks, and a seed sends all held ones to the others every two seconds.
 pub(crate) const MAX_NAMES: usize = 4_096;
@@ -71,46 +70,32 @@ pub enum ClaimVote {
     Unready,
 }
 
-/// The messages about claims of protocol version 10. Later versions use only the `Table` between
-/// seeds.
+/// A message about claims between seeds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Claims {
-    /// A peer requests a name from a seed, or renews its lease.
-    Request {
-        name: Arc<str>,
-        token: u64,
-        /// The lease in milliseconds.
-        lease: u64,
-        /// Number of the seed list by which the peer counts the quorum.
-        list: u64,
-        /// Time of the request by the peer's own timer. The answer repeats it.
-        sent: u64,
-        /// Whether the seed should report when the name is free.
-        waits: bool,
-        /// Whether the peer holds the name already. Its token is then accepted even if it is low.
-        holds: bool,
+    Retired0(Retired),
+    Retired1(Retired),
+    Retired2(Retired),
+    Retired3(Retired),
+    Retired4(Retired),
+    /// The votes of a seed. It goes to another seed before each comparison of registries.
+    /// `request` is always None.
+    Table {
+        request: Option<u64>,
+        floor: u64,
+        rows: Vec<TableRow>,
     },
-    /// The answer of a seed.
-    Answer { name: Arc<str>, token: u64, sent: u64, vote: ClaimVote },
-    /// A peer gives a name up. `held` is false if it only withdraws a request.
-    Release { name: Arc<str>, token: u64, held: bool },
-    /// A seed reports that a name is free. `place` is the peer's place among those that wait.
-    Free { name: Arc<str>, place: u32 },
-    /// A peer requests all names that a seed has.
-    List { request: u64 },
-    /// The votes of a seed. With a `request`, it answers that `List` and has only the seed's own
-    /// votes. Without one it goes to another seed, before each comparison of registries.
-    Table { request: Option<u64>, floor: u64, rows: Vec<TableRow> },
 }
 
-/// A time in whole milliseconds, as the messages of protocol version 10 carry it.
+/// A time in whole milliseconds, as a seed stores and reports it.
 pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A number in the line for a name. The least ticket is served first.
-pub type Ticket = u64;
-/// The greatest ticket. Every protocol version can carry it.
+/// A *ticket*: a waiter's number in the *line* for a name, which is the queue of its waiters at a
+/// seed. The least ticket is served first.
+pub(crate) type Ticket = u64;
+/// The greatest ticket. It leaves room, so that taking the next one never overflows.
 pub(crate) const MAX_TICKET: Ticket = Ticket::MAX >> 1;
 
 /// A request for a vote, or for its renewal.
@@ -121,10 +106,9 @@ pub struct VoteRequest {
     pub lease: Duration,
     /// The time of the request by the peer's clock. The answer repeats it.
     pub sent: Time,
-    /// Whether a program has the name. Before protocol version 14: whether a quorum has confirmed
-    /// the claim.
+    /// Whether a program has the name.
     pub holds: bool,
-    /// Whether the peer wants [`ToClaimant::Free`]. Only peers that take no tickets set it.
+    /// Always false. It only holds its place on the wire.
     pub waits: bool,
 }
 
@@ -141,7 +125,7 @@ fn is_valid_name(name: &str) -> bool {
     (1..=MAX_NAME).contains(&name.len())
 }
 
-/// A message of a peer to a seed.
+/// A message of a peer to a *voter*, which is a seed in its role for claims.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ToVoter {
     /// Requests a [`Report`] on one name. With `watches`, each change is reported as well.
@@ -171,17 +155,13 @@ pub enum ToVoter {
     /// A `Request` of a peer that has not waited for its turn. The seed votes only if the name is
     /// free and no other peer waits for it.
     Try(VoteRequest),
-    /// The form of `ReleaseWith` in protocol version 13.
-    ReleaseAfter {
-        name: Arc<str>,
-        release: Release13,
-    },
-    /// A `Release` of a name that a program had. Since protocol version 14.
+    Retired6(Retired),
+    /// A `Release` of a name that a program had.
     ReleaseWith {
         name: Arc<str>,
         release: Box<Release>,
     },
-    /// A `ReleaseWith` that has unconfirmed writes. Since protocol version 15.
+    /// A `ReleaseWith` that has unconfirmed writes.
     ReleaseUnconfirmed {
         name: Arc<str>,
         release: Box<Release>,
@@ -210,7 +190,7 @@ impl ToVoter {
             Self::Read { name, .. } => is_valid_name(name),
             Self::Wait { name, ticket, .. } => is_valid_name(name) && *ticket <= MAX_TICKET,
             Self::Request(request) | Self::Try(request) => request.is_sane(),
-            Self::ReleaseAfter { release, .. } => is_past(&release.past),
+            Self::Retired6(retired) => match *retired {},
             Self::ReleaseWith { release, .. } => release.needed.is_sane(),
             Self::ReleaseUnconfirmed { release, unconfirmed, .. } => {
                 release.needed.is_sane() && is_past(unconfirmed)
@@ -223,8 +203,8 @@ impl ToVoter {
 /// The state of a name at one seed, for a peer that waits for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum LineState {
-    /// The name is free, and the peer is first in line. `least` is the least token that is
-    /// accepted.
+    /// The seed *calls* the peer, whose turn it is: the name is free, and the peer is first in
+    /// line. `least` is the least token that is accepted.
     Turn { least: u64 },
     /// The name is free, but the peer `by` is first in line.
     Behind { by: Addr },
@@ -237,7 +217,7 @@ pub enum LineState {
     /// The seed cannot vote for this peer now.
     Unready,
     /// As `Voted`, but no program at `by` has the name yet, and that peer may still let others
-    /// pass. Since protocol version 14.
+    /// pass.
     Candidate { by: Addr, token: FencingToken },
 }
 
@@ -262,27 +242,13 @@ pub struct Report {
 }
 
 impl Report {
-    /// The report of a seed without lines, which names only the holder and the token of its vote.
-    /// `voted` has these two, and is None if the name is free.
-    pub(crate) fn of_holder(number: u64, name: Arc<str>, voted: Option<(Addr, u64)>) -> Self {
-        let mut report = Self { number, free: None, last_ticket: 0, votes: Vec::new() };
-        match voted {
-            Some((holder, token)) => {
-                let claim = NamedClaim { name, token, holder: Some(holder), lease: 0 };
-                report.votes.push(ReportedVote { claim, is_renewed: false });
-            }
-            None => report.free = Some(name),
-        }
-        report
-    }
-
     /// The name of a report on one name.
     pub fn name(&self) -> Option<&Arc<str>> {
         self.free.as_ref().or_else(|| Some(&self.votes.first()?.claim.name))
     }
 }
 
-/// A message of a seed to a peer.
+/// A message of a seed to a *claimant*, which is a peer that claims a name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ToClaimant {
     Report(Report),
@@ -304,36 +270,17 @@ pub enum ToClaimant {
         name: Arc<str>,
         token: FencingToken,
     },
-    /// The name is free. It is sent only if the peer or the seed uses no tickets.
-    Free {
-        name: Arc<str>,
-        place: u32,
-    },
-    /// Answers a `Read`: the name is free, or this peer has the vote. Only a seed without lines
-    /// sends it.
-    NoRival {
-        name: Arc<str>,
-        number: u64,
-    },
-    /// Answers a `Read`: the seed does not know the votes yet. Only a seed without lines sends it.
-    Unready {
-        name: Arc<str>,
-        number: u64,
-    },
+    Retired4(Retired),
+    Retired5(Retired),
+    Retired6(Retired),
     /// Answers a `Try` on which the seed does not vote.
     NotFree {
         name: Arc<str>,
         token: FencingToken,
     },
-    /// The form of `VoteWith` in protocol version 13.
-    VoteAfter {
-        name: Arc<str>,
-        token: FencingToken,
-        sent: Time,
-        last: Box<LastHolders13>,
-    },
+    Retired8(Retired),
     /// A `Vote` that grants a name to a candidate. It has a `gap` if the seed may have missed the
-    /// last holder. Since protocol version 14.
+    /// last holder.
     VoteWith {
         name: Arc<str>,
         token: FencingToken,
@@ -341,7 +288,7 @@ pub enum ToClaimant {
         last: Box<LastHolders>,
         gap: Option<Gap>,
     },
-    /// A `VoteWith` whose release has unconfirmed writes. Since protocol version 15.
+    /// A `VoteWith` whose release has unconfirmed writes.
     VoteUnconfirmed {
         name: Arc<str>,
         token: FencingToken,

@@ -1,6 +1,7 @@
 //! The messages with which peers make sure that data is at another member
-//! (docs/design/turnover.md). Since protocol version 12.
+//! (docs/design/turnover.md).
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -9,7 +10,12 @@ use super::gossip::{Runs, Tag};
 use crate::proto::base::version_vector::{Dot, VersionVector};
 
 /// Numbers of messages, by origin.
-pub type MessageNumbers = Vec<(Tag, Runs)>;
+pub(crate) type MessageNumbers = Vec<(Tag, Runs)>;
+
+/// Up to [`MAX_SAMPLES`] values, each named by its key and its write.
+pub(crate) type Samples = Vec<(Arc<str>, Dot)>;
+/// Maximum number of values in one [`Custody::AskTimeLeft`].
+pub(crate) const MAX_SAMPLES: usize = 32;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Custody {
@@ -25,17 +31,22 @@ pub enum Custody {
     /// The sender has this write on disk, and the earlier ones of its replica.
     Copied(Dot),
     /// Whether the sender's disk is stalled, or has no room for the writes of others. The sender
-    /// passes no writes on meanwhile. A link begins with false. Since protocol version 15.
+    /// passes no writes on meanwhile. A link begins with false.
     Blocked(bool),
     /// Comes before `Inspection::Writes`: the sender's writes under this dot's name wait for its
-    /// disk from this one on. Since protocol version 15.
+    /// disk from this one on.
     Unconfirmed(Dot),
     /// Comes before the first comparison of a connection: the sender wants only the messages of
-    /// this much time. Since protocol version 15.
+    /// this much time.
     History(Duration),
     /// Comes before `Inspection::Writes`: the sender has started with its disk, and so has all
-    /// writes of its address. Since protocol version 16.
+    /// writes of its address.
     Recovered,
+    /// The sender has restarted, and requests the time that these values have left. Since protocol
+    /// version 17.
+    AskTimeLeft(Samples),
+    /// Those times, in the same order. Since protocol version 17.
+    TimeLeft(Vec<Duration>),
 }
 
 /// How far other members can rely on a peer.

@@ -48,7 +48,7 @@ pub struct Gossip {
 pub type Tag = [u8; 8];
 
 /// Number of parts into which a range of identities splits: one for each value of the next nibble.
-pub const FANOUT: usize = 16;
+pub(crate) const FANOUT: usize = 16;
 
 /// Fingerprint of a message ID or a range: the first bytes of a salted SHA-256. About one pair in
 /// 10^14 collides, and the next round's new salt resolves that.
@@ -69,7 +69,7 @@ impl Prefix {
     pub const ALL: Self = Self { depth: 0, nibbles: 0 };
     /// Maximum number of nibbles in a prefix. With 60 bits, chance collisions are rare even among a
     /// billion IDs.
-    pub const DEEPEST: u8 = 15;
+    pub(crate) const DEEPEST: u8 = 15;
 
     /// The range of identities that begin with `depth` nibbles, given as the number `nibbles`. None
     /// if `depth` is greater than [`Self::DEEPEST`], or if the number has more nibbles than
@@ -84,12 +84,12 @@ impl Prefix {
     }
 
     /// The nibbles as one number.
-    pub fn nibbles(self) -> u64 {
+    pub(crate) fn nibbles(self) -> u64 {
         self.nibbles
     }
 
     /// The nibble at `index`, counted from 0. `index` has to be below `depth`.
-    pub fn nibble(self, index: u8) -> usize {
+    pub(crate) fn nibble(self, index: u8) -> usize {
         let later_nibbles = u32::from(self.depth.saturating_sub(index).saturating_sub(1));
         let nibble = self.nibbles.checked_shr(4 * later_nibbles).unwrap_or(0) & 15;
         usize::try_from(nibble).unwrap_or(0)
@@ -134,7 +134,7 @@ impl Parts {
 
     /// Whether the sender expects another step in reply. `wants` alone is answered only with
     /// gossip.
-    pub fn is_question(&self) -> bool {
+    pub(crate) fn is_question(&self) -> bool {
         !self.splits.is_empty() || !self.lists.is_empty()
     }
 }
@@ -177,7 +177,8 @@ pub enum Broadcast {
 /// Messages with which two peers compare what they hold.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum AntiEntropy {
-    /// Begins a round with a digest of the messages that the sender holds.
+    /// Begins a round with a *digest*: the count and the hash of the messages that the sender
+    /// holds.
     Digest {
         /// The sender's number for this digest. The answer repeats it.
         round: u64,

@@ -1,6 +1,4 @@
-//! The first two messages on a connection: a [`Greeting`], and its [`Response`].
-
-use std::ops::Deref;
+//! The first two messages on a connection: a [`Hello`], and its [`Response`].
 
 use serde::{Deserialize, Serialize};
 
@@ -9,32 +7,8 @@ use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::advice;
 use crate::proto::base::identity::Identity;
 
-/// The first message on a connection, from the side that opened it. Unlike [`Hello`] it may gain
-/// fields.
-#[doc(hidden)]
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Greeting {
-    pub base: Hello,
-    /// None with seeds, and from a peer that knows no foundings.
-    pub introduction: Option<Introduction>,
-}
-
-impl From<Hello> for Greeting {
-    fn from(base: Hello) -> Self {
-        Self { base, introduction: None }
-    }
-}
-
-impl Deref for Greeting {
-    type Target = Hello;
-
-    fn deref(&self) -> &Hello {
-        &self.base
-    }
-}
-
-/// The reply to a [`Greeting`]. Unlike [`Answer`] it may gain variants.
-#[doc(hidden)]
+/// The reply to a [`Hello`]. On the wire an [`Answer`] has two variant numbers, so the two enums
+/// cannot be one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Response {
     Base(Answer),
@@ -43,7 +17,7 @@ pub enum Response {
 }
 
 impl Response {
-    pub fn is_welcome(&self) -> bool {
+    pub(crate) fn is_welcome(&self) -> bool {
         matches!(self, Self::Base(Answer::Welcome(_)))
     }
 }
@@ -82,7 +56,7 @@ pub enum Purpose {
     Ask,
 }
 
-/// The caller of a connection, and its purpose.
+/// The first message on a connection: its caller, and its purpose.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Hello {
     /// Name of the network. It keeps two networks on one machine apart.
@@ -102,13 +76,15 @@ pub struct Hello {
     pub purpose: Purpose,
     /// The caller's clock in Unix milliseconds. 0 if it is not sent.
     pub clock: u64,
+    /// None with seeds, and from a peer that knows no foundings.
+    pub introduction: Option<Introduction>,
     /// The caller's identity, authenticated by the encrypted handshake. None over a plain link. It
     /// is not part of the message: the host of the machine that receives the hello adds it.
     #[serde(skip)]
     pub identity: Option<Identity>,
 }
 
-/// The reply to a [`Hello`].
+/// A welcome or a refusal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Answer {
     /// The caller is accepted.
@@ -188,7 +164,7 @@ pub enum Refused {
 
 impl Refused {
     /// Whether the refusal is a mismatch of version, network or seed list.
-    pub const fn is_of_a_stranger(self) -> bool {
+    pub(crate) const fn is_of_a_stranger(self) -> bool {
         matches!(self, Refused::Version | Refused::Network | Refused::SeedList)
     }
 
@@ -201,7 +177,10 @@ impl Refused {
     /// The reason in words, for the log.
     pub const fn words(self) -> &'static str {
         match self {
-            Refused::Version => "no protocol version in common: upgrade the older program",
+            Refused::Version => {
+                "no protocol version in common: upgrade a network that is older than 0.1.7 to 0.1.8 \
+                 first, or stop all its processes and start the new ones on the same data"
+            }
             Refused::Network => "network name differs",
             Refused::SeedList => "seed list differs",
             Refused::Full => "no free link",

@@ -47,7 +47,7 @@ pub fn statement(network: &str, id: &MessageId) -> Statement {
 }
 
 /// The tag of an origin: a short hash of its address and incarnation.
-pub fn tag(origin: &Addr, incarnation: Incarnation) -> Tag {
+pub(crate) fn tag(origin: &Addr, incarnation: Incarnation) -> Tag {
     let mut hash = Sha256::new();
     hash_addr(&mut hash, origin);
     hash.update(incarnation.to_le_bytes());
@@ -59,7 +59,7 @@ pub fn tag(origin: &Addr, incarnation: Incarnation) -> Tag {
 
 /// Time of publication by the origin's clock. `offset` is in milliseconds after the start of its
 /// incarnation.
-pub fn published(incarnation: Incarnation, offset: i64) -> Time {
+pub(crate) fn published(incarnation: Incarnation, offset: i64) -> Time {
     Time::from_millis(incarnation.saturating_add_signed(offset))
 }
 

@@ -14,28 +14,25 @@ use crate::proto::base::version_vector::{Dot, VersionVector};
 /// Maximum number of lost holders that are named. Beyond it, the next holder needs the writes of
 /// all members.
 pub(crate) const MAX_LOST_HOLDERS: usize = 8;
-/// Time for which a seed reports to a peer of protocol version 13 that it may have missed holders.
-/// Such a peer asks all members at each grant meanwhile.
-const PARTIAL_IN_13: Duration = Duration::from_secs(600);
 
 /// The writes that the next holder of a name needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct NeededWrites {
     /// The grant is incomplete without these writes.
     pub past: VersionVector,
-    /// An earlier holder has run without these writes. They are needed only if a member may still
-    /// have them.
+    /// These writes are *given up*: an earlier holder has run without them. They are needed only if
+    /// a member may still have them.
     pub given_up: VersionVector,
-    /// These holders have left no release, so each of their writes that a member has is needed.
+    /// These holders are *lost*: they have ended without a release, so each of their writes that a
+    /// member has is needed.
     pub lost_holders: Vec<Addr>,
     /// Whether some holder is unknown, so that each write of each member is needed.
     pub all: bool,
     /// For some writers, the first write of `past` that still waited for the disk at the release.
-    /// It and the later ones may never have been confirmed, so they are needed only while a member
-    /// has them.
+    /// It and the later ones are *unconfirmed*: they may never have been confirmed, so they are
+    /// needed only while a member has them.
     ///
-    /// Protocol version 15 and the registry keep this field beside the others. Without it, those
-    /// writes are needed.
+    /// The messages and the registry keep this field beside the others.
     #[serde(skip)]
     pub unconfirmed: VersionVector,
 }
@@ -47,7 +44,7 @@ impl NeededWrites {
     }
 
     /// Whether `past` is all that is needed. Otherwise the members may have to be asked.
-    pub fn is_whole(&self) -> bool {
+    pub(crate) fn is_whole(&self) -> bool {
         self.given_up.is_empty() && self.lost_holders.is_empty() && !self.all
     }
 
@@ -198,8 +195,8 @@ impl LastHolders {
     }
 }
 
-/// A seed's report that it knows no holder of a name from before some time. It has lost its disk
-/// then, or has dropped old names.
+/// A *gap*: a seed's report that it knows no holder of a name from before some time. It has lost
+/// its disk then, or has dropped old names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Gap {
     /// The time since then.
@@ -207,87 +204,4 @@ pub struct Gap {
     /// Whether names were held before that time. Otherwise the network was founded then, and only a
     /// peer that is older than the network can have known earlier holders.
     pub had_holders: bool,
-}
-
-/// A [`Release`] in protocol version 13, and in the registry.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Release13 {
-    pub token: FencingToken,
-    pub past: VersionVector,
-    /// Whether `past` is all that is needed. Otherwise each write of each member is.
-    pub is_whole: bool,
-    pub is_finished: bool,
-}
-
-/// [`LastHolders`] with a [`Gap`] in protocol version 13, and in the registry.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct LastHolders13 {
-    pub release: Option<Release13>,
-    pub lost: u64,
-    pub unknown: u64,
-    /// The pasts of the names that the seed has forgotten, if this may be one of them.
-    pub forgotten: VersionVector,
-    /// Whether the seed is so new that it may have missed a holder.
-    pub is_partial: bool,
-}
-
-impl From<Release13> for Release {
-    fn from(Release13 { token, past, is_whole, is_finished }: Release13) -> Self {
-        let needed = NeededWrites { past, all: !is_whole, ..NeededWrites::default() };
-        Self { token, needed, is_finished: Some(is_finished) }
-    }
-}
-
-impl From<&Release> for Release13 {
-    fn from(Release { token, needed, is_finished }: &Release) -> Self {
-        Self {
-            token: *token,
-            past: needed.past.clone(),
-            is_whole: needed.is_whole(),
-            is_finished: *is_finished != Some(false),
-        }
-    }
-}
-
-impl LastHolders13 {
-    /// A record and its gap in the form of protocol version 13, which names no lost holders.
-    pub(crate) fn of(holders: &LastHolders, gap: Option<Gap>) -> Self {
-        Self {
-            release: holders.release.as_ref().map(Release13::from),
-            lost: holders.lost,
-            unknown: holders.unknown,
-            forgotten: VersionVector::new(),
-            is_partial: gap.is_some_and(|gap| gap.had_holders && gap.age < PARTIAL_IN_13),
-        }
-    }
-
-    /// Converts a seed's record of a lock's last holders from the form of protocol version 13. The
-    /// [`Gap`] is there if the seed may have missed a holder.
-    pub(crate) fn read(self) -> (LastHolders, Option<Gap>) {
-        let Self { release, lost, unknown, forgotten, is_partial } = self;
-
-        // `forgotten` has the writes of locks whose records the seed has dropped, and this may be
-        // one of them. The next holder needs those writes, so they become a release with token 0.
-        let release = match release {
-            Some(release) => Some(Release::from(release)),
-            None if forgotten.is_empty() => None,
-            None => Some(Release {
-                token: FencingToken(0),
-                needed: NeededWrites { past: forgotten, ..NeededWrites::default() },
-                is_finished: None,
-            }),
-        };
-
-        // `lost` is the greatest token of a holder whose lease has run out. `unknown` is that of a
-        // holder whose release has not arrived, and whose address the record lacks. Version 13 has
-        // no addresses of lost holders, so they all count as unknown.
-        let holders =
-            LastHolders { release, lost, lost_holders: Vec::new(), unknown: unknown.max(lost) };
-
-        // Version 13 does not report how long ago the seed may have missed a holder, so it counts
-        // as now. `had_holders` is false only for the time before the network's founding, which
-        // `is_partial` does not report.
-        let gap = is_partial.then_some(Gap { age: Duration::ZERO, had_holders: true });
-        (holders, gap)
-    }
 }

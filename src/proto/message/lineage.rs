@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::proto::base::address::Addr;
 use crate::proto::membership::registry::{Record, Status};
 
-/// The start of a network: a peer that found no existing one. Older foundings sort first.
+/// A *founding*: the first start of a network, by a peer that found no existing one. It identifies
+/// the network. Older foundings sort first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Founding {
     /// The founder's wall clock, in Unix milliseconds.
@@ -38,13 +39,13 @@ impl Introduction {
 
     /// Whether the caller has dialled this address, and not a host name or another address of the
     /// same host.
-    pub fn is_sent_to(&self, address: Addr) -> bool {
+    pub(crate) fn is_sent_to(&self, address: Addr) -> bool {
         self.to == fingerprint(address, 0)
     }
 }
 
-/// The origin of a peer that refuses a caller of another network. `known` are the addresses that
-/// the peer knows, its own among them. An earlier release lists only the other peers that it names.
+/// The *origin* of a peer: the description of its network, with which it refuses a caller of
+/// another one. `known` are the addresses that the peer knows, its own among them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Origin {
     /// The peer has just started, and waits for the answers of its contacts.

@@ -1,45 +1,33 @@
 //! All messages that are sent over a link.
 //!
-//! A connection opens with a [`Greeting`], and the other side returns a [`Response`]. After a
+//! A connection opens with a [`Hello`], and the other side returns a [`Response`]. After a
 //! welcome, [`Envelope`]s flow both ways. Only `net::codec` converts them to bytes (SECURITY.md).
 
 mod breach;
-#[doc(hidden)]
 pub mod burst;
-#[doc(hidden)]
 pub mod call;
 pub mod claims;
-#[doc(hidden)]
 pub mod custody;
-mod earlier_forms;
+pub mod data_disks;
 mod fencing_token;
 pub mod gossip;
 mod hello;
 pub mod id;
-#[doc(hidden)]
 pub mod inquiry;
-#[doc(hidden)]
 pub mod last_holders;
-#[doc(hidden)]
 pub mod lineage;
-#[doc(hidden)]
 pub mod needs;
-#[doc(hidden)]
 pub mod order;
 pub mod peer;
-#[doc(hidden)]
 pub mod poll;
-#[doc(hidden)]
 pub mod progress;
+mod retired;
 pub mod seed;
-#[doc(hidden)]
 pub mod seed_lists;
-#[doc(hidden)]
 pub mod signal;
-#[doc(hidden)]
 pub mod slowness;
 pub mod tags;
-pub mod topic;
+pub(crate) mod topic;
 mod transport;
 
 use std::sync::Arc;
@@ -47,40 +35,41 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::breach::Breach;
+pub(crate) use self::breach::Breach;
 use self::burst::Burst;
 use self::call::Call;
 pub use self::claims::Claims;
 use self::claims::{ToClaimant, ToVoter};
 use self::custody::Custody;
+pub(crate) use self::gossip::FANOUT;
 pub use self::gossip::{
-    AntiEntropy, Broadcast, FANOUT, Gossip, Parts, Prefix, Print, Ranges, Runs, Salt, Tag,
+    AntiEntropy, Broadcast, Gossip, Parts, Prefix, Print, Ranges, Runs, Salt, Tag,
 };
-pub use self::hello::{
-    Answer, Greeting, Hello, Purpose, Refusal, Refused, Response, Role, Welcome,
-};
+pub use self::hello::{Answer, Hello, Purpose, Refusal, Refused, Response, Role, Welcome};
 use self::inquiry::Inquiry;
 use self::lineage::Founding;
 use self::needs::NeedyMember;
 use self::order::Ordered;
-pub use self::peer::{Calls, Detection, Members, Parting};
+pub use self::peer::{Detection, Members, Parting};
 use self::progress::Progress;
-pub use self::seed::{Council, Reconfiguration, Records, Round, ToPeer, ToSeed};
+pub(crate) use self::retired::Retired;
+#[cfg(feature = "planted")]
+pub use self::seed::Round;
+pub use self::seed::{Council, Reconfiguration, Records, ToPeer, ToSeed};
 use self::seed_lists::{ListLookup, ListNews};
 use self::signal::{Exchange, Signal};
 use self::tags::TagSync;
 pub use self::tags::Tags;
 use super::kv::message::Numbered;
 pub use super::kv::message::{Inspection, StoreSync};
-pub use crate::compat::proto::message::*;
 use crate::proto::base::address;
 
 /// A message over an open connection. The position of a variant is its number on the wire, so a new
-/// one is added at the end (CONTRIBUTING.md).
-#[doc(hidden)]
+/// one is added at the end (CONTRIBUTING.md). A [`Message`] has a second number after that of
+/// `Base`, so the two enums cannot be one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Envelope {
-    /// The conversations whose types are released, and so cannot grow.
+    /// Membership, gossip and the store.
     Base(Message),
     /// Controls the flow of gossip over a link.
     Flow(Signal),
@@ -104,50 +93,48 @@ pub enum Envelope {
     Inquiry(Inquiry),
     /// The receiver was a member in an earlier run, which may have ended this long ago.
     EarlierRun { ended: Duration },
-    /// Shows which data is at the sender. Since protocol version 12.
+    /// Shows which data is at the sender.
     Custody(Custody),
-    /// Whether the disk of the sending seed has stopped answering. Since protocol version 12.
+    /// Whether the disk of the sending seed has stopped answering.
     DiskStalled(bool),
-    /// Shows which writes the sender has. Since protocol version 12.
+    /// Shows which writes the sender has.
     Progress(Progress),
-    /// A message of the store in its short form. Since protocol version 12.
+    /// A message of the store in its short form.
     Numbered(Numbered),
-    /// Announces and compares tags. Since protocol version 12.
+    /// Announces and compares tags.
     TagSync(TagSync),
-    /// The sum of the present members in a network without seeds. Since protocol version 12.
+    /// The sum of the present members in a network without seeds.
     MemberSum(u64),
-    /// Proves the network keys of the sender. The host handles it. Since protocol version 12.
+    /// Proves the network keys of the sender. The host handles it.
     KeyProof(Vec<[u8; 16]>),
-    /// Keeps the seed lists of all nodes equal. Since protocol version 12.
+    /// Keeps the seed lists of all nodes equal.
     ListNews(ListNews),
-    /// Vouches for the gossip messages that follow. Since protocol version 12.
+    /// Vouches for the gossip messages that follow.
     Burst(Arc<Burst>),
-    /// The probe that `ProbeMe` has requested has failed. Since protocol version 12.
+    /// The probe that `ProbeMe` has requested has failed.
     NotReached { address: address::Addr, incarnation: address::Incarnation },
-    /// The sender has no room for a comparison now, and closes the connection. Since protocol
-    /// version 12.
+    /// The sender has no room for a comparison now, and closes the connection.
     SyncDeclined,
-    /// A message of the store with the times to live of its values. Only the codec uses it, since
-    /// protocol version 12.
+    /// A message of the store with the times to live of its values. Only the codec uses it.
     Expiring(StoreSync, Vec<(u32, Duration)>),
     /// One member for each need that the sender knows of. Sent first on a link, and after each
-    /// change. Since protocol version 13.
+    /// change.
     Needs(Vec<NeedyMember>),
-    /// Keeps deliveries in order. Since protocol version 13.
+    /// Keeps deliveries in order.
     Ordered(Box<Ordered>),
-    /// Brings the seed list in force to a peer that has missed it. Since protocol version 13.
+    /// Brings the seed list in force to a peer that has missed it.
     ListLookup(ListLookup),
-    /// Asks members for their writes over the links, if new connections fail. Since protocol
-    /// version 16.
+    /// Asks members for their writes over the links, if new connections fail.
     Poll(Box<poll::RelayedPoll>),
-    /// A member lags or has a slow disk, or has recovered. Since protocol version 16.
+    /// A member lags or has a slow disk, or has recovered.
     Slow(Box<slowness::SlowReport>),
-    /// The incarnation that a seed has known before the one that registers. Since protocol
-    /// version 16.
+    /// The incarnation that a seed has known before the one that registers.
     EarlierIncarnation(address::Incarnation),
+    /// The members that have the data on their disks. Since protocol version 17.
+    DataDisks(data_disks::DataDisks),
 }
 
-/// The messages of protocol version 10. Each variant holds those of one conversation.
+/// The most basic messages. Each variant holds those of one conversation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Message {
     /// Checks whether the other side is there. [`Message::Pong`] repeats the number.
@@ -176,11 +163,10 @@ pub enum Message {
     Inspection(Inspection),
     /// Seeds agree on the next list of seeds.
     Reconfiguration(Reconfiguration),
-    /// Peers claim exclusive names. Since protocol version 10.
+    /// Seeds compare their votes on exclusive names.
     Claims(Claims),
-    /// Requests and replies between the applications on two peers. Since protocol version 10.
-    Calls(Calls),
-    /// Members exchange their tags. Since protocol version 10.
+    Retired14(Retired),
+    /// Members exchange their tags.
     Tags(Tags),
 }
 
@@ -210,15 +196,15 @@ macro_rules! into_envelope {
 
 into_envelope! {
     base: Parting Broadcast AntiEntropy Detection ToSeed ToPeer Council StoreSync Members Inspection
-        Reconfiguration Claims Calls Tags;
+        Reconfiguration Claims Tags;
     Base(Message) Flow(Signal) Exchange(Exchange) ToClaimant(ToClaimant) Call(Call)
         Inquiry(Inquiry) Custody(Custody) Progress(Progress) TagSync(TagSync) ListNews(ListNews)
         ListLookup(ListLookup)
 }
 
 impl From<Ordered> for Envelope {
-    /// Wraps a message in the earliest form that can express it. A message without a past has the
-    /// shorter form of earlier protocol versions. Tags of which no change is unordered need no
+    /// Wraps a message in the shortest form that can express it. A message without a past needs no
+    /// `Ordered`. Tags of which no change is unordered need no
     /// `PromptTags`.
     fn from(message: Ordered) -> Self {
         match message {

@@ -1,21 +1,22 @@
-//! What some member needs of all others (`peer::member_needs`). Since protocol version 13.
+//! What some member needs of all others (`peer::member_needs`).
 
 use serde::{Deserialize, Serialize};
 
 use crate::proto::base::address::{Addr, Incarnation};
 
+/// A *need*: what one member requires of all others because of its release or settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Need {
-    /// Metadata that is spelled out, because the member speaks no later protocol version than 11.
-    PlainMetadata,
-    /// Metadata without anchors, because the member speaks no later protocol version than 12.
-    PackedMetadata,
+    /// This and the next are ignored. A neighbour of 0.1.8 reports them for older members.
+    Retired0,
+    Retired1,
     /// Signed messages, because the member checks signatures or may do so.
     Signatures,
 }
 
 impl Need {
-    pub(crate) const ALL: [Self; 3] = [Self::PlainMetadata, Self::PackedMetadata, Self::Signatures];
+    /// The number of variants.
+    pub(crate) const COUNT: usize = 3;
 }
 
 /// A member that has a need in this incarnation.

@@ -1,5 +1,4 @@
-//! The messages that name their *past*: the writes that a receiver needs before its program gets
-//! them (docs/design/order.md). Since protocol version 13.
+//! The messages that name their [past](Ordered) (docs/design/order.md).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +39,9 @@ fn is_own_past(past: &VersionVector) -> bool {
 }
 
 /// A delivery with its past, or a message that helps the receiver to keep deliveries in order.
+///
+/// The *past* of a delivery is the writes that it depends on. The receiver needs them before its
+/// program gets the delivery.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Ordered {
     Gossip(Gossip, VersionVector),
@@ -52,19 +54,20 @@ pub enum Ordered {
     Start(Tag, u64),
     /// Names slow transfers that are moving.
     Moving(Vec<Notice>),
-    /// A message that waits for nothing. Since protocol version 14.
+    /// A message that waits for nothing.
     Unordered(Gossip),
-    /// As `Tags`, if some changes wait for nothing. Since protocol version 14.
+    /// As `Tags`, if some changes wait for nothing.
     PromptTags(Vec<(TaggedMember, TagOrder)>),
     /// The subscribers of the sender want only the messages up to this age, so these should not
-    /// wait for older ones. Since protocol version 14.
+    /// wait for older ones.
     WantsNew(Duration),
     /// The lower numbers of this origin are older than the age in `WantsNew`. It precedes an offer
-    /// of them. Since protocol version 14.
+    /// of them.
     FirstNew(Tag, u64),
 }
 
-/// When a receiver shows the tags of a member.
+/// When a receiver shows the tags of a member. The name of a tag is *prompt* if its last change was
+/// unordered, and so waits for no writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TagOrder {
     /// The member's writes before its last ordered change.
@@ -81,7 +84,7 @@ impl TagOrder {
     }
 }
 
-/// A write or a message in a transfer.
+/// A *cargo*: the write or the message that a slow transfer is moving.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Cargo {
     Write(Dot),
@@ -89,8 +92,8 @@ pub enum Cargo {
     Message(Tag, u64),
 }
 
-/// A report that a write or message is arriving at some peer, or is in line for the receiver. A
-/// delivery that waits for it goes on waiting.
+/// A *notice*: a report that a write or message is arriving at some peer, or is in line for the
+/// receiver. A delivery that waits for it goes on waiting.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Notice {
     pub cargo: Cargo,

@@ -1,6 +1,5 @@
 //! Messages between peers about links, suspects and, without seeds, members.
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::proto::base::address::{Addr, Incarnation};
@@ -19,22 +18,13 @@ pub enum Parting {
 /// Messages about a member that does not answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Detection {
-    /// The sender suspects `peer` and requests the receiver to probe it. The classic name is
-    /// `SUSPECT_NOTICE`.
+    /// A *suspect notice*: the sender suspects `peer`, and requests the receiver to probe it. The
+    /// classic name is `SUSPECT_NOTICE`.
     SuspectNotice { peer: Addr, incarnation: Incarnation },
-    /// The sender has probed `peer` without an answer.
+    /// The sender is a *witness*: it has probed the suspect `peer` without an answer.
     Witness { peer: Addr, incarnation: Incarnation },
     /// `peer` is alive in `incarnation`. It has answered the sender, or is the sender.
     Refute { peer: Addr, incarnation: Incarnation },
-}
-
-/// Direct requests in protocol version 10. Later versions have [`Call`](super::call::Call).
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Calls {
-    /// A request, with a number that the caller chooses.
-    Request { number: u64, payload: Bytes },
-    /// The reply to the request with this number, or the reason why there is none.
-    Reply { number: u64, result: Result<Bytes, String> },
 }
 
 /// Messages about members in a network without seeds.
@@ -55,7 +45,4 @@ pub enum Members {
     },
     /// Changed records.
     Changed(Vec<(Addr, Record)>),
-    /// A digest of the sender's records. The receiver answers with a handshake if its own digest
-    /// differs.
-    Digest([u8; 32]),
 }

@@ -1,5 +1,5 @@
 //! The question for a member's writes and its answer, as they cross the overlay
-//! (`peer::poll_relay`). Since protocol version 16.
+//! (`peer::poll_relay`).
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,4 @@
 //! What replicas report to their neighbours instead of a whole context (docs/design/store.md).
-//! Since protocol version 12.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,13 +13,11 @@ pub enum Progress {
     /// A replica that has the writes `heads` has all of `context`.
     Heads { context: VersionVector, heads: VersionVector },
     /// The anchors that the sender remembers, for a replica that has not applied them one by one.
-    /// Since protocol version 13.
     Anchors(Vec<AnchorChain>),
     /// The bytes of the sender's store, which has these writes. It precedes the offer of a
-    /// snapshot. Since protocol version 14.
+    /// snapshot.
     Size { bytes: u64, writes: VersionVector },
-    /// Requests `Size`, because the sender's disk has no room for the writes that it lacks. Since
-    /// protocol version 14.
+    /// Requests `Size`, because the sender's disk has no room for the writes that it lacks.
     AskSize,
 }
 

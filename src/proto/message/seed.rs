@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use crate::compat::proto::message_seed::*;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::signature::Signature;
 use crate::proto::membership::change::{BootstrapStage, Change, Decision, Fingerprint, LinkReport};
@@ -88,8 +87,8 @@ pub enum ToPeer {
     NoMember { peer: Addr },
     /// Seed lists that the peer lacks. The last one is in force.
     SeedLists(Vec<SeedList>),
-    /// An update: a numbered batch of registry changes, sent to all connected peers. For a death,
-    /// the classic name is `DEAD_CONFIRMED`.
+    /// *News*, or an *update*: a numbered batch of registry changes, sent to all connected peers.
+    /// For a death, the classic name is `DEAD_CONFIRMED`.
     News {
         /// Sequence number of the update, without gaps.
         number: u64,
@@ -152,7 +151,7 @@ pub enum Council {
         digest: [u8; 32],
         /// Whether the sender's registry is known to hold all granted changes.
         standing: BootstrapStage,
-        /// Founder marks: one ID for each seed that founded this registry. Quorums overlap, so
+        /// *Founder marks*: one ID for each seed that founded this registry. Quorums overlap, so
         /// registries from the same founding always share a mark. Empty if nothing has changed.
         founders: Vec<u64>,
         /// Number of the seed list in force at the sender; 0 if the sender has only its CONFIG.

@@ -1,4 +1,4 @@
-//! Messages about seed lists, since protocol version 12.
+//! Messages about seed lists.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,8 +19,7 @@ pub enum ListNews {
     Addresses(Vec<(Addr, Addr)>),
 }
 
-/// A peer that reaches no quorum of its seeds requests the lists of a member. Since protocol
-/// version 13.
+/// A peer that reaches no quorum of its seeds requests the lists of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ListLookup {
     /// The number of the list that the sender has.
@@ -30,7 +29,8 @@ pub enum ListLookup {
     Lists(Vec<SeedList>),
 }
 
-/// What a seed wants to be in force.
+/// A seed's *intent*: what it wants to be in force. That is the seeds in its CONFIG, and the
+/// identities that it has pinned.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Intent {
     /// The seeds in its CONFIG, in sorted order.

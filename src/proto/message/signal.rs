@@ -6,37 +6,36 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::gossip::{Runs, Tag};
+use super::retired::Retired;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::version_vector::VersionVector;
 
 /// A message that controls the flow of gossip over one link.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Signal {
-    /// The first message of a link. The sender understands signals.
+    /// The first signal of a link.
     Hello,
-    /// Follows payloads, and requests a `Receipt`.
+    /// A *mark*: it follows payloads, and requests a `Receipt`.
     Mark {
-        /// Counts the marks of this link. Before protocol version 12 it counted their bytes, which
-        /// no receiver used.
+        /// Counts the marks of this link.
         serial: u64,
         /// The `serial` of the last `Answer` whose messages were sent before it.
         served: u64,
     },
-    /// The `Mark` with this serial has arrived.
+    /// A *receipt*: the `Mark` with this serial has arrived, and so have the payloads before it.
     Receipt(u64, Intake),
     Offer(Offer),
     Answer(Answer),
-    /// The sender has requested this message from another neighbour, and needs no offer of it.
-    Fetching(Tag, u64),
+    Retired5(Retired),
     /// Sent at the start of a link, for each origin whose messages the sender had no room for. It
     /// is also the answer to a request for such a message.
     Evicted(Evicted),
-    /// Whether the sender wants large messages and writes over this link without offers.
+    /// Whether the sender wants a *stream*: large messages and writes over this link without
+    /// offers.
     Stream(bool),
-    /// The next pong may have waited behind payloads. Since protocol version 12.
+    /// The next pong may have waited behind payloads.
     Busy,
-    /// The sender has found that the round trip of this link has changed to this. Since protocol
-    /// version 12.
+    /// The sender has found that the round trip of this link has changed to this.
     RoundTrip(Duration),
 }
 
@@ -62,7 +61,8 @@ pub struct Intake {
     pub is_backlogged: bool,
 }
 
-/// Messages of one origin that the sender can send now.
+/// An *offer*: it names messages of one origin that the sender can send now. The receiver requests
+/// those that it lacks, in an [`Answer`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Offer {
     pub tag: Tag,

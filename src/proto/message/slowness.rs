@@ -1,5 +1,4 @@
-//! A peer's report that it *limps*: it runs, but lags or has a slow disk (`peer::lag`). Since
-//! protocol version 16.
+//! A peer's report that it [limps](Slowness) (`peer::lag`).
 
 use std::time::Duration;
 
@@ -8,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::time::Time;
 
-/// The ways in which a peer is slow. Each time is zero unless it is long enough to matter.
+/// The ways in which a peer *limps*: it runs, but lags or has a slow disk. Each time is zero unless
+/// it is long enough to matter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Slowness {
     /// Time by which it is behind the writes or messages of the others.
@@ -20,7 +20,7 @@ pub struct Slowness {
 }
 
 impl Slowness {
-    pub fn is_slow(&self) -> bool {
+    pub(crate) fn is_slow(&self) -> bool {
         *self != Self::default()
     }
 

@@ -18,14 +18,14 @@ pub struct TaggedMember {
 /// Messages about tags, over links between neighbours.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Tags {
-    /// A checksum over all tags that the sender has. A receiver with another sum sends its tags.
+    /// The *sum*: a checksum over all tags that the sender has. A receiver with another sum sends
+    /// its tags.
     Sum(u64),
     /// Tags that the receiver may lack.
     Changed(Vec<TaggedMember>),
 }
 
-/// Messages that find the few tags which a neighbour lacks. Since protocol version 12.
-#[doc(hidden)]
+/// Messages that find the few tags which a neighbour lacks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum TagSync {
     /// The sender has these members' tags with these numbers, and has not pushed them.

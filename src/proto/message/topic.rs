@@ -1,8 +1,7 @@
 //! Topics of messages. All peers relay all messages, and a program gets those of the topics that it
 //! asks for.
 //!
-//! The topic is a prefix of the payload, so peers of earlier releases relay such messages as well.
-//! Programs at these peers get the payload with the topic in front.
+//! The topic is a prefix of the payload, so gossip knows nothing of topics.
 
 use std::sync::Arc;
 
@@ -11,14 +10,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 
 /// Longest topic in bytes.
-pub const MAX_TOPIC: usize = 255;
+pub(crate) const MAX_TOPIC: usize = 255;
 
 /// Magic bytes that introduce a topic. They are invalid UTF-8 and unlikely in binary payloads.
 const MARK: [u8; 8] = *b"\x00topic\xff\x01";
 
 /// Puts a topic in front of a payload: magic bytes, one byte with the length of the topic, and the
 /// topic. None if the topic is empty or too long.
-pub fn with_topic(topic: &str, payload: &[u8]) -> Option<Bytes> {
+pub(crate) fn with_topic(topic: &str, payload: &[u8]) -> Option<Bytes> {
     let length = u8::try_from(topic.len()).ok().filter(|length| *length > 0)?;
 
     let mut whole = BytesMut::with_capacity(MARK.len() + 1 + topic.len() + payload.len());
@@ -30,7 +29,7 @@ pub fn with_topic(topic: &str, payload: &[u8]) -> Option<Bytes> {
 }
 
 /// Separates the topic from the payload. None if there is no topic.
-pub fn topic_of(whole: &Bytes) -> Option<(&str, Bytes)> {
+pub(crate) fn topic_of(whole: &Bytes) -> Option<(&str, Bytes)> {
     let (topic, payload) = split_topic(whole)?;
     Some((topic, whole.slice(whole.len() - payload.len()..)))
 }
@@ -52,7 +51,7 @@ pub(crate) struct TopicFilter {
 }
 
 impl TopicFilter {
-    pub fn new(names: &[&str], prefixes: &[&str]) -> Self {
+    pub(crate) fn new(names: &[&str], prefixes: &[&str]) -> Self {
         Self {
             names: names.iter().map(|name| Arc::from(*name)).collect(),
             prefixes: prefixes.iter().map(|prefix| (Arc::from(*prefix), ())).collect(),
@@ -61,7 +60,7 @@ impl TopicFilter {
 
     /// Whether a payload has a wanted topic in front.
     #[cfg_attr(not(feature = "http"), allow(dead_code))]
-    pub fn matches(&self, whole: &Bytes) -> bool {
+    pub(crate) fn matches(&self, whole: &Bytes) -> bool {
         let Some((topic, _)) = topic_of(whole) else { return false };
         self.names.contains(topic) || self.prefixes.at_prefixes_of(topic).next().is_some()
     }

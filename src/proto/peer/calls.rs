@@ -110,13 +110,13 @@ pub(super) struct DirectCalls {
 }
 
 impl DirectCalls {
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         earliest([self.alarm.next(), self.outbox.alarm.next()])
     }
 
     /// Handles a command of the program, as a caller or as the receiver of requests. `past` names
     /// this peer's writes so far. The other peer holds a request or reply back until it has them.
-    pub fn command(&mut self, cx: &mut Context, command: CallCommand, past: VersionVector) {
+    pub(crate) fn command(&mut self, cx: &mut Context, command: CallCommand, past: VersionVector) {
         match command {
             CallCommand::Call { request, to, kind, payload, limit, is_ordered } => {
                 let past = is_ordered.then_some(past);
@@ -144,7 +144,7 @@ impl DirectCalls {
     }
 
     /// Whether the caller of a request that the program has received can still get the reply.
-    pub fn is_awaited(&self, cx: &Context, ReplyTo { conn, number, .. }: ReplyTo) -> bool {
+    pub(crate) fn is_awaited(&self, cx: &Context, ReplyTo { conn, number, .. }: ReplyTo) -> bool {
         match conn {
             Some(conn) => cx.connections.get(conn).is_some(),
             None => self.pending.contains_key(&number),
@@ -260,7 +260,7 @@ impl DirectCalls {
     }
 
     /// Passes the unsent replies to the host, because this peer stops.
-    pub fn stop(&mut self, cx: &mut Context) {
+    pub(crate) fn stop(&mut self, cx: &mut Context) {
         for outgoing in std::mem::take(&mut self.outbox).unsent {
             if matches!(outgoing.message, Call::Reply { .. }) {
                 outgoing.transmit(cx);
@@ -269,7 +269,7 @@ impl DirectCalls {
     }
 
     /// Handles the result of dialling a member.
-    pub fn dial_ended(
+    pub(crate) fn dial_ended(
         &mut self,
         cx: &mut Context,
         Remote { conn, addr: to }: Remote,
@@ -286,7 +286,7 @@ impl DirectCalls {
 
     /// Handles a message over a connection that a caller has opened. Anything but a request is a
     /// breach. The returned request waits for its past, and then has to be passed to `deliver`.
-    pub fn request_received(
+    pub(crate) fn request_received(
         &mut self,
         cx: &mut Context,
         Remote { conn, addr: from }: Remote,
@@ -308,7 +308,7 @@ impl DirectCalls {
     /// Handles a message over a connection that this peer has opened. Anything but an answer is a
     /// breach. Returns None if no request waits for the answer. Otherwise the answer waits for its
     /// past, and then has to be passed to `deliver`.
-    pub fn reply_received(
+    pub(crate) fn reply_received(
         &mut self,
         cx: &Context,
         Remote { conn, addr: from }: Remote,
@@ -337,7 +337,12 @@ impl DirectCalls {
     }
 
     /// Gives the program a request or a reply that has arrived.
-    pub fn deliver(&mut self, cx: &mut Context, received: ReceivedCall, is_incomplete: bool) {
+    pub(crate) fn deliver(
+        &mut self,
+        cx: &mut Context,
+        received: ReceivedCall,
+        is_incomplete: bool,
+    ) {
         let ReceivedCall { from, conn, call, at, time_left, .. } = received;
         match call {
             // A caller closes its connection once it has given up.
@@ -465,19 +470,19 @@ impl DirectCalls {
     }
 
     /// Holds messages back while the queue of their connection is full.
-    pub fn congested(&mut self, conn: Conn) {
+    pub(crate) fn congested(&mut self, conn: Conn) {
         self.outbox.blocked.insert(conn);
     }
 
     /// Sends the messages that were held back for this connection.
-    pub fn relieved(&mut self, cx: &mut Context, conn: Conn) {
+    pub(crate) fn relieved(&mut self, cx: &mut Context, conn: Conn) {
         if self.outbox.blocked.remove(&conn) {
             self.outbox.retry(cx);
         }
     }
 
     /// Forgets a connection, and fails the requests that were sent over it.
-    pub fn connection_lost(&mut self, cx: &mut Context, conn: Conn, why: &str) {
+    pub(crate) fn connection_lost(&mut self, cx: &mut Context, conn: Conn, why: &str) {
         self.opened.remove(&conn);
         self.routes.retain(|_, route| *route != conn);
         self.abandon_all(cx, why, |call| call.conn == Some(conn) && !call.is_answered);
@@ -515,7 +520,7 @@ impl DirectCalls {
     }
 
     /// Times requests out, closes idle connections, and continues to send.
-    pub fn wake(&mut self, cx: &mut Context) {
+    pub(crate) fn wake(&mut self, cx: &mut Context) {
         let now = cx.now();
         self.alarm.cancel();
         self.outbox.alarm.cancel();

@@ -2,8 +2,6 @@
 
 use bytes::Bytes;
 
-use super::copies::WantedCopies;
-use super::holder_store::HolderRequest;
 use super::membership::authority::Authority;
 use super::{PeerMachine, inspect};
 #[cfg(feature = "http")]
@@ -13,9 +11,7 @@ use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::durability::DeferredAction;
 use crate::proto::kv::request::StoreError;
 use crate::proto::machine::RequestId;
-use crate::proto::machine::commands::{
-    AboutSeeds, PeerCommand, PublishError, ToHost, ToPeerMachine,
-};
+use crate::proto::machine::commands::{AboutSeeds, PeerCommand, PublishError, ToHost};
 use crate::proto::machine::event::Event;
 use crate::proto::machine::operator::{OperatorCommand, OperatorReply, Topic};
 use crate::proto::message::id::MessageId;
@@ -47,6 +43,11 @@ impl PeerMachine {
             let name = format!("{}@{incarnation}", cx.me());
             self.replica.start(&mut cx.turn(), name.into());
             self.replica.hold_requests();
+
+            // Nor may a replica report keys as absent that it has never had a chance to get.
+            if cx.seeds_decide() && !self.data.was_ever_synced() {
+                self.replica.hold_reads();
+            }
         }
 
         self.needs.start(cx, self.gossip.author.is_checking());
@@ -68,61 +69,57 @@ impl PeerMachine {
     }
 
     /// Passes a command of the program to the part that executes it.
-    pub(super) fn command(&mut self, command: ToPeerMachine) {
+    pub(super) fn command(&mut self, command: PeerCommand) {
         match command {
-            ToPeerMachine::Base(command) => self.base_command(command),
-            ToPeerMachine::Claim(command) => self.claims.command(&mut self.cx, command),
-            ToPeerMachine::Call(command) => {
+            // Messages and tags carry the past of this peer: its writes, which receivers have to
+            // get first.
+            PeerCommand::Publish { token, payload } => {
+                self.publish(token, payload, Some(self.replica.own_past()))
+            }
+            PeerCommand::Tag(tags) => {
+                self.tags.change(&mut self.cx, tags, Some(self.replica.own_past()))
+            }
+            PeerCommand::Operate { token, order } => self.operate(token, order),
+            PeerCommand::Claim(command) => self.claims.command(&mut self.cx, command),
+            PeerCommand::Call(command) => {
                 self.calls.command(&mut self.cx, command, self.replica.own_past())
             }
-            ToPeerMachine::StoreAsHolder { held, token, request, seen } => {
-                self.store_as_holder(HolderRequest { held, token, request: Some(request), seen })
-            }
-            ToPeerMachine::GiveUpLostWrites { held, token } => {
-                self.give_up_lost_writes(&held, token)
-            }
-            ToPeerMachine::Leave { posted } => self.begin_stop(posted),
+            PeerCommand::Store(request) if request.fences.is_empty() => self.store_request(request),
+            PeerCommand::Store(request) => self.store_as_holder(request),
+            PeerCommand::StopAwaitingCopies(token) => self.copy_waits.cancel(token),
+            PeerCommand::GiveUpLostWrites { held, token } => self.give_up_lost_writes(held, token),
+            PeerCommand::Leave { posted } => self.begin_stop(posted),
             // The store moves to another address, so the stop hands no writes over.
-            ToPeerMachine::KeepStore => self.keeps_store = true,
-            // Restoring a backup and giving up all lost writes both write, so they need a replica.
-            ToPeerMachine::Restore { token, .. } | ToPeerMachine::GiveUpAllLostWrites { token }
-                if !self.cx.config.store.replicates =>
-            {
+            PeerCommand::KeepStore => self.keeps_store = true,
+            // Giving up all lost writes is a write, so it needs a replica.
+            PeerCommand::GiveUpAllLostWrites { token } if !self.cx.config.store.replicates => {
                 self.cx.turn().stored(token, Err(StoreError::NoReplica));
             }
-            ToPeerMachine::Restore { token, values, adds } => {
-                self.replica.restore(&mut self.cx.turn(), token, values, adds);
-            }
-            ToPeerMachine::GiveUpAllLostWrites { token } => {
+            PeerCommand::GiveUpAllLostWrites { token } => {
+                self.data.disks.give_up(&mut self.cx);
                 self.replica.write_off(&mut self.cx.turn(), token)
             }
             // This ends a hand-over without waiting for the neighbours.
-            ToPeerMachine::LeaveNow => {
+            PeerCommand::LeaveNow => {
                 self.leave(false);
                 if let Some(leave) = &mut self.leave_hand_over {
                     leave.hurry(self.cx.now());
                 }
             }
-            ToPeerMachine::AwaitCopies { request, writes, copies, within } => {
-                let wanted = WantedCopies { writes, copies };
-                self.copies.wait(&mut self.cx, self.replica.store(), request, wanted, within);
-            }
-            ToPeerMachine::Seeds(news) => self.seeds_changed(news),
+            PeerCommand::Seeds(news) => self.seeds_changed(news),
             // The host has looked up the host name of a contact.
-            ToPeerMachine::Resolved { name, addresses } => {
+            PeerCommand::Resolved { name, addresses } => {
                 if let Authority::Peers(seedless) = &mut self.authority {
                     seedless.resolved(&mut self.cx, name, addresses);
                 }
             }
-            ToPeerMachine::PublishUnordered { token, payload } => {
-                self.publish(token, payload, None)
-            }
-            ToPeerMachine::PublishAll { request, payloads, is_ordered } => {
+            PeerCommand::PublishUnordered { token, payload } => self.publish(token, payload, None),
+            PeerCommand::PublishAll { request, payloads, is_ordered } => {
                 self.publish_all(request, payloads, is_ordered)
             }
-            ToPeerMachine::TagUnordered(tags) => self.tags.change(&mut self.cx, tags, None),
-            ToPeerMachine::NewSince(time) => self.order.set_new_since(&mut self.cx, time),
-            ToPeerMachine::Watch { prefix, resumes } => {
+            PeerCommand::TagUnordered(tags) => self.tags.change(&mut self.cx, tags, None),
+            PeerCommand::NewSince(time) => self.order.set_new_since(&mut self.cx, time),
+            PeerCommand::Watch { prefix, resumes } => {
                 self.replica.watch(prefix);
                 // A client that resumes also gets earlier changes, so it may see any write. Later
                 // releases of locks have to name all writes that a client may have seen.
@@ -130,38 +127,8 @@ impl PeerMachine {
                     self.replica.mark_all_shown();
                 }
             }
-            ToPeerMachine::Unwatch(prefix) => self.replica.disk.shown.unwatch(&prefix),
-            ToPeerMachine::FollowMembers => self.follow_members(),
-        }
-    }
-
-    /// Executes a command of `PeerCommand`, the older public type that `ToPeerMachine` wraps.
-    /// Messages and tags carry the *past* of this peer: its writes, which receivers have to get
-    /// first.
-    fn base_command(&mut self, command: PeerCommand) {
-        match command {
-            PeerCommand::Store { token, request, seen } => self.store_request(token, request, seen),
-            PeerCommand::Publish { token, payload } => {
-                self.publish(token, payload, Some(self.replica.own_past()))
-            }
-            // The empty prefix covers all keys.
-            PeerCommand::Follow => self.replica.watch(Some("".into())),
-            PeerCommand::Tag(tags) => {
-                self.tags.change(&mut self.cx, tags, Some(self.replica.own_past()))
-            }
-            PeerCommand::Operate { token, order } => self.operate(token, order),
-            PeerCommand::Configure(read) => {
-                self.seeds_changed(AboutSeeds::Config { read, identities: None })
-            }
-            // These commands have successors in `ToPeerMachine`, to which they are converted.
-            PeerCommand::Claim { .. }
-            | PeerCommand::Release { .. }
-            | PeerCommand::CancelClaim { .. }
-            | PeerCommand::Claims { .. }
-            | PeerCommand::Call { .. }
-            | PeerCommand::TakeCalls
-            | PeerCommand::Leave
-            | PeerCommand::Reply { .. } => self.command(command.into()),
+            PeerCommand::Unwatch(prefix) => self.replica.disk.shown.unwatch(&prefix),
+            PeerCommand::FollowMembers => self.follow_members(),
         }
     }
 
@@ -190,7 +157,7 @@ impl PeerMachine {
         for payload in payloads {
             // `accept_message` would report a flood at the rate limit. The sender of a list waits
             // for room and is no flood, so it only gets `Busy`.
-            if self.gossip.is_over_rate(self.cx.now(), &self.flow.uplink) {
+            if self.gossip.is_over_rate(self.cx.now()) {
                 rest = Err(PublishError::Busy);
                 break;
             }

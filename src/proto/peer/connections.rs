@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
-use crate::proto::base::protocol_version::{Ability, LOWEST, ProtocolVersion};
+use crate::proto::base::protocol_version::{LOWEST, ProtocolVersion};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
@@ -45,7 +45,7 @@ pub(super) enum Session {
 
 impl Session {
     /// The address of the other side, if it is known.
-    pub fn peer(self) -> Option<Addr> {
+    pub(crate) fn peer(self) -> Option<Addr> {
         match self {
             Session::Seed(addr)
             | Session::Neighbour(addr)
@@ -108,7 +108,7 @@ pub(super) enum Dial {
 
 impl Dial {
     /// The address to reach.
-    pub fn address(self) -> Addr {
+    pub(crate) fn address(self) -> Addr {
         match self {
             Dial::Seed(to)
             | Dial::Link(to)
@@ -127,7 +127,7 @@ impl Dial {
     }
 
     /// The role of the process that has to answer.
-    pub fn role(self) -> Role {
+    pub(crate) fn role(self) -> Role {
         match self {
             Dial::Seed(_) => Role::Seed,
             _ => Role::Peer,
@@ -135,7 +135,7 @@ impl Dial {
     }
 
     /// Whether the handshake is all that the dial is for.
-    pub fn is_probe(self) -> bool {
+    pub(crate) fn is_probe(self) -> bool {
         matches!(
             self,
             Dial::Probe(_)
@@ -148,7 +148,7 @@ impl Dial {
     }
 
     /// Whether the intended process answered. Another one may listen at that address by now.
-    pub fn is_answered_by(self, welcome: &Welcome) -> bool {
+    pub(crate) fn is_answered_by(self, welcome: &Welcome) -> bool {
         match self {
             // The peer behind a host name answers with an address that is not known yet.
             Dial::Name(_) => welcome.role == self.role(),
@@ -182,95 +182,90 @@ pub(super) struct Connections {
 impl Connections {
     /// Adds a connection that is being opened. Returns its number, which is even: the host gives
     /// odd ones to incoming connections.
-    pub fn dial(&mut self, dial: Dial) -> Conn {
+    pub(crate) fn dial(&mut self, dial: Dial) -> Conn {
         self.last_number += 2;
         self.dials.insert(self.last_number, dial);
         self.last_number
     }
 
     /// Removes an attempt that has ended or was given up. Returns its purpose.
-    pub fn end_dial(&mut self, conn: Conn) -> Option<Dial> {
+    pub(crate) fn end_dial(&mut self, conn: Conn) -> Option<Dial> {
         self.dials.remove(&conn)
     }
 
     /// Whether a connection is being opened for exactly this purpose.
-    pub fn is_dialling(&self, dial: Dial) -> bool {
+    pub(crate) fn is_dialling(&self, dial: Dial) -> bool {
         self.dials.values().any(|other| *other == dial)
     }
 
     /// Number of connections that are being opened.
-    pub fn dialled(&self) -> usize {
+    pub(crate) fn dialled(&self) -> usize {
         self.dials.len()
     }
 
     /// Number of links that are being opened.
-    pub fn dialled_links(&self) -> usize {
+    pub(crate) fn dialled_links(&self) -> usize {
         self.dials.values().filter(|dial| matches!(dial, Dial::Link(_))).count()
     }
 
-    pub fn insert(&mut self, conn: Conn, session: Session) {
+    pub(crate) fn insert(&mut self, conn: Conn, session: Session) {
         self.open.insert(conn, session);
     }
 
     /// Adds a session with a single purpose. It is overdue after [`MAX_SHORT_SESSION`].
-    pub fn insert_short(&mut self, now: Time, conn: Conn, session: Session) {
+    pub(crate) fn insert_short(&mut self, now: Time, conn: Conn, session: Session) {
         self.insert(conn, session);
         self.overdue.set_if_unset(now + MAX_SHORT_SESSION);
     }
 
     /// Notes the result of a handshake, if the connection is open.
-    pub fn set_handshake(&mut self, conn: Conn, handshake: Handshake) {
+    pub(crate) fn set_handshake(&mut self, conn: Conn, handshake: Handshake) {
         if self.open.contains_key(&conn) {
             self.handshakes.insert(conn, handshake);
         }
     }
 
     /// The identity that the other side has proven.
-    pub fn proven(&self, conn: Conn) -> Option<Identity> {
+    pub(crate) fn proven(&self, conn: Conn) -> Option<Identity> {
         self.handshakes.get(&conn)?.identity
     }
 
     /// The protocol version of a connection. One that has been closed counts as the oldest.
-    pub fn version(&self, conn: Conn) -> ProtocolVersion {
+    pub(crate) fn version(&self, conn: Conn) -> ProtocolVersion {
         self.handshakes.get(&conn).map_or(LOWEST, |handshake| handshake.version)
     }
 
-    /// Whether the process at the other end of a connection has an ability.
-    pub fn has(&self, conn: Conn, ability: Ability) -> bool {
-        self.version(conn).has(ability)
-    }
-
-    pub fn get(&self, conn: Conn) -> Option<Session> {
+    pub(crate) fn get(&self, conn: Conn) -> Option<Session> {
         self.open.get(&conn).copied()
     }
 
     /// Whether the connection is still a link. Handling a received message may have closed the
     /// link.
-    pub fn is_link(&self, conn: Conn) -> bool {
+    pub(crate) fn is_link(&self, conn: Conn) -> bool {
         matches!(self.get(conn), Some(Session::Neighbour(_)))
     }
 
     /// Whether the connection carries direct requests and their replies.
-    pub fn carries_calls(&self, conn: Conn) -> bool {
+    pub(crate) fn carries_calls(&self, conn: Conn) -> bool {
         matches!(self.get(conn), Some(Session::CallsSent(_) | Session::CallsReceived { .. }))
     }
 
-    pub fn remove(&mut self, conn: Conn) -> Option<Session> {
+    pub(crate) fn remove(&mut self, conn: Conn) -> Option<Session> {
         self.handshakes.remove(&conn);
         self.open.remove(&conn)
     }
 
     /// The open connections whose sessions match.
-    pub fn matching(&self, matches: impl Fn(Session) -> bool) -> Vec<Conn> {
+    pub(crate) fn matching(&self, matches: impl Fn(Session) -> bool) -> Vec<Conn> {
         self.open.iter().filter(|(_, session)| matches(**session)).map(|(conn, _)| *conn).collect()
     }
 
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.overdue.next()
     }
 
     /// Returns the connections that have exceeded [`MAX_SHORT_SESSION`], which the caller closes.
-    pub fn wake(&mut self, now: Time) -> Vec<Conn> {
+    pub(crate) fn wake(&mut self, now: Time) -> Vec<Conn> {
         self.overdue.cancel();
 
         let mut overdue = Vec::new();
@@ -286,14 +281,14 @@ impl Connections {
     }
 
     /// Removes all open connections.
-    pub fn take_all(&mut self) -> Vec<Conn> {
+    pub(crate) fn take_all(&mut self) -> Vec<Conn> {
         self.handshakes.clear();
         std::mem::take(&mut self.open).into_keys().collect()
     }
 
     /// The connections that are being opened.
     #[cfg(test)]
-    pub fn dials(&self) -> SortedMap<Conn, Dial> {
+    pub(crate) fn dials(&self) -> SortedMap<Conn, Dial> {
         self.dials.clone()
     }
 }

@@ -36,7 +36,7 @@ use crate::proto::machine::{Conn, OpenError, Remote};
 use crate::proto::membership::registry::{
     MAX_AHEAD_MILLIS, MAX_RISE_MILLIS, Registry, Seniority, Status,
 };
-use crate::proto::message::{Envelope, Greeting, Purpose, Refusal, Refused, Role};
+use crate::proto::message::{Envelope, Hello, Purpose, Refusal, Refused, Role};
 
 /// Fraction of its interval by which a periodic timer may fire early, to coalesce with a ping
 /// round. An idle peer spends most of its processor time on waking up.
@@ -85,7 +85,7 @@ pub(super) struct Context {
 
 impl Context {
     /// The context of a peer that has not started: it has no members, neighbours or connections.
-    pub fn new(config: PeerConfig, rng: SmallRng) -> Self {
+    pub(crate) fn new(config: PeerConfig, rng: SmallRng) -> Self {
         Self {
             limits: TimeLimits::new(config.detection.probe_timeout),
             own_delay: OwnDelay::default(),
@@ -111,71 +111,71 @@ impl Context {
     }
 
     /// Begins a turn, and borrows the host's list of effects until [`end_turn`](Self::end_turn).
-    pub fn begin_turn(&mut self, now: Time, effects: &mut Vec<Effect<ToHost, StoreChange>>) {
+    pub(crate) fn begin_turn(&mut self, now: Time, effects: &mut Vec<Effect<ToHost, StoreChange>>) {
         self.now = now;
         std::mem::swap(&mut self.effects, effects);
     }
 
-    pub fn end_turn(&mut self, effects: &mut Vec<Effect<ToHost, StoreChange>>) {
+    pub(crate) fn end_turn(&mut self, effects: &mut Vec<Effect<ToHost, StoreChange>>) {
         std::mem::swap(&mut self.effects, effects);
     }
 
     #[cfg(test)]
-    pub fn set_now(&mut self, now: Time) {
+    pub(crate) fn set_now(&mut self, now: Time) {
         self.now = now;
     }
 
     /// Sets the offset of the wall clock. Returns by how many microseconds it has moved.
-    pub fn set_clock(&mut self, ahead: i64) -> i64 {
+    pub(crate) fn set_clock(&mut self, ahead: i64) -> i64 {
         let by = ahead.saturating_sub(self.ahead);
         self.ahead = ahead;
         self.clocks.own_clock_set(by / 1_000);
         by
     }
 
-    pub fn now(&self) -> Time {
+    pub(crate) fn now(&self) -> Time {
         self.now
     }
 
     /// Microseconds by which the wall clock is ahead of [`now`](Self::now).
-    pub fn ahead(&self) -> i64 {
+    pub(crate) fn ahead(&self) -> i64 {
         self.ahead
     }
 
     /// The wall clock. It goes back when it is set back, so no timer uses it.
-    pub fn wall(&self) -> Time {
+    pub(crate) fn wall(&self) -> Time {
         self.now.shifted(self.ahead)
     }
 
     /// The present turn, to send messages, log events and request other effects.
-    pub fn turn(&mut self) -> PeerTurn<'_> {
+    pub(crate) fn turn(&mut self) -> PeerTurn<'_> {
         PeerTurn { now: self.now, ahead: self.ahead, effects: &mut self.effects }
     }
 
     /// The present turn, and the source of random numbers.
-    pub fn turn_with_rng(&mut self) -> (PeerTurn<'_>, &mut SmallRng) {
+    pub(crate) fn turn_with_rng(&mut self) -> (PeerTurn<'_>, &mut SmallRng) {
         let turn = PeerTurn { now: self.now, ahead: self.ahead, effects: &mut self.effects };
         (turn, &mut self.rng)
     }
 
     /// The present turn, and the clocks that differ from this peer's.
-    pub fn turn_with_clocks(&mut self) -> (PeerTurn<'_>, &mut Clocks) {
+    pub(crate) fn turn_with_clocks(&mut self) -> (PeerTurn<'_>, &mut Clocks) {
         let turn = PeerTurn { now: self.now, ahead: self.ahead, effects: &mut self.effects };
         (turn, &mut self.clocks)
     }
 
-    pub fn clocks(&self) -> &Clocks {
+    pub(crate) fn clocks(&self) -> &Clocks {
         &self.clocks
     }
 
     /// Reports a fact to the other parts. They get it once the caller has returned.
-    pub fn report(&mut self, event: PeerEvent) {
+    pub(crate) fn report(&mut self, event: PeerEvent) {
         self.events.push(event);
     }
 
     /// Takes the next event, depth-first: the events that a handler reports come before all that
     /// waited already, in the order of their reports.
-    pub fn next_event(&mut self) -> Option<PeerEvent> {
+    pub(crate) fn next_event(&mut self) -> Option<PeerEvent> {
         // The new events lie on top of the stack, and the first of them has to be taken first.
         self.events.get_mut(self.ordered..)?.reverse();
 
@@ -184,39 +184,39 @@ impl Context {
         event
     }
 
-    pub fn me(&self) -> Addr {
+    pub(crate) fn me(&self) -> Addr {
         self.config.me
     }
 
     /// Whether seeds decide about membership.
-    pub fn seeds_decide(&self) -> bool {
+    pub(crate) fn seeds_decide(&self) -> bool {
         matches!(self.config.membership, Membership::Voted)
     }
 
     /// Whether the peers decide about membership. With a fixed list of members, neither do.
-    pub fn peers_decide(&self) -> bool {
+    pub(crate) fn peers_decide(&self) -> bool {
         matches!(self.config.membership, Membership::Open(_))
     }
 
     /// Whether links are chosen at random, as they are by default. The other overlays are for
     /// benchmarks that minimise the number of messages.
-    pub fn is_scale_free(&self) -> bool {
+    pub(crate) fn is_scale_free(&self) -> bool {
         self.config.topology.overlay == Overlay::ScaleFree
     }
 
     /// Whether the network is so large that only a few peers report a death.
-    pub fn is_large(&self) -> bool {
+    pub(crate) fn is_large(&self) -> bool {
         Bound::SmallNetwork.is_exceeded(self.members.size(), SMALL_NETWORK)
     }
 
     /// Number of seeds that make a quorum.
-    pub fn quorum(&self) -> usize {
+    pub(crate) fn quorum(&self) -> usize {
         self.config.network.quorum()
     }
 
     /// The extra time that a request to a quorum of seeds gets for their distance. It is the
     /// allowance of the farthest seed in the nearest quorum.
-    pub fn quorum_allowance(&self) -> Duration {
+    pub(crate) fn quorum_allowance(&self) -> Duration {
         let seeds = self.config.network.seeds().iter();
         let mut allowances: Vec<Duration> = seeds.map(|seed| self.limits.allowance(seed)).collect();
         sort(&mut allowances);
@@ -224,12 +224,12 @@ impl Context {
     }
 
     /// The time in which a process that runs answers a probe.
-    pub fn probe_time(&self, to: &Addr) -> Duration {
+    pub(crate) fn probe_time(&self, to: &Addr) -> Duration {
         self.config.detection.probe_timeout + self.limits.allowance(to)
     }
 
     /// Opens a connection, with a time limit that follows the link. Returns its number.
-    pub fn dial(&mut self, to: Addr, purpose: Purpose, dial: Dial) -> Conn {
+    pub(crate) fn dial(&mut self, to: Addr, purpose: Purpose, dial: Dial) -> Conn {
         // A probe of a name only finds an address, so any network may answer it. But once a member
         // has answered at an alias, only this network may, because the alias may pass to another.
         let joins = matches!(dial, Dial::Name(_)) && !self.lineage.has_met(&to);
@@ -238,14 +238,14 @@ impl Context {
     }
 
     /// Opens a connection whose handshake also measures the distance to `to`.
-    fn open_measured(&mut self, to: Addr, hello: Greeting, dial: Dial) -> Conn {
+    fn open_measured(&mut self, to: Addr, hello: Hello, dial: Dial) -> Conn {
         let conn = self.open(to, hello, dial, self.limits.of_dial(self.now, &to));
         self.limits.begin_dial(self.now, conn, to);
         conn
     }
 
     /// Opens a connection, which has to be answered within the given time.
-    pub fn dial_within(
+    pub(crate) fn dial_within(
         &mut self,
         to: Addr,
         purpose: Purpose,
@@ -256,7 +256,7 @@ impl Context {
         self.open(to, hello, dial, within)
     }
 
-    fn open(&mut self, to: Addr, hello: Greeting, dial: Dial, within: Duration) -> Conn {
+    fn open(&mut self, to: Addr, hello: Hello, dial: Dial, within: Duration) -> Conn {
         let conn = self.connections.dial(dial);
         let patience = self.patience(dial);
         let redials = self.expects_process_at(&to);
@@ -291,21 +291,21 @@ impl Context {
     }
 
     /// The hello for `to`. With `joins`, a peer of another network without seeds accepts it too.
-    fn hello(&self, to: Addr, purpose: Purpose, joins: bool) -> Greeting {
-        let base =
+    fn hello(&self, to: Addr, purpose: Purpose, joins: bool) -> Hello {
+        let hello =
             self.config.network.hello(Role::Peer, self.config.me, self.own.incarnation(), purpose);
         let introduction = self.peers_decide().then(|| self.lineage.introduction(to, joins));
-        Greeting { base, introduction }
+        Hello { introduction, ..hello }
     }
 
     /// Opens a link to a particular peer, unless there is one or it is being opened.
-    pub fn link_to(&mut self, peer: Addr) {
+    pub(crate) fn link_to(&mut self, peer: Addr) {
         self.open_link(peer, false);
     }
 
     /// As [`link_to`](Self::link_to), but the peer accepts the link even if it belongs to another
     /// network.
-    pub fn link_to_join(&mut self, peer: Addr) {
+    pub(crate) fn link_to_join(&mut self, peer: Addr) {
         self.open_link(peer, true);
     }
 
@@ -318,35 +318,35 @@ impl Context {
     }
 
     /// The connections with all neighbours.
-    pub fn links(&self) -> Vec<Conn> {
+    pub(crate) fn links(&self) -> Vec<Conn> {
         self.neighbours.values().map(|neighbour| neighbour.conn).collect()
     }
 
     /// Whether a member has lately reported that it lags, or has a slow disk.
-    pub fn is_slow(&self, peer: &Addr) -> bool {
+    pub(crate) fn is_slow(&self, peer: &Addr) -> bool {
         self.slow_members.of(self.now, peer).is_slow()
     }
 
     /// Whether this peer cannot even keep up with the data of its neighbours. A further sender
     /// would only bring it all again.
-    pub fn is_behind_neighbours(&self) -> bool {
+    pub(crate) fn is_behind_neighbours(&self) -> bool {
         self.lags_alone() && !self.neighbours.is_empty()
     }
 
     /// Whether this peer lags, and most others do not. Otherwise the cause is the load, or a member
     /// that holds data up.
-    pub fn lags_alone(&self) -> bool {
+    pub(crate) fn lags_alone(&self) -> bool {
         self.lags(&self.me()) && !self.slow_members.do_most_lag(self.now, self.members.size())
     }
 
     /// Whether a member has reported that it is behind the others.
-    pub fn lags(&self, peer: &Addr) -> bool {
+    pub(crate) fn lags(&self, peer: &Addr) -> bool {
         !self.slow_members.of(self.now, peer).lag.is_zero()
     }
 
     /// Passes a message to all neighbours that understand it, except the one `from` which it has
     /// come.
-    pub fn flood(&mut self, from: Option<Conn>, message: Envelope) {
+    pub(crate) fn flood(&mut self, from: Option<Conn>, message: Envelope) {
         let mut links = self.links();
         links.retain(|conn| {
             Some(*conn) != from && self.connections.version(*conn) >= message.since()
@@ -356,24 +356,24 @@ impl Context {
 
     /// Whether `peer` is a member or a neighbour. A neighbour counts because its member record may
     /// not have arrived yet.
-    pub fn has_peer(&self, peer: &Addr) -> bool {
+    pub(crate) fn has_peer(&self, peer: &Addr) -> bool {
         self.members.alive(peer).is_some() || self.neighbours.contains_key(peer)
     }
 
     /// The incarnation in which a member or neighbour runs.
-    pub fn incarnation_of(&self, peer: &Addr) -> Option<Incarnation> {
+    pub(crate) fn incarnation_of(&self, peer: &Addr) -> Option<Incarnation> {
         let listed = self.members.alive(peer).map(|record| record.incarnation);
         listed.max(self.neighbours.get(peer).map(|neighbour| neighbour.incarnation))
     }
 
     /// Whether a member has been seen to run. Without seeds, an operator may name one before that.
-    pub fn has_seen(&self, peer: &Addr) -> bool {
+    pub(crate) fn has_seen(&self, peer: &Addr) -> bool {
         let incarnation = self.members.get(peer).map_or(0, |record| record.incarnation);
         incarnation > 0 && !self.lineage.is_invited(peer)
     }
 
     /// Whether a failed dial is no evidence that a member has died.
-    pub fn proves_nothing(&self, peer: &Addr, error: &OpenError) -> bool {
+    pub(crate) fn proves_nothing(&self, peer: &Addr, error: &OpenError) -> bool {
         if error.proves_nothing() {
             return true;
         }
@@ -393,7 +393,7 @@ impl Context {
     }
 
     /// The oldest neighbour, if it is older than this peer.
-    pub fn oldest_neighbour(&self) -> Option<Remote> {
+    pub(crate) fn oldest_neighbour(&self) -> Option<Remote> {
         let (peer, link) =
             self.neighbours.iter().min_by_key(|(peer, _)| seniority(&self.members, peer))?;
         let is_older = seniority(&self.members, peer) < seniority(&self.members, &self.me());
@@ -401,21 +401,21 @@ impl Context {
     }
 
     /// Number of older neighbours that hang.
-    pub fn older_hanging(&self) -> usize {
+    pub(crate) fn older_hanging(&self) -> usize {
         let hanging = self.neighbours.iter().filter(|(_, neighbour)| neighbour.is_hanging);
         let mine = seniority(&self.members, &self.me());
         hanging.filter(|(peer, _)| seniority(&self.members, peer) < mine).count()
     }
 
     /// Adds ±25% jitter, so that peers that started together do not act in lockstep.
-    pub fn jitter(&mut self, around: Duration) -> Duration {
+    pub(crate) fn jitter(&mut self, around: Duration) -> Duration {
         around.mul_f64(self.rng.random_range(0.75..1.25))
     }
 
     /// The delay until periodic work runs next. Adds up to `EARLY_SHARE` of jitter, which
     /// `early_deadline` may take off again. Hub and full overlays do not coalesce timers, and use
     /// plain `jitter`.
-    pub fn pause(&mut self, interval: Duration) -> Duration {
+    pub(crate) fn pause(&mut self, interval: Duration) -> Duration {
         if !self.is_scale_free() {
             return self.jitter(interval);
         }
@@ -423,12 +423,12 @@ impl Context {
     }
 
     /// The latest deadline at which periodic work runs with the present round of pings.
-    pub fn early_deadline(&self, interval: Duration) -> Time {
+    pub(crate) fn early_deadline(&self, interval: Duration) -> Time {
         self.now + interval.mul_f64(EARLY_SHARE)
     }
 
     /// Picks another member uniformly at random, among those for which `fits` holds.
-    pub fn draw_member(&mut self, fits: impl Fn(&Self, &Addr) -> bool) -> Option<Addr> {
+    pub(crate) fn draw_member(&mut self, fits: impl Fn(&Self, &Addr) -> bool) -> Option<Addr> {
         let me = self.me();
         let fits = |cx: &Self, peer: &Addr| *peer != me && fits(cx, peer);
 
@@ -449,19 +449,19 @@ impl Context {
 
     /// Counts a line about `peer`. Returns whether it may be logged above debug level. Lines about
     /// non-members are rate-limited, because those peers can connect any number of times.
-    pub fn allow_line_about(&mut self, peer: &Addr) -> bool {
+    pub(crate) fn allow_line_about(&mut self, peer: &Addr) -> bool {
         self.members.get(peer).is_some()
             || self.unknown_peer_lines.allows(self.now, UNKNOWN_PEER_LINES_A_MINUTE)
     }
 
     /// Whether a line about `peer` differs from the last one of this event, or that one is a minute
     /// old.
-    pub fn is_new_line(&mut self, what: &'static str, peer: Addr, words: &str) -> bool {
+    pub(crate) fn is_new_line(&mut self, what: &'static str, peer: Addr, words: &str) -> bool {
         self.repeats.should_log(self.now, what, peer, words)
     }
 
     /// Logs a warning about this peer itself, at most once a minute.
-    pub fn warn_once(&mut self, what: &'static str, keys: Vec<(&'static str, String)>) {
+    pub(crate) fn warn_once(&mut self, what: &'static str, keys: Vec<(&'static str, String)>) {
         if self.is_new_line(what, self.config.me, "") {
             self.turn().note(Severity::Warn, what, keys);
         }
@@ -469,7 +469,7 @@ impl Context {
 
     /// Logs the reason for a failure, with the peer concerned under `key`. A line that would only
     /// repeat the last one is logged at debug level.
-    pub fn log_reason(
+    pub(crate) fn log_reason(
         &mut self,
         severity: Severity,
         what: &'static str,
@@ -483,7 +483,7 @@ impl Context {
     }
 
     /// The present turn, and the data about members that gossip needs.
-    pub fn turn_with_members(&mut self) -> (PeerTurn<'_>, MemberLookup<'_>) {
+    pub(crate) fn turn_with_members(&mut self) -> (PeerTurn<'_>, MemberLookup<'_>) {
         let turn = PeerTurn { now: self.now, ahead: self.ahead, effects: &mut self.effects };
         let members = self.members.lookup(!self.config.network.has_seeds());
         (turn, members)

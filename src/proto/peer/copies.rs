@@ -1,21 +1,17 @@
-//! Which writes other replicas have on disk, and the clients that wait for such copies.
+//! Which writes other replicas have on disk.
 //!
-//! Each neighbour announces its context a moment after a write, once that is on its disk. A client
-//! that waits has the neighbours confirm the write at once.
-
-use std::time::Duration;
+//! Each neighbour announces its context a moment after a write, once that is on its disk. While a
+//! client waits for that (`copy_waits`), the neighbours are requested to confirm the write at once.
 
 use super::context::Context;
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
-use crate::proto::base::timers::Timers;
 use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::kv::durability::DeferredAction;
 use crate::proto::kv::replica::Replication;
 use crate::proto::kv::store::StoreState;
-use crate::proto::machine::commands::ToHost;
-use crate::proto::machine::{Conn, Remote, RequestId};
+use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::custody::Custody;
 
 /// Maximum number of former neighbours whose writes are remembered. A peer that is cut off then
@@ -32,14 +28,6 @@ struct Held {
     reported: Time,
 }
 
-/// What a client waits for: that so many replicas have these writes on disk.
-#[derive(Debug)]
-pub(super) struct WantedCopies {
-    pub writes: VersionVector,
-    /// Number of replicas, this one included.
-    pub copies: usize,
-}
-
 /// The writes that a neighbour waits for. This replica confirms them when they are on disk.
 #[derive(Debug, Default)]
 struct Requested {
@@ -49,44 +37,37 @@ struct Requested {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Copies {
+pub(super) struct KnownCopies {
     /// The writes of each neighbour, and of a few former ones.
     held: SortedMap<Addr, Held>,
     /// The writes that replicas have had when they stopped.
     stopped: VersionVector,
-    /// The clients that wait.
-    waiting: SortedMap<RequestId, WantedCopies>,
-    deadlines: Timers<RequestId>,
     requested: SortedMap<Conn, Requested>,
 }
 
-impl Copies {
-    pub fn wake_at(&self) -> Option<Time> {
-        self.deadlines.next()
-    }
-
+impl KnownCopies {
     /// The writes that a member is known to have.
-    pub fn at(&self, peer: &Addr) -> Option<&VersionVector> {
+    pub(crate) fn at(&self, peer: &Addr) -> Option<&VersionVector> {
         self.held.get(peer).map(|held| &held.writes)
     }
 
     /// The members whose writes are known.
-    pub fn holders(&self) -> impl Iterator<Item = &Addr> {
+    pub(crate) fn holders(&self) -> impl Iterator<Item = &Addr> {
         self.held.keys()
     }
 
     /// The writes that replicas have had when they stopped.
-    pub fn at_stopped(&self) -> &VersionVector {
+    pub(crate) fn at_stopped(&self) -> &VersionVector {
         &self.stopped
     }
 
     /// Notes that a replica which stops has these writes.
-    pub fn add_stopped(&mut self, store: &StoreState, writes: &VersionVector) {
+    pub(crate) fn add_stopped(&mut self, store: &StoreState, writes: &VersionVector) {
         merge_compactly(&mut self.stopped, writes, store);
     }
 
     /// The writes that any other replica is known to have.
-    pub fn anywhere(&self) -> VersionVector {
+    pub(crate) fn anywhere(&self) -> VersionVector {
         let mut all = VersionVector::new();
         for held in self.held.values() {
             all.merge(&held.writes);
@@ -94,11 +75,10 @@ impl Copies {
         all
     }
 
-    /// Notes that a neighbour has these writes on disk, and answers the clients that have enough
-    /// copies now.
-    pub fn reported(
+    /// Notes that a neighbour has these writes on disk.
+    pub(crate) fn reported(
         &mut self,
-        cx: &mut Context,
+        cx: &Context,
         store: &StoreState,
         link: Remote,
         writes: &VersionVector,
@@ -116,12 +96,6 @@ impl Copies {
                 self.forget_oldest(cx);
             }
         }
-
-        let copied = self.waiting.iter().filter(|(_, wanted)| self.has_copies(store, wanted));
-        let done: Vec<RequestId> = copied.map(|(request, _)| *request).collect();
-        for request in done {
-            self.answer(cx, store, request);
-        }
     }
 
     /// Forgets the former neighbour with the oldest report, if there are more than `MAX_FORMER`.
@@ -136,90 +110,32 @@ impl Copies {
     }
 
     /// Forgets the writes of a member that stops or is gone.
-    pub fn forget(&mut self, peer: &Addr) {
+    pub(crate) fn forget(&mut self, peer: &Addr) {
         self.held.remove(peer);
     }
 
-    // Clients that wait.
-
     /// Number of replicas that have these writes on disk, this one included.
-    fn count(&self, store: &StoreState, writes: &VersionVector) -> usize {
+    pub(crate) fn count(&self, store: &StoreState, writes: &VersionVector) -> usize {
         1 + self.held.values().filter(|held| store.is_as_far(&held.writes, writes)).count()
-    }
-
-    fn has_copies(&self, store: &StoreState, wanted: &WantedCopies) -> bool {
-        self.count(store, &wanted.writes) >= wanted.copies
-    }
-
-    /// Begins a client's wait for copies of its writes. The client is answered with their number
-    /// once there are enough, or when the time `within` has passed.
-    pub fn wait(
-        &mut self,
-        cx: &mut Context,
-        store: &StoreState,
-        request: RequestId,
-        wanted: WantedCopies,
-        within: Duration,
-    ) {
-        let has_copies = self.has_copies(store, &wanted);
-        let writes = wanted.writes.clone();
-        self.waiting.insert(request, wanted);
-        if has_copies {
-            return self.answer(cx, store, request);
-        }
-        self.deadlines.set(request, cx.now() + within);
-
-        // The neighbours are requested to confirm each write as soon as it is on their disks. A
-        // neighbour with protocol version 12 remembers only the last request. So the request for
-        // this replica's own writes, which are the newest, is sent last.
-        let (own, others): (Vec<_>, Vec<_>) =
-            writes.iter().partition(|(replica, _)| *replica == store.name());
-        for (replica, count) in others.into_iter().chain(own) {
-            let links = cx.links();
-            let write = Dot { replica: replica.clone(), count };
-            cx.turn().send_many(links, Custody::AwaitCopy(write));
-        }
-    }
-
-    /// Answers the client whose time has passed first.
-    pub fn wake(&mut self, cx: &mut Context, store: &StoreState) {
-        if let Some((_, request)) = self.deadlines.due(cx.now()) {
-            self.answer(cx, store, request);
-        }
-    }
-
-    /// Answers all clients, because this peer stops.
-    pub fn stop(&mut self, cx: &mut Context, store: &StoreState) {
-        while let Some(request) = self.waiting.keys().next().copied() {
-            self.answer(cx, store, request);
-        }
-    }
-
-    /// Ends a client's wait, and replies with the number of copies that there are now.
-    fn answer(&mut self, cx: &mut Context, store: &StoreState, request: RequestId) {
-        self.deadlines.cancel(&request);
-        if let Some(wanted) = self.waiting.remove(&request) {
-            cx.turn().reply(ToHost::Copied { request, copies: self.count(store, &wanted.writes) });
-        }
     }
 
     // Neighbours that wait.
 
     /// Notes that a neighbour waits for this replica to have a write.
-    pub fn request_received(&mut self, conn: Conn, dot: &Dot) {
+    pub(crate) fn request_received(&mut self, conn: Conn, dot: &Dot) {
         let writes = &mut self.requested.entry(conn).or_default().writes;
         if writes.has_room_for(&dot.replica) {
             writes.add(dot);
         }
     }
 
-    pub fn link_down(&mut self, conn: Conn) {
+    pub(crate) fn link_down(&mut self, conn: Conn) {
         self.requested.remove(&conn);
     }
 
     /// Confirms to each waiting neighbour the requested writes that have arrived. The confirmation
     /// leaves once they are on disk.
-    pub fn confirm(&mut self, cx: &mut Context, replica: &mut Replication) {
+    pub(crate) fn confirm(&mut self, cx: &mut Context, replica: &mut Replication) {
         self.requested.retain(|conn, Requested { writes, confirmed }| {
             for (name, _) in writes.iter() {
                 let count = replica.store().count(name);

@@ -1,14 +1,16 @@
 //! Connects the parts that keep data safe while members come and go: `peer_states`, `copies`,
-//! `hand_over` and `data_state` (docs/design/turnover.md).
+//! `copy_waits`, `hand_over` and `data_state` (docs/design/turnover.md).
 
 use super::PeerMachine;
 use super::context::Context;
+use super::copy_waits::{CopyWaits, Parts};
 use super::hand_over::{HandOver, Holdings, warn_of_loss};
 use super::leave_hand_over::{self, LeaveHandOver};
 use super::order::DeliveryOrder;
 use crate::proto::base::address::Addr;
 use crate::proto::base::replica_name;
 use crate::proto::base::version_vector::VersionVector;
+use crate::proto::flow::OpenPaths;
 use crate::proto::machine::commands::ToHost;
 #[cfg(feature = "http")]
 use crate::proto::machine::config::Membership;
@@ -26,8 +28,7 @@ impl PeerMachine {
     }
 
     /// Whether this replica has had the data of the network, in this run or an earlier one.
-    #[cfg(feature = "http")]
-    pub(crate) fn was_ever_synced(&self) -> bool {
+    pub fn was_ever_synced(&self) -> bool {
         self.data.was_ever_synced()
     }
 
@@ -69,6 +70,10 @@ impl PeerMachine {
         }
         let around = self.authority.surroundings(&self.cx, &self.data);
         self.data.check(&mut self.cx, &self.replica, around);
+
+        let has_keys = self.has_disk && self.replica.store().keys().len() > 0;
+        let is_data_disk = has_keys && self.data.was_ever_synced() && !self.cx.own.is_leaving();
+        self.data.disks.report(&mut self.cx, is_data_disk);
     }
 
     /// Sends whether this peer stops, and whether its replica has the data of the network.
@@ -92,9 +97,52 @@ impl PeerMachine {
         }
     }
 
-    /// Sends the neighbours what has changed in this turn: the copies that they wait for, this
-    /// peer's state, and whether its disk takes writes.
+    /// Calls `act` with the waits for copies, and the parts on which they depend.
+    pub(super) fn with_copy_waits(
+        &mut self,
+        act: impl FnOnce(&mut CopyWaits, &mut Context, &mut Parts<'_>),
+    ) {
+        let mut parts = Parts {
+            replica: &mut self.replica,
+            copies: &self.copies,
+            states: &self.states,
+            claims: &self.claims,
+        };
+        act(&mut self.copy_waits, &mut self.cx, &mut parts);
+    }
+
+    /// The links over which this peer's own writes are pushed: those of the tree, and that of the
+    /// neighbour which confirms copies first.
+    pub(super) fn paths_of_own_writes(&self) -> OpenPaths {
+        let mut paths = self.paths();
+        if let Some(quickest) = self.copy_waits.quickest()
+            && !paths.eager.contains(&quickest)
+            && !self.flow.uplink.is_backed_up(self.cx.now(), quickest)
+        {
+            paths.eager.push(quickest);
+        }
+        paths
+    }
+
+    /// Counts a neighbour's receipt or ping as progress of this peer's writes, if those are still
+    /// on their way: the link is slow, or the neighbour gets earlier writes first. A neighbour
+    /// pings while a long frame arrives. Otherwise only a copy counts, because receipts also come
+    /// from a neighbour whose disk hangs.
+    pub(super) fn note_transfer_progress(&mut self, conn: Conn) {
+        let uplink = &self.flow.uplink;
+        let gets_earlier_writes =
+            self.replica.feeds.needs_offers(conn) && uplink.awaits_receipt(conn);
+        if gets_earlier_writes || uplink.is_receipt_late(self.cx.now(), conn) {
+            self.copy_waits.mark_progress(&self.cx, &self.states, conn);
+        }
+    }
+
+    /// Sends the neighbours what has changed in this turn: the copies that this peer or they wait
+    /// for, this peer's state, and whether its disk takes writes.
     pub(super) fn tick_custody(&mut self) {
+        if !self.replica.disk.uncopied.is_empty() {
+            self.with_copy_waits(CopyWaits::begin);
+        }
         self.copies.confirm(&mut self.cx, &mut self.replica);
 
         let has_state_changed = self.states.update(self.cx.own.is_stopping(), self.data.is_ready());
@@ -133,6 +181,8 @@ impl PeerMachine {
         let conn = link.conn;
         match message {
             Custody::State(state) => {
+                self.states.set_replica(conn, &state.replica);
+
                 // Once `neighbour_stops` has marked the neighbour, `writes_reported` no longer
                 // counts its writes as copies. It records them separately: if the whole network
                 // stops, they are still safe on that neighbour's disk.
@@ -186,6 +236,10 @@ impl PeerMachine {
             }
             // The neighbour wants only messages up to this age.
             Custody::History(history) => self.gossip.on_history(&mut self.cx.turn(), conn, history),
+            Custody::AskTimeLeft(samples) => {
+                return self.replica.answer_time_left(&mut self.cx.turn(), conn, &samples);
+            }
+            Custody::TimeLeft(left) => self.replica.on_time_left(&mut self.cx.turn(), conn, &left),
             // These are parts of the answer to `Inspection::AskWrites`, which does not use a link.
             Custody::Unconfirmed(_) | Custody::Recovered => return Err(Breach),
 
@@ -235,10 +289,16 @@ impl PeerMachine {
     fn writes_reported(&mut self, link: Remote, writes: &VersionVector) {
         let store = self.replica.store();
         if self.states.is_stopping(link.conn) {
-            self.copies.add_stopped(store, writes);
-        } else {
-            self.copies.reported(&mut self.cx, store, link, writes);
+            return self.copies.add_stopped(store, writes);
         }
+
+        let had = self.copies.at(&link.addr).map_or(0, |theirs| theirs.get(store.name()));
+        if writes.get(store.name()) > had {
+            self.copy_waits.mark_progress(&self.cx, &self.states, link.conn);
+        }
+
+        self.copies.reported(&self.cx, store, link, writes);
+        self.with_copy_waits(|waits, cx, parts| waits.check(cx, parts, Some(link.conn)));
     }
 
     /// Handles the news that a neighbour has begun its stop.
@@ -284,9 +344,9 @@ impl PeerMachine {
         !self.cx.own.is_stopping() || self.hand_over.as_ref().is_some_and(HandOver::awaits_posted)
     }
 
-    /// Handles the command to stop: refuses new work, and begins the *hand-over*, which passes this
-    /// peer's writes and messages to a member that stays. `posted` is the number of messages that
-    /// the program has submitted before, and that the host has not passed to this machine yet.
+    /// Handles the command to stop: refuses new work, and begins the [hand-over](HandOver).
+    /// `posted` is the number of messages that the program has submitted before, and that the host
+    /// has not passed to this machine yet.
     pub(super) fn begin_stop(&mut self, posted: u64) {
         let knows_members = self.has_member_list();
         let cx = &mut self.cx;
@@ -315,7 +375,13 @@ impl PeerMachine {
         } else {
             VersionVector::new()
         };
-        self.hand_over = Some(HandOver::begin(cx, &mut self.gossip, writes, posted, knows_members));
+        let mut hand_over = HandOver::begin(cx, &mut self.gossip, writes, posted, knows_members);
+
+        // Seeds that have stopped first cannot record the leaves of the other members.
+        for peer in self.detector.departing() {
+            hand_over.member_stops(peer);
+        }
+        self.hand_over = Some(hand_over);
     }
 
     /// Calls `act` with the hand-over and the data that it covers. None if no hand-over is under
@@ -344,8 +410,11 @@ impl PeerMachine {
         };
         self.hand_over = None;
 
+        self.with_copy_waits(|waits, cx, parts| waits.stop(cx, parts));
         let cx = &mut self.cx;
-        self.copies.stop(cx, self.replica.store());
+        if report.may_others_stay && report.writes == 0 && !self.states.staying(cx).is_empty() {
+            self.data.disks.hand_over(cx);
+        }
         cx.turn().reply(ToHost::Left(report));
 
         self.lifecycle.begin_leave(cx);

@@ -5,8 +5,8 @@ use super::PeerMachine;
 use super::connections::Session;
 use super::context::Context;
 use super::order::{DeliveryOrder, Due, Sources};
-use crate::proto::base::version_vector::{Seen, VersionVector};
-use crate::proto::kv::request::{Request, StoreError};
+use crate::proto::base::version_vector::VersionVector;
+use crate::proto::kv::request::{ClientRequest, StoreError};
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::Breach;
 use crate::proto::message::call::Call;
@@ -14,14 +14,12 @@ use crate::proto::message::order::{Ordered, TagOrder};
 
 impl PeerMachine {
     /// Number of incomplete deliveries of each kind.
-    #[doc(hidden)]
     pub fn incomplete_deliveries(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
         self.order.incomplete()
     }
 
     /// Bytes of the deliveries that wait.
-    #[doc(hidden)]
-    pub fn waiting_deliveries(&self) -> usize {
+    pub(crate) fn waiting_deliveries(&self) -> usize {
         self.order.waiting_bytes()
     }
 
@@ -100,8 +98,8 @@ impl PeerMachine {
     }
 
     /// Handles a message that keeps deliveries in order (docs/design/order.md). Most carry a
-    /// delivery with its *past*, the writes that have to arrive first. Returns a breach if the
-    /// message is malformed, or does not belong to its session.
+    /// delivery with its [past](Ordered). Returns a breach if the message is malformed, or does not
+    /// belong to its session.
     pub(super) fn ordered_received(
         &mut self,
         conn: Conn,
@@ -175,15 +173,16 @@ impl PeerMachine {
 
     /// Passes a client's request to the replica, unless this peer has none, or stops and would have
     /// to write.
-    pub(super) fn store_request(&mut self, token: u64, request: Request, seen: Option<Seen>) {
+    pub(super) fn store_request(&mut self, client: ClientRequest) {
+        let token = client.token;
         if !self.cx.config.store.replicates {
             self.cx.turn().stored(token, Err(StoreError::NoReplica));
-        } else if self.cx.own.is_stopping() && request.writes() {
+        } else if self.cx.own.is_stopping() && client.request.writes() {
             // The hand-over would not cover the write.
             self.cx.turn().stored(token, Err(StoreError::Stopped));
         } else {
             let paths = self.paths();
-            self.replica.on_request(&mut self.cx.turn(), token, request, seen, &paths);
+            self.replica.on_request(&mut self.cx.turn(), client, &paths);
         }
     }
 }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use super::membership::seed_reports::{Changes, SeedReport};
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
-use crate::proto::base::protocol_version::ProtocolVersion;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::claims::HeldName;
@@ -138,7 +137,7 @@ pub(super) enum PeerEvent {
     /// The context of the replica at this address is needed.
     ReplicaChosen(Addr),
     /// A replica has sent its context, or has failed to answer (`None`).
-    ReplicaAnswered { peer: Addr, answer: Option<ReplicaAnswer> },
+    ReplicaAnswered { peer: Addr, answer: Option<VersionVector> },
     /// Requests to the store need not wait any longer.
     StoreWaitEnded,
     /// This replica has the data of the network.
@@ -164,15 +163,6 @@ pub(super) enum PeerEvent {
     /// A stalled delivery waits for the messages with these `numbers` of the origin with this
     /// `tag`.
     GapStalled { tag: Tag, numbers: Range<u64> },
-}
-
-/// The answer of a replica whose context was requested.
-#[derive(Clone, Debug)]
-pub(super) struct ReplicaAnswer {
-    /// The context: the writes that the replica has.
-    pub writes: VersionVector,
-    /// The protocol version of the connection over which the answer has arrived.
-    pub version: ProtocolVersion,
 }
 
 /// The reply to a neighbour that has sent its records.

@@ -7,7 +7,6 @@ use super::PeerMachine;
 use super::connections::Session;
 use super::pings::ping;
 use crate::proto::base::address::Addr;
-use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::earliest;
@@ -26,7 +25,8 @@ use crate::proto::message::{AntiEntropy, Breach, Broadcast, Gossip, StoreSync};
 #[cfg_attr(not(feature = "http"), allow(dead_code))]
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Backlog {
-    /// How new payloads go to it: `pushed`, `offered` or `announced`.
+    /// How new payloads go to it: `pushed` without a request, `offered` and sent once it accepts,
+    /// or only `announced`, so that it can request them.
     pub mode: &'static str,
     pub messages: usize,
     pub writes: u64,
@@ -35,9 +35,7 @@ pub(crate) struct Backlog {
 }
 
 impl PeerMachine {
-    /// The data that the neighbour `peer` still has to get over the link `conn`, for operators. The
-    /// mode is how new payloads reach it: *pushed* without a request, *offered* and sent once it
-    /// accepts, or only *announced*, so that it can request them.
+    /// The data that the neighbour `peer` still has to get over the link `conn`, for operators.
     #[cfg_attr(not(feature = "http"), allow(dead_code))]
     pub(crate) fn backlog_of(&self, now: Time, peer: &Addr, conn: Conn) -> Backlog {
         let owed = self.gossip.links.backlog_of(&self.gossip.list, &self.flow.uplink, conn);
@@ -68,7 +66,6 @@ impl PeerMachine {
     }
 
     /// The longest round trip to a neighbour, without waits in queues.
-    #[doc(hidden)]
     pub fn longest_distance(&self) -> Option<Duration> {
         self.cx.neighbours.values().filter_map(|neighbour| neighbour.round_trip()).max()
     }
@@ -76,7 +73,7 @@ impl PeerMachine {
     /// Whether a payload of this length would be published now.
     pub(crate) fn can_publish(&self, now: Time, bytes: usize, is_ordered: bool) -> bool {
         self.takes_messages()
-            && !self.gossip.is_over_rate(now, &self.flow.uplink)
+            && !self.gossip.is_over_rate(now)
             && self.can_keep(now, bytes, is_ordered)
     }
 
@@ -113,24 +110,16 @@ impl PeerMachine {
                 // A quicker answer to this ping corrects the value.
                 ping(&mut self.cx, vec![conn]);
             }
+            Signal::Receipt(..) => self.note_transfer_progress(conn),
             Signal::Stream(false) => self.replica.feeds.end_stream(conn),
             _ => {}
         }
 
-        // The signal may be an *offer* of messages, which this peer can accept or defer. Gossip
+        // The signal may be an `Offer` of messages, which this peer can accept or defer. Gossip
         // defers it if too many messages wait for their delivery here, so it first gets their
         // present state.
         self.share_undelivered();
-        let had_signals = self.flow.uplink.has(conn);
-        let turn = &mut self.cx.turn();
-        let result = self.gossip.on_signal(turn, &mut self.flow, conn, signal);
-
-        // Only some builds with protocol version 10 understand offers. A neighbour's first signal
-        // shows that it does, so the replica can offer it writes from now on.
-        if !had_signals && self.flow.uplink.has(conn) {
-            self.replica.offer_to(turn, conn);
-        }
-        result
+        self.gossip.on_signal(&mut self.cx.turn(), &mut self.flow, conn, signal)
     }
 
     /// Passes gossip the messages that wait for their delivery, so that it keeps them and slows
@@ -152,9 +141,7 @@ impl PeerMachine {
         // If the link's round trip has become longer, the neighbour is sent the new value. The
         // neighbour may never be quiet enough to find that out itself.
         let risen = self.update_round_trip(link, |measured| measured.add(now, took, is_quiet));
-        if let Some(Some(least)) = risen
-            && self.cx.connections.has(link.conn, Ability::TakesDelayHints)
-        {
+        if let Some(Some(least)) = risen {
             self.cx.turn().send(link.conn, Signal::RoundTrip(least));
         }
 
@@ -174,7 +161,6 @@ impl PeerMachine {
         let least = estimate.least()?;
 
         self.flow.set_round_trip(link.conn, estimate);
-        self.gossip.links.show_round_trip(link.conn, estimate.smoothed());
         self.tree.set_round_trip(cx, link, least);
         cx.limits.set_round_trip(cx.now(), link.addr, least);
         self.overlay.set_round_trip(cx, link.addr, estimate);
@@ -256,7 +242,7 @@ impl PeerMachine {
     }
 
     /// Passes a neighbour's message to the replica. Flow control and the other parts first note
-    /// what it shows. An `Exchange` is about an *offer* of writes, which are sent only if the
+    /// what it shows. An [`Exchange`] is about an offer of writes, which are sent only if the
     /// receiver accepts.
     pub(super) fn store_received(
         &mut self,
@@ -305,9 +291,8 @@ impl PeerMachine {
     /// Ends a turn: counts the payloads that it has sent, and uses the room that is left on the
     /// uplink. `was_small_message` is set if the turn's input was a small published message.
     pub(super) fn control_flow(&mut self, was_small_message: bool) {
-        // Each link that has carried payloads gets a *mark*, a small signal that the neighbour
-        // answers with a receipt. Until that receipt the payloads count as under way, and take
-        // room.
+        // Each link that has carried payloads gets a mark, which the neighbour answers with a
+        // receipt. Until that receipt the payloads count as under way, and take room.
         let uplink = &mut self.flow.uplink;
         let turn = &mut self.cx.turn();
         uplink.count(turn.now, &mut self.gossip.sent);
@@ -348,16 +333,16 @@ impl PeerMachine {
         replica.feed_streams(turn, &mut flow.uplink);
         gossip.push_owed(turn, &mut flow.uplink);
 
-        // The others are first *offered*, and sent if the neighbour accepts. The uplink chooses the
+        // The others are first offered, and sent if the neighbour accepts. The uplink chooses the
         // link for each offer, and alternates between messages and writes.
         loop {
             let owing_messages = gossip.links.candidates(&gossip.list, &flow.uplink);
             let owing = owing_messages.chain(replica.feeds.owing_links());
             match flow.next_offer(turn.now, owing) {
-                NextOffer::Now { lane: Traffic::Messages, conn } => {
+                NextOffer::Now { class: Traffic::Messages, conn } => {
                     gossip.make_offer(turn, &mut flow.uplink, conn)
                 }
-                NextOffer::Now { lane: Traffic::Writes, conn } => {
+                NextOffer::Now { class: Traffic::Writes, conn } => {
                     let context = replica.disk.deliverable(replica.store().context());
                     replica.feeds.make_offer(turn, &mut flow.uplink, conn, context)
                 }

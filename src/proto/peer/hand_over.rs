@@ -9,13 +9,11 @@
 use std::time::Duration;
 
 use super::context::Context;
-use super::copies::Copies;
+use super::copies::KnownCopies;
 use super::event::PeerEvent;
 use super::peer_states::PeerStates;
-use super::pings::ping;
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
-use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
@@ -68,13 +66,14 @@ pub(super) struct Holdings<'a> {
     pub gossip: &'a mut Plumtree,
     pub flow: &'a mut Flow,
     pub store: &'a StoreState,
-    pub copies: &'a Copies,
+    pub copies: &'a KnownCopies,
     pub states: &'a PeerStates,
     /// Whether the store outlasts this process.
     pub has_disk: bool,
 }
 
-/// A hand-over under way.
+/// A *hand-over* under way: it passes this peer's writes and messages to a member that stays. That
+/// includes the *posted* messages, which were accepted from the program and are not published yet.
 #[derive(Debug)]
 pub(super) struct HandOver {
     began: Time,
@@ -113,7 +112,7 @@ impl HandOver {
     /// Begins the part of a stop that passes this peer's data to a member that stays: `writes`, the
     /// messages that gossip holds, and `posted` messages that the host will still publish. The
     /// first step is due at once.
-    pub fn begin(
+    pub(crate) fn begin(
         cx: &Context,
         gossip: &mut Plumtree,
         writes: VersionVector,
@@ -145,31 +144,31 @@ impl HandOver {
         }
     }
 
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.next_step.next()
     }
 
     /// Whether the host still has posted messages, which were accepted before the stop.
-    pub fn awaits_posted(&self) -> bool {
+    pub(crate) fn awaits_posted(&self) -> bool {
         self.posted > 0
     }
 
-    pub fn add_posted(&mut self, count: u64) {
+    pub(crate) fn add_posted(&mut self, count: u64) {
         self.posted += count;
     }
 
-    pub fn posted_published(&mut self) {
+    pub(crate) fn posted_published(&mut self) {
         self.posted = self.posted.saturating_sub(1);
     }
 
     /// Notes a member that cannot take anything, because it stops too or no longer runs.
-    pub fn member_stops(&mut self, peer: Addr) {
+    pub(crate) fn member_stops(&mut self, peer: Addr) {
         self.gone.insert(peer);
     }
 
     /// Notes a sign of progress. Any message of a neighbour that stays is one while payloads are on
     /// their way to it, because a large payload can hold up the answers for long.
-    pub fn mark_progress(&mut self, now: Time) {
+    pub(crate) fn mark_progress(&mut self, now: Time) {
         self.has_progress = true;
         self.idle = Duration::ZERO;
         self.counted = now;
@@ -178,7 +177,7 @@ impl HandOver {
     /// Takes the next step of a stopping peer, which passes its data to members that stay: reports
     /// the end, or asks the neighbours what they still lack. Without progress it dials further
     /// members.
-    pub fn wake(&mut self, cx: &mut Context, own: &mut Holdings<'_>) {
+    pub(crate) fn wake(&mut self, cx: &mut Context, own: &mut Holdings<'_>) {
         // A long time since the last step shows that this process was held up. That is not the
         // neighbours' fault, so at most `MAX_STEP` counts as time without progress.
         let now = cx.now();
@@ -212,7 +211,7 @@ impl HandOver {
     fn remaining(&self, own: &Holdings<'_>) -> LeaveReport {
         let writes = own.store.count_unseen(&self.writes, &self.passed_writes, |_| true);
         let open = own.gossip.custody.open(&own.gossip.list).count() as u64;
-        LeaveReport { writes, messages: open + self.posted }
+        LeaveReport { writes, messages: open + self.posted, may_others_stay: true }
     }
 
     /// Whether another member may run and stay.
@@ -259,21 +258,13 @@ impl HandOver {
         };
         self.questions.insert(conn, question);
 
-        if cx.connections.has(conn, Ability::AnswersHandOver) {
-            let messages = own.gossip.custody.open_messages(&own.gossip.list);
-            cx.turn().send(conn, Custody::Question { serial: question.serial, messages });
-        } else {
-            // Before version 12, a peer answers no such question, and closes its links when it
-            // begins to stop. So a pong shows that it stays, and a receipt shows which payloads
-            // have reached it.
-            own.flow.uplink.request_receipt(&mut cx.turn(), conn);
-            ping(cx, vec![conn]);
-        }
+        let messages = own.gossip.custody.open_messages(&own.gossip.list);
+        cx.turn().send(conn, Custody::Question { serial: question.serial, messages });
     }
 
     /// Handles the answer of a neighbour that stays, which names the messages that it is `lacking`.
     /// Gossip passes those on. Returns a breach if the answer is malformed.
-    pub fn answered(
+    pub(crate) fn answered(
         &mut self,
         cx: &mut Context,
         own: &mut Holdings<'_>,
@@ -300,22 +291,6 @@ impl HandOver {
         Ok(())
     }
 
-    /// Handles the answer of a neighbour to a ping, which has taken this long. For a neighbour that
-    /// answers no questions, it shows that the neighbour stays.
-    pub fn ping_answered(
-        &mut self,
-        cx: &mut Context,
-        own: &mut Holdings<'_>,
-        link: Remote,
-        took: Duration,
-    ) {
-        let was_sent_after_stop = took <= cx.now().since(self.began);
-        if was_sent_after_stop && !cx.connections.has(link.conn, Ability::AnswersHandOver) {
-            own.gossip.pass_on_unconfirmed(&mut cx.turn(), own.flow, link.conn);
-            self.count_answer(cx, own, link);
-        }
-    }
-
     /// Evaluates the answer of a neighbour that stays, while this peer stops. The writes on its
     /// disk count as handed over. An answer that shows progress restarts the time limit of the
     /// hand-over.
@@ -338,7 +313,7 @@ impl HandOver {
         }
 
         // The first answer is progress too, and so is each one that leaves less to pass on.
-        let LeaveReport { writes, messages } = self.remaining(own);
+        let LeaveReport { writes, messages, .. } = self.remaining(own);
         let remaining = writes.saturating_add(messages);
         if self.last_remaining.is_none_or(|before| remaining < before) {
             self.mark_progress(now);
@@ -383,20 +358,24 @@ impl HandOver {
             0
         };
 
-        // *Posted* messages were accepted from the program, and are not published yet. Gossip does
-        // not have them, so they are added in both cases.
+        // Gossip does not have the posted messages yet, so they are added in both cases.
         let writes = own.store.count_unseen(&self.writes, &elsewhere, |_| true);
-        LeaveReport { writes, messages: messages + self.posted }
+        let messages = messages + self.posted;
+
+        // A peer that has reached no seed cannot know where its recovered writes are.
+        let has_new_data = messages > 0 || self.writes.get(own.store.name()) > 0;
+        let may_others_stay = may_one_stay && (self.knows_members || has_new_data);
+        LeaveReport { writes, messages, may_others_stay }
     }
 
     /// Warns of the data that was not passed on, and returns its amount.
-    pub fn end(&self, cx: &mut Context, own: &Holdings<'_>) -> LeaveReport {
+    pub(crate) fn end(&self, cx: &mut Context, own: &Holdings<'_>) -> LeaveReport {
         let report = self.report(cx, own);
 
         // `wake` cancels the next step when it ends the hand-over. So a step that is still due
         // shows an end from outside.
         let reason = if cx.now().since(self.began) >= cx.config.drain_timeout {
-            advice::DRAIN_TIMEOUT
+            advice::DRAIN_TIMEOUT.words(cx.config.reader)
         } else if self.next_step.next().is_some() {
             "a second signal has ended the hand-over"
         } else if self.has_progress {

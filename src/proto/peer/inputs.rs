@@ -12,10 +12,9 @@ use super::{PeerMachine, inspect, sync_rounds};
 use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::limits::Limit;
-use crate::proto::base::protocol_version::{Ability, ProtocolVersion};
 use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::kv::message::ReplicaMessage;
-use crate::proto::machine::commands::ToPeerMachine;
+use crate::proto::machine::commands::PeerCommand;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::interface::{Input, OpenFailure};
 use crate::proto::machine::{Conn, OpenError, OpenResult, Remote, RequestId};
@@ -27,13 +26,13 @@ use crate::proto::message::order::Ordered;
 use crate::proto::message::seed_lists::{ListLookup, ListNews};
 use crate::proto::message::signal::Signal;
 use crate::proto::message::{
-    AntiEntropy, Breach, Broadcast, Detection, Envelope, Greeting, Hello, Inspection, Members,
-    Message, Parting, Purpose, Refusal, Refused, Response, Role, Welcome,
+    AntiEntropy, Breach, Broadcast, Envelope, Hello, Inspection, Members, Message, Parting,
+    Purpose, Refusal, Refused, Response, Role, Welcome,
 };
 
 impl PeerMachine {
     /// Passes an input to the part that owns its subject.
-    pub(super) fn input(&mut self, input: Input<ToPeerMachine>) {
+    pub(super) fn input(&mut self, input: Input<PeerCommand>) {
         match input {
             Input::Start => self.start(),
             // A handshake is recorded only for a connection that has a session. So it is set after
@@ -45,7 +44,7 @@ impl PeerMachine {
             }
             Input::Opened { conn, welcome, version } => {
                 let handshake = Handshake { version, identity: welcome.identity };
-                self.dial_ended(conn, Ok((welcome, version)));
+                self.dial_ended(conn, Ok(welcome));
                 self.cx.connections.set_handshake(conn, handshake);
             }
             Input::OpenFailed { conn, error } => self.dial_ended(conn, Err(error)),
@@ -76,7 +75,7 @@ impl PeerMachine {
             }
             Input::Persisted { batch } => {
                 self.lag.watch(self.cx.now());
-                let paths = self.paths();
+                let paths = self.paths_of_own_writes();
                 self.replica.persisted(&mut self.cx.turn(), &self.flow.uplink, batch, &paths);
                 self.claims.writes_confirmed(&mut self.cx, &self.replica);
             }
@@ -105,7 +104,7 @@ impl PeerMachine {
 
     /// Answers the hello of a connection that another node has opened: refuses it, or welcomes it
     /// and begins the session for its purpose.
-    fn incoming(&mut self, conn: Conn, hello: &Greeting) {
+    fn incoming(&mut self, conn: Conn, hello: &Hello) {
         let is_own = hello.from == self.cx.me() && hello.incarnation == self.cx.own.incarnation();
         self.cx.connections.has_reached_itself |= is_own;
 
@@ -138,9 +137,9 @@ impl PeerMachine {
         self.begin_session(conn, hello);
     }
 
-    /// Keeps networks without seeds apart. Returns false if the caller is a *stranger*, which
-    /// belongs to another such network, and has been refused.
-    fn check_callers_network(&mut self, conn: Conn, hello: &Greeting) -> bool {
+    /// Keeps networks without seeds apart. Returns false if the caller is a
+    /// [stranger](super::membership::strangers), and has been refused.
+    fn check_callers_network(&mut self, conn: Conn, hello: &Hello) -> bool {
         // With seeds there are no strangers, and `objection` refuses a caller with other settings.
         let Authority::Peers(seedless) = &mut self.authority else { return true };
         if self.cx.config.network.objection(hello).is_some() {
@@ -155,8 +154,8 @@ impl PeerMachine {
                 self.data.mark_probed();
             }
 
-            // The refusal describes this peer's network (its *origin*). A peer that is alone and
-            // empty has none, and accepts the caller, so that any network may take it in.
+            // The refusal has this peer's `Origin`. A peer that is alone and empty has none, and
+            // accepts the caller, so that any network may take it in.
             if let Some(origin) = seedless.origin(&self.cx, self.replica.store(), &self.data) {
                 strangers::log_refusal(&mut self.cx, hello.from, &origin);
                 self.cx.turn().respond(conn, Response::Stranger(origin));
@@ -214,6 +213,7 @@ impl PeerMachine {
             _ if self.network().objection(hello).is_some() => Some(plain(Refused::SeedList)),
             // Any node may probe. All other purposes are for peers with the right identity.
             (Purpose::Probe, _) => None,
+            _ if self.network().needs_descent() => Some(plain(Refused::SeedList)),
             (_, Role::Peer) if !self.can_be(&hello.from, hello.identity) => {
                 Some(plain(Refused::WrongIdentity))
             }
@@ -292,7 +292,7 @@ impl PeerMachine {
 
     /// Handles the result of a dial: checks which process has answered, and passes the result to
     /// the part that has dialled.
-    fn dial_ended(&mut self, conn: Conn, result: Result<(Welcome, ProtocolVersion), OpenFailure>) {
+    fn dial_ended(&mut self, conn: Conn, result: Result<Welcome, OpenFailure>) {
         // The time limits of later dials learn from this one.
         let failure = result.as_ref().err().cloned();
         let error = failure.clone().map(OpenFailure::into_error);
@@ -307,11 +307,11 @@ impl PeerMachine {
         };
 
         let of_other_process = match &result {
-            Ok((welcome, _)) if !dial.is_answered_by(welcome) => Some(welcome.clone()),
+            Ok(welcome) if !dial.is_answered_by(welcome) => Some(welcome.clone()),
             _ => None,
         };
         let result = match result {
-            Ok((welcome, version)) => self.accept_welcome(conn, dial, welcome, version),
+            Ok(welcome) => self.accept_welcome(conn, dial, welcome),
             // Without seeds, the refusal may come from a peer of another network.
             Err(failure) => Err(match &mut self.authority {
                 Authority::Peers(seedless) => seedless.dial_failed(&mut self.cx, dial, failure),
@@ -322,12 +322,8 @@ impl PeerMachine {
         // A starting replica, and a new holder of a lock, both wait for peers that may have writes.
         // A failed dial may show that no such peer runs at this address.
         self.data.dial_ended(&self.cx, dial, &result);
-        match failure {
-            Some(OpenFailure::NoSuchName) => {
-                self.data.name_has_no_address(&self.cx, dial.address())
-            }
-            Some(OpenFailure::Closed) => self.data.dial_closed(self.cx.now(), dial.address()),
-            _ => {}
+        if failure == Some(OpenFailure::Closed) {
+            self.data.dial_closed(self.cx.now(), dial.address());
         }
         if let Dial::Question { to, .. } = dial
             && let Err(error) = &result
@@ -349,13 +345,7 @@ impl PeerMachine {
 
     /// Checks that the intended process has answered a dial, because another one may listen at that
     /// address by now. Closes the connection and returns an error if it is another one.
-    fn accept_welcome(
-        &mut self,
-        conn: Conn,
-        dial: Dial,
-        welcome: Welcome,
-        version: ProtocolVersion,
-    ) -> OpenResult {
+    fn accept_welcome(&mut self, conn: Conn, dial: Dial, welcome: Welcome) -> OpenResult {
         let to = dial.address();
         if !dial.is_answered_by(&welcome) || !self.can_be(&to, welcome.identity) {
             // A peer that has accepted the link would take a plain close for a crash of this one.
@@ -372,9 +362,8 @@ impl PeerMachine {
             seedless.reached(&mut self.cx, &welcome);
         }
 
-        // The request for seed lists depends on the protocol version, so it is sent here.
         if let Dial::Lists(_) = dial {
-            list_lookup::request(&mut self.cx, Remote { conn, addr: to }, version);
+            list_lookup::request(&mut self.cx, Remote { conn, addr: to });
         }
         Ok(welcome)
     }
@@ -414,6 +403,9 @@ impl PeerMachine {
                 // This peer's claims on locks have their own requests for that seed.
                 if seeds.connections().is_connected(&seed) {
                     self.claims.seed_connected(cx, seed);
+                }
+                if seeds.connections().conn_of(&seed) == Some(conn) {
+                    self.data.disks.connected(cx, Remote { conn, addr: seed });
                 }
             }
             Dial::Link(peer) => self.overlay.dial_ended(cx, Remote { conn, addr: peer }, result),
@@ -457,7 +449,8 @@ impl PeerMachine {
     // Messages.
 
     /// Handles a message according to the session of its connection. A message that does not belong
-    /// there, or is malformed, is a *breach* of the protocol. Only that connection is closed then.
+    /// there, or is malformed, is a [breach](Breach) of the protocol. Only that connection is
+    /// closed then.
     fn received(&mut self, conn: Conn, message: Envelope) {
         let Some(session) = self.cx.connections.get(conn) else { return };
         if let Session::Seed(seed) = session {
@@ -476,6 +469,10 @@ impl PeerMachine {
             (Session::Seed(_), Envelope::EarlierIncarnation(earlier)) => {
                 self.replica.update_runs(&mut cx.turn(), |runs| runs.note_earlier(earlier));
                 Ok(())
+            }
+
+            (Session::Seed(addr), Envelope::DataDisks(list)) => {
+                self.data.disks.received(Remote { conn, addr }, list)
             }
 
             // The lasting connections.
@@ -526,7 +523,7 @@ impl PeerMachine {
     fn visit_received(&mut self, conn: Conn, message: Envelope) -> Result<(), Breach> {
         let cx = &mut self.cx;
         match message {
-            // In this form a message has an empty *past*: it waits for no writes. It still waits
+            // In this form a message has an empty past, so it waits for no writes. It still waits
             // for its publisher's earlier messages, which None (unordered) would skip.
             Base(Message::Broadcast(Broadcast::Gossip(gossip))) => {
                 return self.gossip_received(conn, gossip, Some(VersionVector::new()));
@@ -706,7 +703,7 @@ impl PeerMachine {
             Envelope::Poll(poll) => return self.poll_received(conn, poll),
             Envelope::Custody(message) => return self.custody_received(link, message),
 
-            // Members. A *need* is what one member requires of all others, such as signed messages.
+            // Members, and what they require of each other (`Need`).
             Envelope::Needs(members) => {
                 self.needs.received(cx, link, members)?;
                 self.gossip.links.set_checked(conn, self.needs.checks_signatures(link));
@@ -720,7 +717,7 @@ impl PeerMachine {
                 }
             }
             Envelope::MemberSum(sum) => match &mut self.authority {
-                Authority::Peers(seedless) => seedless.sum_received(cx, conn, sum),
+                Authority::Peers(seedless) => seedless.exchange.sum_received(cx, conn, sum),
                 _ => return Err(Breach),
             },
             Base(Message::Members(message)) => {
@@ -745,16 +742,6 @@ impl PeerMachine {
                     seedless.reachability.failed(cx, peer);
                 }
             }
-            // Before protocol version 12, `NotReached` is sent as a witness message about this
-            // peer.
-            Base(Message::Detection(Detection::Witness { peer: probed, incarnation }))
-                if cx.peers_decide()
-                    && probed == cx.me()
-                    && !cx.connections.has(conn, Ability::ReportsNotReached) =>
-            {
-                let report = Envelope::NotReached { address: probed, incarnation };
-                return self.link_received(link, report);
-            }
 
             // Failure detection, and the end of the link.
             Base(Message::Detection(message)) => self.detector.received(cx, link, message),
@@ -769,7 +756,7 @@ impl PeerMachine {
                 | Message::Council(_)
                 | Message::Reconfiguration(_)
                 | Message::Claims(_)
-                | Message::Calls(_)
+                | Message::Retired14(_)
                 | Message::Inspection(_),
             )
             | Envelope::ToVoter { .. }
@@ -777,6 +764,7 @@ impl PeerMachine {
             | Envelope::Inquiry(_)
             | Envelope::EarlierRun { .. }
             | Envelope::EarlierIncarnation(_)
+            | Envelope::DataDisks(_)
             | Envelope::DiskStalled(_)
             | Envelope::Numbered(_)
             | Envelope::KeyProof(_)
@@ -791,6 +779,8 @@ impl PeerMachine {
 
     /// Answers a neighbour's ping. Its `number` is the time of the neighbour's wall clock.
     fn ping_received(&mut self, Remote { conn, addr: peer }: Remote, number: u64) {
+        self.note_transfer_progress(conn);
+
         // The ping shows the queue in the direction from the neighbour, in which receipts wait too.
         let cx = &mut self.cx;
         self.pings.ping_received(cx.now(), conn, number);
@@ -801,7 +791,7 @@ impl PeerMachine {
         turn.note(Severity::Debug, "ping received", vec![("from", peer.to_string())]);
 
         // The pong may wait behind payloads. The neighbour must not take that wait for distance.
-        if self.flow.is_busy(cx.now()) && cx.connections.has(conn, Ability::TakesDelayHints) {
+        if self.flow.is_busy(cx.now()) {
             cx.turn().send(conn, Signal::Busy);
         }
         cx.turn().send(conn, Message::Pong(number));
@@ -817,7 +807,6 @@ impl PeerMachine {
 
         if let Some(took) = self.pings.round_trip(cx, number) {
             self.round_trip_measured(link, took);
-            self.with_hand_over(|hand_over, cx, own| hand_over.ping_answered(cx, own, link, took));
         }
     }
 

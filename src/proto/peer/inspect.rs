@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::connections::{Dial, Session};
 use super::context::Context;
-use super::event::{PeerEvent, ReplicaAnswer};
+use super::event::PeerEvent;
 use crate::proto::base::address::Addr;
 use crate::proto::base::frames::{frames, with_more};
 use crate::proto::base::sorted::SortedMap;
@@ -121,12 +121,12 @@ pub(super) struct Inspector {
 }
 
 impl Inspector {
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.deadlines.next()
     }
 
     /// Ends the question whose deadline is first.
-    pub fn wake(&mut self, cx: &mut Context) {
+    pub(crate) fn wake(&mut self, cx: &mut Context) {
         if let Some((_, command)) = self.deadlines.due(cx.now()) {
             cx.turn().timed_out("answer to a question");
             self.failed(cx, command, "no answer in time");
@@ -134,7 +134,13 @@ impl Inspector {
     }
 
     /// Sends an operator's question to another peer. Returns false if too many are open.
-    pub fn ask(&mut self, cx: &mut Context, command: RequestId, to: Addr, topic: Topic) -> bool {
+    pub(crate) fn ask(
+        &mut self,
+        cx: &mut Context,
+        command: RequestId,
+        to: Addr,
+        topic: Topic,
+    ) -> bool {
         if self.open.len() >= MAX_QUESTIONS {
             return false;
         }
@@ -147,7 +153,7 @@ impl Inspector {
     }
 
     /// Requests a replica's context for this peer itself.
-    pub fn ask_replica(&mut self, cx: &mut Context, to: Addr) {
+    pub(crate) fn ask_replica(&mut self, cx: &mut Context, to: Addr) {
         self.own_questions += 1;
         let command = RequestId(OWN_QUESTIONS + self.own_questions);
         if !self.ask(cx, command, to, Topic::Writes) {
@@ -157,7 +163,7 @@ impl Inspector {
 
     /// Handles the result of dialling a peer for a question: sends the question, or ends it with
     /// the error.
-    pub fn dial_ended(
+    pub(crate) fn dial_ended(
         &mut self,
         cx: &mut Context,
         conn: Conn,
@@ -183,7 +189,7 @@ impl Inspector {
     }
 
     /// Handles one part of the answer to a request.
-    pub fn answer_received(
+    pub(crate) fn answer_received(
         &mut self,
         cx: &mut Context,
         command: RequestId,
@@ -197,7 +203,7 @@ impl Inspector {
     }
 
     /// Ends a request that gets no answer.
-    pub fn failed(&mut self, cx: &mut Context, command: RequestId, why: &str) {
+    pub(crate) fn failed(&mut self, cx: &mut Context, command: RequestId, why: &str) {
         self.end(cx, command, Err(why.to_owned()));
     }
 
@@ -207,8 +213,7 @@ impl Inspector {
         self.deadlines.cancel(&command);
         let Some(Question { conn, to, .. }) = self.open.remove(&command) else { return };
 
-        // The connection may be open, or still being dialled. Its version is lost on removal.
-        let version = cx.connections.version(conn);
+        // The connection may be open, or still being dialled.
         cx.connections.remove(conn);
         cx.connections.end_dial(conn);
         cx.turn().close(conn);
@@ -220,7 +225,7 @@ impl Inspector {
         }
 
         let answer = match answer {
-            Ok(Holding::Writes(writes)) => Some(ReplicaAnswer { writes, version }),
+            Ok(Holding::Writes(writes)) => Some(writes),
             _ => None,
         };
         cx.report(PeerEvent::ReplicaAnswered { peer: to, answer });

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::context::Context;
-use super::copies::Copies;
+use super::copies::KnownCopies;
 use crate::proto::base::address::Addr;
 use crate::proto::base::replica_name::run_of;
 use crate::proto::base::time::{Time, track_since};
@@ -132,29 +132,29 @@ pub(super) struct Lag {
 }
 
 impl Lag {
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.next_sample.next()
     }
 
     /// Takes samples from now on, until nothing is missing.
-    pub fn watch(&mut self, now: Time) {
+    pub(crate) fn watch(&mut self, now: Time) {
         self.next_sample.set_if_unset(now + SAMPLE_INTERVAL);
     }
 
     /// Warns a new neighbour if this peer is slow.
-    pub fn link_up(&self, cx: &mut Context, conn: Conn) {
+    pub(crate) fn link_up(&self, cx: &mut Context, conn: Conn) {
         if let Some(report) = self.reported {
             cx.turn().send(conn, Envelope::Slow(Box::new(report)));
         }
     }
 
-    pub fn mark_synced(&mut self, now: Time) {
+    pub(crate) fn mark_synced(&mut self, now: Time) {
         self.synced = Some(now);
     }
 
     /// Counts the age of a message that has arrived, unless its delay may have another cause than
     /// this peer.
-    pub fn message_arrived(&mut self, cx: &Context, origin: Addr, published: Time) {
+    pub(crate) fn message_arrived(&mut self, cx: &Context, origin: Addr, published: Time) {
         let now = cx.now();
 
         // A message that is held up at its origin counts against that origin.
@@ -167,7 +167,7 @@ impl Lag {
         self.watch(now);
     }
 
-    pub fn disk_synced(&mut self, now: Time, took: Duration) {
+    pub(crate) fn disk_synced(&mut self, now: Time, took: Duration) {
         let [_, second, third] = self.syncs;
         self.syncs = [second, third, took];
         self.last_sync = now;
@@ -175,12 +175,12 @@ impl Lag {
 
     /// Takes a sample of how far this peer is behind, and how slow its disk is. Returns a report
     /// for the other nodes if one is due.
-    pub fn wake(
+    pub(crate) fn wake(
         &mut self,
         cx: &Context,
         gossip: &Plumtree,
         replica: &Replication,
-        copies: &Copies,
+        copies: &KnownCopies,
     ) -> Option<SlowReport> {
         let now = cx.now();
         self.sample_messages(now);
@@ -267,7 +267,7 @@ impl Lag {
         &mut self,
         cx: &Context,
         replica: &Replication,
-        copies: &Copies,
+        copies: &KnownCopies,
     ) -> WriteDelays {
         if !cx.config.store.replicates {
             return WriteDelays::default();

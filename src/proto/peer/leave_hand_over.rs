@@ -4,7 +4,7 @@
 //! No seed keeps the record of the leave, and the neighbours may be leaving too. If only they had
 //! it, the survivors would take this peer for dead, or wait for it. So each neighbour gets the
 //! record, and then the question of a hand-over. The answer shows that the record before it has
-//! arrived, and makes that neighbour a *holder*.
+//! arrived, and makes that neighbour a [holder](LeaveHandOver::holders).
 //!
 //! A peer answers only until it has sent its own leave. Suppose that B confirms the leave of A, and
 //! later leaves too. B has forwarded A's record over each of its links, so the member that confirms
@@ -17,10 +17,9 @@ use super::connections::Dial;
 use super::context::Context;
 use super::event::PeerEvent;
 use super::hand_over::{ASK_INTERVAL, SEARCH_AFTER};
-use super::membership::seedless::Seedless;
+use super::membership::list_exchange::ListExchange;
 use super::peer_states::PeerStates;
 use crate::proto::base::address::Addr;
-use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
@@ -60,14 +59,14 @@ pub(super) struct LeaveHandOver {
     announced: SortedSet<Conn>,
     /// The members that were linked or dialled.
     tried: SortedSet<Addr>,
-    /// The members that have confirmed the leave.
+    /// The *holders*: the members that have confirmed the leave, and so have its record.
     holders: SortedSet<Addr>,
     next_step: Alarm,
 }
 
 impl LeaveHandOver {
     /// Begins to pass the leave on. The first step is due at once.
-    pub fn begin(cx: &Context, is_cut_off: bool) -> Self {
+    pub(crate) fn begin(cx: &Context, is_cut_off: bool) -> Self {
         let mut next_step = Alarm::default();
         next_step.set(cx.now());
 
@@ -83,24 +82,24 @@ impl LeaveHandOver {
         }
     }
 
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.next_step.next()
     }
 
     /// Lets the next step be the last one, and takes it at once.
-    pub fn hurry(&mut self, now: Time) {
+    pub(crate) fn hurry(&mut self, now: Time) {
         self.is_hurried = true;
         self.next_step.set(now);
     }
 
     /// Notes that another member stops or no longer runs.
-    pub fn mark_group_stop(&mut self) {
+    pub(crate) fn mark_group_stop(&mut self) {
         self.is_group_stop = true;
     }
 
     /// Notes that a neighbour has confirmed the leave. If this peer still looks for further holders,
     /// it ends that link, because other peers that stop may need its place for their data.
-    pub fn confirmed(&mut self, cx: &mut Context, link: Remote) {
+    pub(crate) fn confirmed(&mut self, cx: &mut Context, link: Remote) {
         self.holders.insert(link.addr);
         if self.holders.len() >= self.wanted_holders(cx) {
             self.next_step.set(cx.now());
@@ -117,7 +116,7 @@ impl LeaveHandOver {
 
     /// Takes the next step: sends the leave over new links, and then reports the end, or dials
     /// further members.
-    pub fn wake(&mut self, cx: &mut Context, states: &PeerStates) {
+    pub(crate) fn wake(&mut self, cx: &mut Context, states: &PeerStates) {
         self.announce(cx);
         self.is_group_stop |= states.staying(cx).len() < cx.neighbours.len();
 
@@ -154,18 +153,12 @@ impl LeaveHandOver {
             }
             new_links.push(neighbour.conn);
             self.tried.insert(*peer);
-
-            // Before version 12, a peer answers no question, and has no links while it stops.
-            if !cx.connections.has(neighbour.conn, Ability::AnswersHandOver) {
-                self.holders.insert(*peer);
-            }
         }
         if new_links.is_empty() {
             return;
         }
 
-        Seedless::announce_leave(cx, new_links.clone());
-        new_links.retain(|conn| cx.connections.has(*conn, Ability::AnswersHandOver));
+        ListExchange::announce_leave(cx, new_links.clone());
         cx.turn().send_many(new_links, Custody::Question { serial: SERIAL, messages: Vec::new() });
     }
 

@@ -1,16 +1,13 @@
-//! What some member of the network needs of all others, so that releases and settings can change
-//! one process at a time (docs/design/upgrades.md).
+//! What some member of the network needs of all others, so that a setting can change one process
+//! at a time (docs/design/upgrades.md).
 //!
-//! A member has a need because of its settings, or because of the protocol version of its links.
-//! Neighbours report to each other one such member for each need. That report ends with the
-//! member's incarnation, so it cannot circle for ever. The members before protocol version 13
-//! report nothing, but each group of them has a newer neighbour.
+//! The only need is that for signed messages. Neighbours report to each other one member that has
+//! it. That report ends with the member's incarnation, so it cannot circle for ever.
 
 use std::time::Duration;
 
 use super::context::Context;
 use crate::proto::base::advice;
-use crate::proto::base::protocol_version::{Ability, ProtocolVersion};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
@@ -37,63 +34,54 @@ pub(super) struct MemberNeeds {
     is_informed: bool,
 }
 
-/// Whether a member may have a need, as far as the protocol version of its link shows.
-fn follows_from(version: ProtocolVersion, need: Need) -> bool {
-    match need {
-        Need::PlainMetadata => !version.has(Ability::ReadsPackedMetadata),
-        Need::PackedMetadata | Need::Signatures => !version.has(Ability::ReportsNeeds),
-    }
-}
-
 impl MemberNeeds {
-    pub fn start(&mut self, cx: &mut Context, checks_signatures: bool) {
+    pub(crate) fn start(&mut self, cx: &mut Context, checks_signatures: bool) {
         self.checks_signatures = checks_signatures;
         self.update(cx);
     }
 
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.lingering.next()
     }
 
-    pub fn wake(&mut self, now: Time) {
+    pub(crate) fn wake(&mut self, now: Time) {
         self.lingering.due(now);
     }
 
     /// Whether this peer has to meet a need. Until a neighbour has reported, it signs to be safe.
-    pub fn has(&self, need: Need) -> bool {
+    pub(crate) fn has(&self, need: Need) -> bool {
         let is_known = self.known.iter().any(|member| member.need == need);
         let signs_to_be_safe = need == Need::Signatures && !self.is_informed;
         is_known || self.lingering.is_set(&need) || signs_to_be_safe
     }
 
     /// Whether a neighbour has reported that it checks signatures itself.
-    pub fn checks_signatures(&self, link: Remote) -> bool {
+    pub(crate) fn checks_signatures(&self, link: Remote) -> bool {
         let mut members = self.reported.get(&link.conn).into_iter().flatten();
         members.any(|member| member.need == Need::Signatures && member.peer == link.addr)
     }
 
     /// Sends a new neighbour the needs that this peer knows.
-    pub fn link_up(&mut self, cx: &mut Context, conn: Conn) {
+    pub(crate) fn link_up(&mut self, cx: &mut Context, conn: Conn) {
         let is_sent_to_all = self.update(cx);
         if !is_sent_to_all {
             cx.turn().send(conn, Envelope::Needs(self.known.clone()));
         }
     }
 
-    pub fn link_down(&mut self, cx: &mut Context, conn: Conn) {
+    pub(crate) fn link_down(&mut self, cx: &mut Context, conn: Conn) {
         self.reported.remove(&conn);
         self.update(cx);
     }
 
-    /// Handles a neighbour's report of *needs*: what some member requires of all others, such as
-    /// signed messages. It names at most one member for each need.
-    pub fn received(
+    /// Handles a neighbour's report of [needs](Need). It names at most one member for each need.
+    pub(crate) fn received(
         &mut self,
         cx: &mut Context,
         link: Remote,
         members: Vec<NeedyMember>,
     ) -> Result<(), Breach> {
-        if members.len() > Need::ALL.len() {
+        if members.len() > Need::COUNT {
             return Err(Breach);
         }
 
@@ -102,7 +90,7 @@ impl MemberNeeds {
 
         // Once for each link, operators are told if only one of its two peers checks signatures.
         if is_first && self.checks_signatures(link) != self.checks_signatures {
-            let reason = advice::SIGNING_DIFFERS;
+            let reason = advice::SIGNING_DIFFERS.words(cx.config.reader);
             cx.log_reason(Severity::Info, "settings differ", "peer", link.addr, reason.to_owned());
         }
 
@@ -110,12 +98,10 @@ impl MemberNeeds {
         Ok(())
     }
 
-    /// Finds out which *needs* this peer has to meet, after a change of the links or the members. A
-    /// need is what some member requires of all others, such as signed messages. Returns whether
-    /// the result has changed, and was sent to the neighbours.
-    pub fn update(&mut self, cx: &mut Context) -> bool {
-        let known: Vec<NeedyMember> =
-            Need::ALL.into_iter().filter_map(|need| self.find(cx, need)).collect();
+    /// Finds out which [needs](Need) this peer has to meet, after a change of the links or the
+    /// members. Returns whether the result has changed, and was sent to the neighbours.
+    pub(crate) fn update(&mut self, cx: &mut Context) -> bool {
+        let known = Vec::from_iter(self.find(cx, Need::Signatures));
         if known == self.known {
             return false;
         }
@@ -142,19 +128,10 @@ impl MemberNeeds {
             return Some(NeedyMember { need, peer: cx.me(), incarnation: cx.own.incarnation() });
         }
 
-        // Neighbours of earlier releases report nothing, so their needs follow from their versions.
-        let old_links = cx
-            .neighbours
-            .iter()
-            .filter(|(_, link)| follows_from(cx.connections.version(link.conn), need));
-        let inferred = old_links.filter_map(|(peer, _)| {
-            Some(NeedyMember { need, peer: *peer, incarnation: cx.incarnation_of(peer)? })
-        });
-
         // Neighbours repeat each other's reports. One counts only while its member runs in the
         // named incarnation, or it could circle for ever.
         let reported = self.reported.values().flatten();
-        let mut candidates = self.known.iter().chain(reported).copied().chain(inferred);
+        let mut candidates = self.known.iter().chain(reported).copied();
         candidates.find(|member| {
             member.need == need
                 && member.peer != cx.me()

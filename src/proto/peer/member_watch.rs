@@ -42,7 +42,7 @@ pub(super) struct MemberWatch {
 impl MemberWatch {
     /// Sends the host a `MemberDiff` for each member whose record, tags or suspicion differ from
     /// the last report. `started` is the beginning of this peer's run.
-    pub fn report(
+    pub(crate) fn report(
         &mut self,
         cx: &mut Context,
         tags: &mut TagTable,

@@ -13,6 +13,7 @@
 //! | `own_messages` | the messages that a peer generates itself |
 //! | `data_state` | whether the replica has the data of the others: when it serves, and when it is ready |
 //! | `peer_states`, `copies`, `hand_over` | which neighbours stay, and which writes they have; what a stop passes on |
+//! | `copy_waits` | when a client's write has enough copies to be confirmed |
 //! | `leave_hand_over` | without seeds: which members that stay have this peer's leave |
 //! | `inspect`, `poll_relay` | requests for the data of other peers, over new connections or over the links |
 //! | `tag_table` | the tags of all members |
@@ -39,6 +40,7 @@ mod commands;
 mod connections;
 mod context;
 mod copies;
+mod copy_waits;
 mod custody;
 mod data_state;
 mod deliveries;
@@ -80,7 +82,8 @@ use self::calls::DirectCalls;
 use self::claims::PeerClaims;
 use self::connections::Session;
 use self::context::Context;
-use self::copies::Copies;
+use self::copies::KnownCopies;
+use self::copy_waits::CopyWaits;
 use self::data_state::DataState;
 use self::failure_detector::FailureDetector;
 use self::hand_over::HandOver;
@@ -94,7 +97,7 @@ use self::membership::authority::Authority;
 use self::membership::identity_conflicts::IdentityConflicts;
 use self::membership::lifecycle::Lifecycle;
 use self::membership::lineage::Lineage;
-use self::membership::seedless::{Absence, Seedless};
+use self::membership::list_exchange::{Absence, ListExchange};
 use self::membership::silence::SilenceWatch;
 use self::order::DeliveryOrder;
 use self::overlay::Overlay;
@@ -118,7 +121,7 @@ use crate::proto::kv::request::StoreChange;
 use crate::proto::kv::store::StoreState;
 use crate::proto::machine::Conn;
 use crate::proto::machine::clock_skew::Clocks;
-use crate::proto::machine::commands::{PeerCommand, ReplyTo, ToHost, ToPeerMachine};
+use crate::proto::machine::commands::{PeerCommand, ReplyTo, ToHost};
 use crate::proto::machine::config::PeerConfig;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::interface::{EffectOf, Input, StateMachine};
@@ -130,7 +133,6 @@ use crate::proto::message::Envelope;
 use crate::proto::message::slowness::Slowness;
 
 pub use self::membership::shared_members::SharedMembers;
-pub use crate::compat::proto::peer::*;
 pub use crate::proto::machine::readiness::Readiness;
 
 /// Minimum correction of the wall clock, in microseconds, after which neighbours and seeds are sent
@@ -144,10 +146,10 @@ const STALE_LINKS: Duration = Duration::from_secs(600);
 
 /// The whole protocol of one peer, as a state machine without I/O.
 ///
-/// The machine has no socket, file, clock or thread. A *host* owns those: `node::host` on tokio,
-/// the simulator in tests, or the adapter for Maelstrom. Given the same `rng_seed`, inputs and
-/// times, the machine returns the same effects, which is why a simulated failure can be replayed.
-/// An application normally uses `Peer`, which comes with a host.
+/// The machine has no socket, file, clock or thread. A host owns those: `node::host` on tokio, the
+/// simulator in tests, or the adapter for Maelstrom. Given the same `rng_seed`, inputs and times,
+/// the machine returns the same effects, which is why a simulated failure can be replayed. An
+/// application normally uses `Peer`, which comes with a host.
 ///
 /// # Driving it
 ///
@@ -157,7 +159,8 @@ const STALE_LINKS: Duration = Duration::from_secs(600);
 /// 1. Wait for an input: a message, a connection that has opened or closed, a finished disk write,
 ///    or a command of the program. If the time of `wake_at` comes first, the input is
 ///    `Input::Tick`.
-/// 2. Call `StateMachine::handle` with the input and the current time. One such call is a *turn*.
+/// 2. Call `StateMachine::handle` with the input and the current time. One such call is a turn
+///    (`machine::turn`).
 /// 3. Carry out the effects in their order. `Effect::Open` and `Effect::Persist` only start their
 ///    work, and the host reports the outcome later, as another input.
 /// 4. Read `wake_at` again, because any input may have moved the next timer.
@@ -213,7 +216,8 @@ pub struct PeerMachine {
     data: DataState,
     states: PeerStates,
     needs: MemberNeeds,
-    copies: Copies,
+    copies: KnownCopies,
+    copy_waits: CopyWaits,
     lag: Lag,
     /// Set from the command to stop until the leave.
     hand_over: Option<HandOver>,
@@ -240,7 +244,7 @@ impl PeerMachine {
     }
 
     /// As [`tags_of`](Self::tags_of), but a former member has the tags that it had at its end.
-    pub fn last_tags_of(&self, member: &Addr) -> Option<&TagMap> {
+    pub(crate) fn last_tags_of(&self, member: &Addr) -> Option<&TagMap> {
         self.tags.last_of(&self.cx.members, member)
     }
 
@@ -276,14 +280,8 @@ impl PeerMachine {
     }
 
     /// Number of addresses that this peer names, and at which a peer of another network runs.
-    #[doc(hidden)]
     pub fn contacts_apart(&self) -> usize {
         self.authority.seedless().map_or(0, |seedless| seedless.contacts_apart(&self.cx))
-    }
-
-    /// The process at the other end of an open connection.
-    pub(crate) fn other_end(&self, conn: Conn) -> Option<Addr> {
-        self.cx.connections.get(conn)?.peer()
     }
 
     /// The fencing token of this peer's claim on `name`. None if this peer does not hold that
@@ -293,7 +291,8 @@ impl PeerMachine {
     }
 
     /// The claims that this peer holds at `now`, each as its name and fencing token.
-    pub fn claims_held(&self, now: Time) -> impl Iterator<Item = (&Arc<str>, u64)> {
+    #[cfg(test)]
+    pub(crate) fn claims_held(&self, now: Time) -> impl Iterator<Item = (&Arc<str>, u64)> {
         self.claims.held(now).map(|(name, token)| (name, token.0))
     }
 
@@ -303,7 +302,6 @@ impl PeerMachine {
     }
 
     #[cfg(feature = "planted")]
-    #[doc(hidden)]
     #[must_use]
     pub fn with_claim_flaw(mut self, flaw: crate::proto::base::planted::ClaimFlaw) -> Self {
         self.claims.plant(flaw);
@@ -311,7 +309,6 @@ impl PeerMachine {
     }
 
     #[cfg(feature = "planted")]
-    #[doc(hidden)]
     #[must_use]
     pub fn with_order_flaw(mut self, flaw: crate::proto::base::planted::OrderFlaw) -> Self {
         self.order.planted_flaw = flaw;
@@ -340,7 +337,8 @@ impl PeerMachine {
             data: DataState::default(),
             states: PeerStates::default(),
             needs: MemberNeeds::default(),
-            copies: Copies::default(),
+            copies: KnownCopies::default(),
+            copy_waits: CopyWaits::default(),
             lag: Lag::default(),
             hand_over: None,
             leave_hand_over: None,
@@ -369,7 +367,6 @@ impl PeerMachine {
 
     /// Continues with the notes and the pinned identities from before a restart, the oldest pin
     /// first.
-    #[doc(hidden)]
     #[must_use]
     pub fn recalling(
         mut self,
@@ -417,7 +414,6 @@ impl PeerMachine {
     }
 
     /// Restores the [`lineage`](Self::lineage) from before a restart.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_lineage(mut self, text: &str) -> Self {
         self.cx.lineage = Lineage::from_text(text).unwrap_or_default();
@@ -425,7 +421,6 @@ impl PeerMachine {
     }
 
     /// The text that identifies this peer's network without seeds. A host keeps it with the store.
-    #[doc(hidden)]
     pub fn lineage(&self) -> String {
         self.cx.lineage.to_text(&self.cx.members)
     }
@@ -486,7 +481,7 @@ impl PeerMachine {
     }
 
     /// Converts a time of this machine to the wall clock.
-    pub fn by_wall(&self, time: Time) -> Time {
+    pub(crate) fn by_wall(&self, time: Time) -> Time {
         time.shifted(self.cx.ahead())
     }
 
@@ -514,6 +509,16 @@ impl PeerMachine {
         self.cx.neighbours.iter().filter_map(|(peer, link)| Some((*peer, link.round_trip()?)))
     }
 
+    /// The smoothed time between a ping to this neighbour and its answer.
+    pub fn round_trip_to(&self, neighbour: Addr) -> Option<Duration> {
+        self.cx.neighbours.get(&neighbour)?.measured.smoothed()
+    }
+
+    /// Whether the other side of a link reads too slowly.
+    pub(crate) fn is_congested(&self, conn: Conn) -> bool {
+        self.flow.uplink.is_congested(conn)
+    }
+
     /// The neighbours, each with its connection and whether this peer has opened it.
     pub fn links(&self) -> impl Iterator<Item = (Addr, Conn, bool)> {
         let neighbours = self.cx.neighbours.iter();
@@ -521,13 +526,11 @@ impl PeerMachine {
     }
 
     /// Time by which this peer is behind the writes or messages of its neighbours.
-    #[doc(hidden)]
     pub fn lag(&self) -> Duration {
         self.lag.behind
     }
 
     /// The members that lag, or have a slow disk.
-    #[doc(hidden)]
     pub fn slow_members(&self, now: Time) -> Vec<(Addr, Slowness)> {
         self.cx
             .slow_members
@@ -542,7 +545,7 @@ impl PeerMachine {
     }
 
     /// Peers whose wall clocks differ from this one's.
-    pub fn clocks(&self) -> &Clocks {
+    pub(crate) fn clocks(&self) -> &Clocks {
         self.cx.clocks()
     }
 
@@ -552,8 +555,9 @@ impl PeerMachine {
     }
 
     /// Whether an operator has removed this peer from a network without seeds.
-    pub fn is_removed(&self) -> bool {
-        self.authority.seedless().and_then(Seedless::absence) == Some(Absence::Removed)
+    pub(crate) fn is_removed(&self) -> bool {
+        let absence = self.authority.seedless().and_then(|seedless| seedless.exchange.absence());
+        absence == Some(Absence::Removed)
     }
 }
 
@@ -575,7 +579,7 @@ enum Part {
     Connections,
     Data,
     Needs,
-    Copies,
+    CopyWaits,
     HandOver,
     LeaveHandOver,
     Tags,
@@ -610,7 +614,7 @@ impl PeerMachine {
 impl PeerMachine {
     /// Runs one turn: handles an input, then all timers that are due, and then the work that either
     /// may have made possible.
-    fn run_turn(&mut self, input: Input<ToPeerMachine>) {
+    fn run_turn(&mut self, input: Input<PeerCommand>) {
         let now = self.cx.now();
 
         // A lock may be won or released in this turn, so the claims need the state of the replica.
@@ -746,7 +750,7 @@ impl PeerMachine {
             (self.cx.connections.wake_at(), Part::Connections),
             (self.data.wake_at(), Part::Data),
             (self.needs.wake_at(), Part::Needs),
-            (self.copies.wake_at(), Part::Copies),
+            (self.copy_waits.wake_at(), Part::CopyWaits),
             (self.hand_over.as_ref().and_then(HandOver::wake_at), Part::HandOver),
             (self.leave_hand_over.as_ref().and_then(LeaveHandOver::wake_at), Part::LeaveHandOver),
             (self.tags.wake_at(), Part::Tags),
@@ -792,7 +796,7 @@ impl PeerMachine {
                 self.needs.wake(cx.now());
                 self.meet_needs();
             }
-            Part::Copies => self.copies.wake(cx, self.replica.store()),
+            Part::CopyWaits => self.with_copy_waits(CopyWaits::wake),
             Part::HandOver => _ = self.with_hand_over(HandOver::wake),
             Part::LeaveHandOver => {
                 if let Some(leave) = &mut self.leave_hand_over {
@@ -845,7 +849,7 @@ impl PeerMachine {
 
         self.pings.wake(cx, self.flow.is_busy(cx.now()));
 
-        // The default overlay, with random links, is *scale-free*. There a round of anti-entropy
+        // In the default overlay, the scale-free one with random links, a round of anti-entropy
         // that is nearly due runs now, which saves a wake-up. In hub and full overlays it waits for
         // its own timer. Those overlays save messages, so they also leave out the probe of a random
         // member.
@@ -874,7 +878,7 @@ impl PeerMachine {
         }
         self.tags.compare(cx, links.clone());
         if cx.peers_decide() {
-            Seedless::compare(cx, links);
+            ListExchange::compare(cx, links);
         }
 
         partner_count
@@ -936,6 +940,7 @@ impl PeerMachine {
         self.detector.mark_awake(now);
         self.order.mark_awake(now);
         self.silence.reset(now);
+        self.copy_waits.restart_stall(cx, &self.states);
         self.overlay.mark_all_received(cx);
 
         // After a long sleep, the other sides have closed the links.
@@ -976,24 +981,21 @@ impl PeerMachine {
 }
 
 /// Whether an input is the program's command to publish one message.
-fn is_publish_command(input: &Input<ToPeerMachine>) -> bool {
+fn is_publish_command(input: &Input<PeerCommand>) -> bool {
     matches!(
         input,
-        Input::Command(
-            ToPeerMachine::Base(PeerCommand::Publish { .. })
-                | ToPeerMachine::PublishUnordered { .. }
-        )
+        Input::Command(PeerCommand::Publish { .. } | PeerCommand::PublishUnordered { .. })
     )
 }
 
 /// The length of the payload, if the input is a published message that has arrived.
-fn received_gossip_bytes(input: &Input<ToPeerMachine>) -> Option<usize> {
+fn received_gossip_bytes(input: &Input<PeerCommand>) -> Option<usize> {
     let Input::Received { message, .. } = input else { return None };
     message.gossip().map(|gossip| gossip.payload.len())
 }
 
 impl StateMachine for PeerMachine {
-    type Command = ToPeerMachine;
+    type Command = PeerCommand;
     type Reply = ToHost;
     type Change = StoreChange;
 

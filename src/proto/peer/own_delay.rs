@@ -27,19 +27,19 @@ pub(super) struct OwnDelay {
 
 impl OwnDelay {
     /// Notes how late a timer was.
-    pub fn add(&mut self, now: Time, late: Duration) {
+    pub(crate) fn add(&mut self, now: Time, late: Duration) {
         if late > BUSY && late >= self.recent(now) {
             self.delay = late.min(MAX_DELAY);
             self.at = now;
         }
     }
 
-    pub fn is_busy(&self, now: Time) -> bool {
+    pub(crate) fn is_busy(&self, now: Time) -> bool {
         !self.recent(now).is_zero()
     }
 
     /// Whether a round trip may take this long without any distance.
-    pub fn explains(&self, now: Time, round_trip: Duration) -> bool {
+    pub(crate) fn explains(&self, now: Time, round_trip: Duration) -> bool {
         round_trip < self.recent(now) * DELAYS_OF_ROUND_TRIP
     }
 

@@ -19,12 +19,12 @@ pub(super) struct OwnMessages {
 }
 
 impl OwnMessages {
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.next.next()
     }
 
     /// Publishes the first of this peer's own messages once it has a link.
-    pub fn link_up(&mut self, cx: &mut Context, gossip: &mut Plumtree, flow: &mut Flow) {
+    pub(crate) fn link_up(&mut self, cx: &mut Context, gossip: &mut Plumtree, flow: &mut Flow) {
         if self.published == 0 {
             self.wake(cx, gossip, flow);
         }
@@ -32,7 +32,7 @@ impl OwnMessages {
 
     /// Publishes the next of the messages that the peer generates itself with `--gossip-count`, as
     /// `TIME:IP:NUMBER`, and schedules the one after it.
-    pub fn wake(&mut self, cx: &mut Context, gossip: &mut Plumtree, flow: &mut Flow) {
+    pub(crate) fn wake(&mut self, cx: &mut Context, gossip: &mut Plumtree, flow: &mut Flow) {
         self.next.cancel();
         let count = cx.config.broadcast.gossip_count;
         if cx.own.is_stopping() || self.published >= count {

@@ -2,10 +2,6 @@
 //!
 //! All work that is due once in a ping interval runs with the round of pings, so that an idle peer
 //! rarely wakes up.
-//!
-//! A link's round trip is *in doubt* if its last answers were all late. Its route may have become
-//! longer, or the answers may only have waited behind payloads. A *quiet* ping settles that: it is
-//! sent while no payload is under way.
 
 use std::time::Duration;
 
@@ -28,13 +24,18 @@ const ROUNDS_PER_MEASUREMENT: u32 = 16;
 /// intervals. With exactly one interval it would often ping just before the younger one does.
 const SILENT_INTERVALS: f64 = 1.1;
 /// Interval of the pings to a neighbour whose message takes long to arrive. Its own pings wait
-/// behind that message, so it gets no answers.
-const PING_WHILE_ARRIVING: Duration = Duration::from_secs(1);
+/// behind that message, so it gets no answers. Its writes wait for their copy only while it has
+/// such signs of progress.
+const PING_WHILE_ARRIVING: Duration = Duration::from_millis(400);
 /// Longest doubted round trip for which payloads are held back. They wait for at most three of
 /// them.
 const MAX_DOUBT: Duration = Duration::from_millis(500);
 
 /// The rounds of pings.
+///
+/// A link's round trip is *in doubt* if its last answers were all late. Its route may have become
+/// longer, or the answers may only have waited behind payloads. A *quiet* ping settles that: it is
+/// sent while no payload is under way.
 #[derive(Debug, Default)]
 pub(super) struct Pings {
     next_round: Alarm,
@@ -69,13 +70,13 @@ struct Wait {
 }
 
 impl Pings {
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.next_round.next()
     }
 
     /// Sets the first round to a random time in the first interval. So the work of each round is
     /// spread over the interval even if thousands of peers have started together.
-    pub fn start(&mut self, cx: &mut Context) {
+    pub(crate) fn start(&mut self, cx: &mut Context) {
         let interval = cx.config.detection.ping_interval;
         let first = if cx.is_scale_free() {
             interval.mul_f64(cx.rng.random())
@@ -87,7 +88,7 @@ impl Pings {
 
     /// Pings the neighbours that are due, and schedules the next round. A peer that `is_busy` pings
     /// all, because the others cannot tell its queues from a distance.
-    pub fn wake(&mut self, cx: &mut Context, is_busy: bool) {
+    pub(crate) fn wake(&mut self, cx: &mut Context, is_busy: bool) {
         // Each round begins a new attempt to measure the round trips that are in doubt.
         let has_doubts = cx.is_scale_free() && doubts(cx).next().is_some();
         self.measuring_since = has_doubts.then_some(cx.now());
@@ -102,7 +103,7 @@ impl Pings {
 
     /// Pings a neighbour now and then while parts of its message arrive. The neighbour's own pings
     /// wait behind that message, so it would get no sign of life otherwise.
-    pub fn part_arrived(&mut self, cx: &mut Context, conn: Conn) {
+    pub(crate) fn part_arrived(&mut self, cx: &mut Context, conn: Conn) {
         let last = self.reassured.entry(conn).or_default();
         if cx.now().since(*last) >= PING_WHILE_ARRIVING {
             *last = cx.now();
@@ -111,7 +112,7 @@ impl Pings {
     }
 
     /// Pings a neighbour again at once while its distance is not known.
-    pub fn round_trip_measured(&self, cx: &mut Context, link: Remote) {
+    pub(crate) fn round_trip_measured(&self, cx: &mut Context, link: Remote) {
         let is_unknown =
             cx.neighbours.get(&link.addr).is_some_and(|neighbour| neighbour.round_trip().is_none());
         if is_unknown && cx.is_scale_free() {
@@ -119,14 +120,14 @@ impl Pings {
         }
     }
 
-    /// Measures the links whose last pongs were all late. Such a *doubt* may mean a longer route,
-    /// or only a wait behind payloads. So new payloads for these links are held back, and the links
-    /// are pinged once they are empty. Returns the time at which the next of these pauses ends.
+    /// Measures the links whose round trip is [in doubt](Pings). To rule out a wait behind
+    /// payloads, new payloads for these links are held back, and the links are pinged once they are
+    /// empty. Returns the time at which the next of these pauses ends.
     ///
     /// Each link pauses for at most three of its late round trips, because the link to a slow
     /// neighbour may never be empty. The other links go on: their prompt pongs show that they fill
     /// no queue here.
-    pub fn measure(&mut self, cx: &mut Context, flow: &mut Flow) -> Option<Time> {
+    pub(crate) fn measure(&mut self, cx: &mut Context, flow: &mut Flow) -> Option<Time> {
         let mut waits: Vec<Wait> = Vec::new();
         if let Some(since) = self.measuring_since {
             waits.extend(
@@ -154,7 +155,7 @@ impl Pings {
     }
 
     /// Notes how long a neighbour's ping has taken. Its `number` is the time at which it was sent.
-    pub fn ping_received(&mut self, now: Time, conn: Conn, number: u64) {
+    pub(crate) fn ping_received(&mut self, now: Time, conn: Conn, number: u64) {
         let last = now.micros().wrapping_sub(number).cast_signed();
 
         // Clocks drift apart by less than a microsecond in each millisecond. The least transit may
@@ -170,36 +171,36 @@ impl Pings {
     }
 
     /// The time that a neighbour's last ping has spent in queues.
-    pub fn last_delay(&self, conn: Conn) -> Duration {
+    pub(crate) fn last_delay(&self, conn: Conn) -> Duration {
         let micros =
             self.transits.get(&conn).map_or(0, |transit| transit.last.abs_diff(transit.least));
         Duration::from_micros(micros)
     }
 
-    pub fn mark_busy(&mut self, conn: Conn) {
+    pub(crate) fn mark_busy(&mut self, conn: Conn) {
         self.busy.insert(conn);
     }
 
     /// Whether the pong that has just arrived cannot have waited behind payloads.
-    pub fn is_quiet(&mut self, now: Time, conn: Conn, took: Duration) -> bool {
+    pub(crate) fn is_quiet(&mut self, now: Time, conn: Conn, took: Duration) -> bool {
         let was_neighbour_busy = self.busy.remove(&conn);
         let answers_quiet_ping = self.quiet_ping.is_some_and(|at| at + took == now);
         answers_quiet_ping && !was_neighbour_busy
     }
 
-    pub fn link_down(&mut self, conn: Conn) {
+    pub(crate) fn link_down(&mut self, conn: Conn) {
         self.busy.remove(&conn);
         self.transits.remove(&conn);
         self.reassured.remove(&conn);
     }
 
-    pub fn mark_clock_set(&mut self, now: Time) {
+    pub(crate) fn mark_clock_set(&mut self, now: Time) {
         self.clock_set = now;
     }
 
     /// The round trip that a pong with this number shows. The number is the wall clock at the ping.
     /// None if that time is in the future, or before the clock was last set.
-    pub fn round_trip(&self, cx: &Context, number: u64) -> Option<Duration> {
+    pub(crate) fn round_trip(&self, cx: &Context, number: u64) -> Option<Duration> {
         let sent = Time::from_micros(number).shifted(cx.ahead().saturating_neg());
         (self.clock_set..=cx.now()).contains(&sent).then(|| cx.now().since(sent))
     }

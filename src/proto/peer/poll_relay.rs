@@ -24,10 +24,9 @@ pub(super) struct WayBack {
 }
 
 impl PeerMachine {
-    /// Handles a step of a *poll*, in which the new holder of a lock asks the members which writes
-    /// they have. A member may be unreachable for new connections, as behind a firewall. So the
-    /// question and the answer are also relayed over the existing links. Returns a breach if the
-    /// step is malformed.
+    /// Handles a step of a [poll](super::order::poll::Poll). A member may be unreachable for new
+    /// connections, as behind a firewall. So the question and the answer are also relayed over the
+    /// existing links. Returns a breach if the step is malformed.
     pub(super) fn poll_received(
         &mut self,
         conn: Conn,

@@ -7,15 +7,15 @@ use super::context::older;
 use super::event::{AwaitedReply, PeerEvent};
 use super::failure_detector::FailureDetector;
 use super::membership::authority::Authority;
+use super::membership::list_exchange::ListExchange;
 use super::membership::seed_reports::{Changes, MemberChange};
-use super::membership::seedless::Seedless;
 use super::pings::ping;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::bound::Bound;
-use crate::proto::base::protocol_version::Ability;
+use crate::proto::base::protocol_version::VERSION_17;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
-use crate::proto::kv::metadata::Form;
+use crate::proto::flow::LinkKind;
 use crate::proto::kv::replica::upkeep::ANCHOR_MAKERS;
 use crate::proto::machine::claims::{ClaimError, ClaimReply};
 use crate::proto::machine::event::Severity;
@@ -128,7 +128,7 @@ impl PeerMachine {
             PeerEvent::OwnRecord(record) => {
                 // Without seeds, the record may show that an operator has removed this peer.
                 let may_rejoin = match &mut self.authority {
-                    Authority::Peers(seedless) => seedless.own_record(cx, &record),
+                    Authority::Peers(seedless) => seedless.exchange.own_record(cx, &record),
                     _ => true,
                 };
                 if may_rejoin {
@@ -197,8 +197,8 @@ impl PeerMachine {
             PeerEvent::ReplicaAnswered { peer, answer } => {
                 // A lock's new holder may wait for this answer. A failure does not end that wait,
                 // because an answer may still come over the links.
-                if let Some(answer) = &answer {
-                    let writes = Some(&answer.writes);
+                if answer.is_some() {
+                    let writes = answer.as_ref();
                     self.with_order(|order, cx, from| order.answered(cx, from, peer, writes));
                 }
                 self.data.answered(&self.cx, self.replica.store(), peer, answer);
@@ -206,7 +206,8 @@ impl PeerMachine {
             PeerEvent::StoreWaitEnded => self.replica.release_requests(&mut cx.turn()),
             PeerEvent::Synced => self.synced(),
 
-            // Deliveries to the program, which wait for earlier writes. A *name* is a lock.
+            // Deliveries to the program, which wait for earlier writes. They include the grants of
+            // locks (`WonName`).
             PeerEvent::TagsArrived(tagged, past) => {
                 self.with_order(|order, cx, from| order.add_tags(cx, from, tagged, past))
             }
@@ -249,14 +250,14 @@ impl PeerMachine {
         self.detector.forget_departure(&peer);
         self.detector.end_rest(&peer);
 
-        // Gossip and the store announce what they understand, and which messages they can pass on.
+        // Gossip and the store announce which messages and writes they can pass on.
         let cx = &mut self.cx;
-        let version = cx.connections.version(conn);
-        self.flow.link_up(conn, version.has(Ability::TakesOffers));
-        self.gossip.links.add(cx.now(), &self.gossip.list, conn, peer, Some(version));
+        self.flow.link_up(conn, LinkKind::Neighbour);
+        self.gossip.links.add(cx.now(), &self.gossip.list, conn, peer, LinkKind::Neighbour);
         cx.turn().send(conn, Signal::Hello);
-        if version.has(Ability::ReportsState) {
-            self.replica.report_progress_to(&mut cx.turn(), conn);
+        self.replica.report_progress_to(&mut cx.turn(), conn);
+        if cx.connections.version(conn) >= VERSION_17 {
+            self.replica.ask_time_left(&mut cx.turn(), conn);
         }
         self.gossip.links.send_history(&mut cx.turn(), conn);
         self.gossip.links.send_evicted(&mut cx.turn(), &self.gossip.list, conn);
@@ -269,9 +270,7 @@ impl PeerMachine {
 
         // Offers of writes, new messages and tags can flow from now on.
         let cx = &mut self.cx;
-        if version.has(Ability::TakesOffers) {
-            self.replica.offer_to(&mut cx.turn(), conn);
-        }
+        self.replica.offer_to(&mut cx.turn(), conn);
         self.order.request_new_first(cx, vec![conn]);
         self.tags.link_up(cx, conn);
         self.own_messages.link_up(cx, &mut self.gossip, &mut self.flow);
@@ -286,7 +285,7 @@ impl PeerMachine {
 
         if cx.peers_decide() && (opened_here || is_behind) {
             // The neighbour answers with its list, and with the writes that its replica has.
-            Seedless::send_list(cx, conn);
+            ListExchange::send_list(cx, conn);
         }
 
         // A peer that is leaving has opened the link only for its leave, and needs no data.
@@ -343,8 +342,10 @@ impl PeerMachine {
         self.states.link_down(conn);
         self.needs.link_down(&mut self.cx, conn);
         self.copies.link_down(conn);
+        self.copy_waits.link_down(conn);
         self.gossip.link_down(conn);
         self.replica.link_down(conn);
+        self.replica.on_time_left(&mut self.cx.turn(), conn, &[]);
         self.flow.link_down(conn);
         self.tree.link_down(conn);
         self.pings.link_down(conn);
@@ -389,6 +390,9 @@ impl PeerMachine {
         self.detector.check_all(&mut self.cx);
         self.fill_links();
 
+        // A fenced write needs no second copy once the last other member is gone.
+        self.with_copy_waits(|waits, cx, parts| waits.check(cx, parts, None));
+
         let (mut turn, members) = self.cx.turn_with_members();
         self.gossip.members_changed(&mut turn, &mut self.flow, &members);
     }
@@ -396,16 +400,6 @@ impl PeerMachine {
     /// Adapts gossip and the store to the needs of the members.
     pub(super) fn meet_needs(&mut self) {
         self.gossip.author.is_needed = self.needs.has(Need::Signatures);
-
-        // Metadata gets the newest form that all members can read.
-        let form = if self.needs.has(Need::PlainMetadata) {
-            Form::Plain
-        } else if self.needs.has(Need::PackedMetadata) {
-            Form::Packed
-        } else {
-            Form::Anchored
-        };
-        self.replica.set_form(form);
     }
 
     /// Turns the changes of the member list that a quorum of seeds has reported into an event for
@@ -525,9 +519,13 @@ impl PeerMachine {
     fn synced(&mut self) {
         let cx = &mut self.cx;
         self.order.mark_synced(self.replica.store());
+        let mut links = cx.links();
+        links.retain(|conn| cx.connections.version(*conn) >= VERSION_17);
+        self.replica.end_downtime(&mut cx.turn(), &links);
+        self.replica.release_reads(&mut cx.turn());
         self.replica.update_runs(&mut cx.turn(), |runs| runs.keep_name());
         if cx.peers_decide() {
-            Seedless::announce_synced(cx, self.replica.store());
+            ListExchange::announce_synced(cx, self.replica.store());
         }
 
         // From now on this peer may count as slow, search for a near member, and make anchors.

@@ -55,12 +55,19 @@ impl PeerMachine {
             return Some(obstacle);
         }
         if let Some((contact, reason)) = self.data.refusal() {
-            let why = if reason == Refused::Myself { advice::SAME_ADDRESS } else { reason.words() };
+            let why = if reason == Refused::Myself {
+                advice::SAME_ADDRESS.words(cx.config.reader)
+            } else {
+                reason.words()
+            };
             let words = format!("refused by {contact}: {why}");
             return Some(Obstacle::new(ObstacleKind::Refused, words));
         }
         if let Some(silent) = self.silence.silent() {
-            return Some(Obstacle::new(ObstacleKind::CutOff, silent.words()));
+            return Some(Obstacle::new(
+                ObstacleKind::CutOff,
+                silent.advice().words(cx.config.reader),
+            ));
         }
 
         // Its replica has to have the data. With seeds, missing data is reported only once the
@@ -85,8 +92,10 @@ impl PeerMachine {
 
     /// Describes for an operator what the replica lacks, and for which addresses it waits.
     fn data_obstacle(&self, lack: Lack) -> Obstacle {
+        let cx = &self.cx;
+
         // In a network without seeds the peers decide about membership, and none registers.
-        let fetching = if self.cx.peers_decide() {
+        let fetching = if cx.peers_decide() {
             "not caught up with an existing replica yet"
         } else {
             "registered; fetching what the other replicas hold"
@@ -97,12 +106,20 @@ impl PeerMachine {
                 waiting_for(&format!("{count} writes of {peer} have not arrived"), &others)
             }
             Lack::Silent(peer) => {
-                format!("{peer} may have the data, and does not answer; {}", advice::REMOVE_SILENT)
+                format!(
+                    "{peer} may have the data, and does not answer; {}",
+                    advice::REMOVE_SILENT.words(cx.config.reader)
+                )
             }
             Lack::Unreached { contact, peer } => format!(
                 "{contact} may have the data, and no link to its address {peer} has opened; {}; {}",
-                advice::CONTACT_UNREACHED,
-                advice::GIVE_UP_CONTACT
+                advice::CONTACT_UNREACHED.words(cx.config.reader),
+                advice::GIVE_UP_CONTACT.words(cx.config.reader)
+            ),
+            Lack::OnDisks(peers) => format!(
+                "the data is on the disks of absent members: {}; {}",
+                Addr::join(&peers),
+                advice::GIVE_UP_DISKS.words(cx.config.reader)
             ),
             Lack::Answer(awaited) => {
                 waiting_for("no replica that has the data has answered", &awaited)

@@ -15,7 +15,7 @@ use super::failure_detector::FailureDetector;
 use crate::proto::base::address::MemberId;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
-use crate::proto::flow::Flow;
+use crate::proto::flow::{Flow, LinkKind};
 use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::machine::{Conn, OpenError, OpenResult, Remote};
 use crate::proto::membership::registry::Status;
@@ -54,24 +54,24 @@ pub(super) struct SyncRounds {
 }
 
 impl SyncRounds {
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.next_round.next()
     }
 
-    pub fn start(&mut self, cx: &mut Context) {
+    pub(crate) fn start(&mut self, cx: &mut Context) {
         let pause = cx.jitter(cx.config.sync.sync_interval);
         self.next_round.set(cx.now() + pause);
     }
 
     /// Coalesces the next round with this round of pings, if it is nearly due.
-    pub fn run_with_pings(&mut self, cx: &Context) {
+    pub(crate) fn run_with_pings(&mut self, cx: &Context) {
         self.next_round.hurry(cx.now(), cx.early_deadline(cx.config.sync.sync_interval));
     }
 
     /// Starts a round of anti-entropy, which finds lost messages: schedules the next one, closes
     /// the connection to the last random partner, and begins to compare with up to `fanout`
     /// partners.
-    pub fn start_round(
+    pub(crate) fn start_round(
         &mut self,
         cx: &mut Context,
         detector: &FailureDetector,
@@ -127,7 +127,7 @@ impl SyncRounds {
     }
 
     /// Handles the result of dialling a random member for anti-entropy, and begins the comparison.
-    pub fn dial_ended(
+    pub(crate) fn dial_ended(
         &mut self,
         cx: &mut Context,
         gossip: &mut Plumtree,
@@ -163,7 +163,7 @@ impl SyncRounds {
     }
 
     /// Begins a *visit*: a connection with a member that is no neighbour, for one comparison.
-    pub fn visit(
+    pub(crate) fn visit(
         cx: &mut Context,
         gossip: &mut Plumtree,
         flow: &mut Flow,
@@ -172,8 +172,8 @@ impl SyncRounds {
     ) {
         let since = cx.now();
         cx.connections.insert_short(since, conn, Session::Sync { peer, since, opened_here });
-        flow.link_up(conn, false);
-        gossip.links.add(cx.now(), &gossip.list, conn, peer, None);
+        flow.link_up(conn, LinkKind::Guest);
+        gossip.links.add(cx.now(), &gossip.list, conn, peer, LinkKind::Guest);
         gossip.links.send_history(&mut cx.turn(), conn);
     }
 

@@ -8,7 +8,6 @@
 use std::time::Duration;
 
 use super::context::Context;
-use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
@@ -43,25 +42,25 @@ pub(super) struct TagFetch {
 }
 
 impl TagFetch {
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.next_check.next()
     }
 
     /// Ends the timer. Each turn ends with [`check`](Self::check).
-    pub fn wake(&mut self) {
+    pub(crate) fn wake(&mut self) {
         self.next_check.cancel();
     }
 
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.is_complete
     }
 
     /// Ends the wait.
-    pub fn complete(&mut self) {
+    pub(crate) fn complete(&mut self) {
         *self = Self { is_complete: true, ..Self::default() };
     }
 
-    pub fn link_up(&mut self, since: Time, conn: Conn) {
+    pub(crate) fn link_up(&mut self, since: Time, conn: Conn) {
         if !self.is_complete {
             let link = AwaitedLink { since, sum: None, is_requested: false, may_have_more: false };
             self.awaited.insert(conn, link);
@@ -69,21 +68,21 @@ impl TagFetch {
     }
 
     /// Notes that this peer has sent its sum over a link.
-    pub fn sum_sent(&mut self, conn: Conn) {
+    pub(crate) fn sum_sent(&mut self, conn: Conn) {
         if let Some(link) = self.awaited.get_mut(&conn) {
             link.is_requested = true;
         }
     }
 
     /// Notes a neighbour's sum. Returns whether its table is awaited and not requested yet.
-    pub fn sum_received(&mut self, conn: Conn, sum: u64) -> bool {
+    pub(crate) fn sum_received(&mut self, conn: Conn, sum: u64) -> bool {
         let Some(link) = self.awaited.get_mut(&conn) else { return false };
         link.sum = Some(sum);
         !link.is_requested
     }
 
     /// Notes a message of the greatest size that had new entries.
-    pub fn part_received(&mut self, now: Time, conn: Conn) {
+    pub(crate) fn part_received(&mut self, now: Time, conn: Conn) {
         if let Some(link) = self.awaited.get_mut(&conn) {
             link.since = now;
             link.may_have_more = true;
@@ -92,14 +91,14 @@ impl TagFetch {
 
     /// Ends the wait for a neighbour that has no tags. Otherwise it would have sent their sum
     /// before its pong.
-    pub fn pong_received(&mut self, now: Time, conn: Conn) {
+    pub(crate) fn pong_received(&mut self, now: Time, conn: Conn) {
         if self.awaited.get(&conn).is_some_and(|link| link.sum.is_none_or(|sum| sum == 0)) {
             self.table_received(now, conn);
         }
     }
 
     /// Notes that this peer has all tags of a neighbour.
-    pub fn table_received(&mut self, now: Time, conn: Conn) {
+    pub(crate) fn table_received(&mut self, now: Time, conn: Conn) {
         if self.awaited.remove(&conn).is_some() {
             self.first_answer.get_or_insert(now);
         }
@@ -108,7 +107,7 @@ impl TagFetch {
     /// Checks whether a starting peer has the tags of all members, and ends its wait if so. Call it
     /// once the members are known. `own_sum` is the checksum of its table. Returns the links over
     /// which the table, or its next part, has to be requested.
-    pub fn check(&mut self, cx: &Context, own_sum: u64) -> Vec<Conn> {
+    pub(crate) fn check(&mut self, cx: &Context, own_sum: u64) -> Vec<Conn> {
         let now = cx.now();
         let timeout = TAGS_TIMEOUT + cx.limits.least_allowance();
         let unfinished = self.check_links(cx, own_sum, timeout);
@@ -140,7 +139,8 @@ impl TagFetch {
     }
 
     /// Ends a starting peer's wait for each neighbour whose table of tags has arrived. Returns the
-    /// links over which the table has to be requested again. A *sum* is the checksum of a table.
+    /// links over which the table has to be requested again. Tables are compared by their
+    /// [sums](super::tag_table::TagTable).
     fn check_links(&mut self, cx: &Context, own_sum: u64, timeout: Duration) -> Vec<Conn> {
         let now = cx.now();
         self.awaited.retain(|conn, _| cx.connections.is_link(*conn));
@@ -149,8 +149,7 @@ impl TagFetch {
         for neighbour in cx.neighbours.values() {
             let Some(link) = self.awaited.get_mut(&neighbour.conn) else { continue };
             let is_timed_out = now >= link.since + timeout;
-            let marks_end =
-                link.sum.is_some() && cx.connections.has(neighbour.conn, Ability::SyncsTags);
+            let marks_end = link.sum.is_some();
 
             // A neighbour sends only a part of a long table, so a pause after a full message calls
             // for the next request. So does a message that marks the table's end, if it is long
@@ -164,9 +163,9 @@ impl TagFetch {
                 continue;
             }
 
-            // Equal sums show equal tables. A neighbour of an earlier release may mark no end. If
-            // it has sent anything at all, its tags are taken to be complete after the timeout.
-            let has_answered = link.sum.is_some() || neighbour.last_received > link.since;
+            // Equal sums show equal tables. A neighbour without tags sends no sum, and marks no
+            // end. If it has sent anything else, its table counts as empty after the timeout.
+            let has_answered = neighbour.last_received > link.since;
             let has_had_time = is_timed_out && has_answered && !marks_end;
             if link.sum == Some(own_sum) || has_had_time {
                 self.table_received(now, neighbour.conn);

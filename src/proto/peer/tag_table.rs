@@ -3,8 +3,7 @@
 //! A member sends a change to its neighbours. They push it along the tree of gossip, and announce
 //! it over their other links. When a link comes up, and with each round of anti-entropy, the two
 //! sides compare a sum of their tables, and then the sums of its parts. So a change that was lost
-//! arrives later, and a new member gets all tags. A neighbour of an earlier release gets each
-//! change, and the whole table if the sums differ.
+//! arrives later, and a new member gets all tags.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -17,7 +16,6 @@ use super::tag_fetch::TagFetch;
 use super::waiting_tags::WaitingTags;
 use crate::proto::base::address::{Addr, Incarnation, RESTART_RISE};
 use crate::proto::base::frames::frames;
-use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Alarm, earliest};
@@ -57,11 +55,13 @@ struct FormerTags {
 type Unannounced = SortedMap<Conn, Vec<(Addr, u64)>>;
 
 /// The tags that this peer knows, its own included.
+///
+/// The *sum* of a table is its checksum.
 #[derive(Debug, Default)]
 pub(super) struct TagTable {
     members: SortedMap<Addr, TaggedMember>,
-    /// The order of each entry that has a past or *prompt* names. A name is prompt if its last
-    /// change was unordered, and so waits for no writes.
+    /// The order of each entry that has a past or [prompt](TagOrder::prompt) names, which wait for
+    /// no writes.
     orders: SortedMap<Addr, TagOrder>,
     /// The members whose latest tags wait for their past (`order`).
     waiting: SortedMap<Addr, WaitingTags>,
@@ -85,11 +85,11 @@ pub(super) struct TagTable {
 }
 
 impl TagTable {
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         earliest([self.fetch.wake_at(), self.next_announcement.next()])
     }
 
-    pub fn wake(&mut self, cx: &mut Context) {
+    pub(crate) fn wake(&mut self, cx: &mut Context) {
         self.fetch.wake();
         if self.next_announcement.next().is_some_and(|at| at <= cx.now()) {
             self.announce(cx);
@@ -113,21 +113,21 @@ impl TagTable {
     }
 
     /// Whether this peer has received the tags of all members since its start.
-    pub fn is_fetched(&self) -> bool {
+    pub(crate) fn is_fetched(&self) -> bool {
         self.fetch.is_complete()
     }
 
     /// Stops waiting for the tags of other members.
-    pub fn skip_fetch(&mut self) {
+    pub(crate) fn skip_fetch(&mut self) {
         self.fetch.complete();
     }
 
-    pub fn pong_received(&mut self, now: Time, conn: Conn) {
+    pub(crate) fn pong_received(&mut self, now: Time, conn: Conn) {
         self.fetch.pong_received(now, conn);
     }
 
     /// The tags of a member's present run, as the program sees them. None if it has none.
-    pub fn of(&self, members: &Registry, member: &Addr) -> Option<&TagMap> {
+    pub(crate) fn of(&self, members: &Registry, member: &Addr) -> Option<&TagMap> {
         // While the latest tags wait for their past, the program sees earlier ones.
         let shown = match self.waiting.get(member) {
             Some(waiting) => &waiting.shown,
@@ -140,7 +140,7 @@ impl TagTable {
     }
 
     /// The tags of a member's present run, or those with which it has left or died.
-    pub fn last_of(&self, members: &Registry, member: &Addr) -> Option<&TagMap> {
+    pub(crate) fn last_of(&self, members: &Registry, member: &Addr) -> Option<&TagMap> {
         let Some(record) = members.get(member).filter(|record| record.status != Status::Alive)
         else {
             return self.of(members, member);
@@ -150,19 +150,19 @@ impl TagTable {
     }
 
     /// The members whose entries may have changed since the last call. The first call names all.
-    pub fn take_changed(&mut self) -> SortedSet<Addr> {
+    pub(crate) fn take_changed(&mut self) -> SortedSet<Addr> {
         let changed = self.changed.replace(SortedSet::new());
         changed.unwrap_or_else(|| self.members.keys().copied().collect())
     }
 
     /// Checks whether a starting peer has the tags of all members. Call it once they are known.
-    pub fn check_fetch(&mut self, cx: &mut Context) {
+    pub(crate) fn check_fetch(&mut self, cx: &mut Context) {
         let unfinished = self.fetch.check(cx, self.sum);
         self.send_sum(cx, unfinished);
     }
 
     /// Sends this peer's tags again if its incarnation has risen.
-    pub fn renew(&mut self, cx: &mut Context) {
+    pub(crate) fn renew(&mut self, cx: &mut Context) {
         let own = self.members.get(&cx.me()).map(|own| own.tags.clone());
         if let Some(own) = own.filter(|own| !own.is_empty()) {
             self.set(cx, own);
@@ -173,7 +173,7 @@ impl TagTable {
     ///
     /// Other programs see the change once their replicas have the writes in `past`. With None they
     /// see it at once. The names of such changes are sent in the list `prompt`.
-    pub fn change(&mut self, cx: &mut Context, tags: TagMap, past: Option<VersionVector>) {
+    pub(crate) fn change(&mut self, cx: &mut Context, tags: TagMap, past: Option<VersionVector>) {
         let known = self.own_tags(cx);
         let removed = known.keys().filter(|name| !tags.contains_key(*name));
         let set = tags
@@ -269,7 +269,7 @@ impl TagTable {
     }
 
     /// Compares the tags with a new neighbour. A peer that has rejoined first sends its own again.
-    pub fn link_up(&mut self, cx: &mut Context, conn: Conn) {
+    pub(crate) fn link_up(&mut self, cx: &mut Context, conn: Conn) {
         self.fetch.link_up(cx.now(), conn);
         self.renew(cx);
         self.compare(cx, vec![conn]);
@@ -277,7 +277,7 @@ impl TagTable {
 
     /// Sends the sum of this table over these links. Without any tags in the network it sends
     /// nothing.
-    pub fn compare(&mut self, cx: &mut Context, links: Vec<Conn>) {
+    pub(crate) fn compare(&mut self, cx: &mut Context, links: Vec<Conn>) {
         if !self.members.is_empty() {
             self.send_sum(cx, links);
         }
@@ -301,7 +301,7 @@ impl TagTable {
 
     /// Handles a neighbour's sum of its table, or entries that have no order. Returns a breach if
     /// an entry is too large.
-    pub fn received(
+    pub(crate) fn received(
         &mut self,
         cx: &mut Context,
         conn: Conn,
@@ -320,7 +320,7 @@ impl TagTable {
         Ok(())
     }
 
-    /// Compares the checksum (*sum*) of a neighbour's table of tags with the own one. If they
+    /// Compares the [sum](TagTable) of a neighbour's table of tags with the own one. If they
     /// differ, it sends the entries of this table, or the sums of its parts to find those that
     /// differ. A sum of 0 stands for an empty table.
     fn sum_received(&mut self, cx: &mut Context, conn: Conn, sum: u64) {
@@ -347,12 +347,6 @@ impl TagTable {
             self.is_fetching = true;
             self.fetch.sum_sent(conn);
             cx.turn().send(conn, Tags::Sum(self.sum));
-        } else if !cx.connections.has(conn, Ability::SyncsTags) {
-            // A neighbour of an earlier release compares no parts. It gets the table, and its end.
-            let is_whole = self.send_table(cx, conn, |_| true);
-            if is_whole {
-                cx.turn().send(conn, Tags::Changed(Vec::new()));
-            }
         } else if sum == 0 || self.members.len() <= PER_PART {
             // The neighbour lacks everything, or the table is short. So it is sent as a single
             // part.
@@ -366,7 +360,7 @@ impl TagTable {
     /// Takes over the members' tags that a neighbour has sent and that are new, and passes them on.
     /// The `TagOrder` of each names the writes that the program has to get first. Returns a breach
     /// if an entry is too large.
-    pub fn changes_received(
+    pub(crate) fn changes_received(
         &mut self,
         cx: &mut Context,
         conn: Conn,
@@ -405,12 +399,11 @@ impl TagTable {
             self.set(cx, own);
         }
 
-        // The entries are pushed along the tree of gossip, and to neighbours of earlier releases.
-        // The other links get an announcement later.
+        // The entries are pushed along the tree of gossip. The other links get an announcement
+        // later.
         let other_links = cx.links().into_iter().filter(|link| *link != conn);
-        let (eager, lazy): (Vec<Conn>, Vec<Conn>) = other_links.partition(|link| {
-            paths.eager.contains(link) || !cx.connections.has(*link, Ability::SyncsTags)
-        });
+        let (eager, lazy): (Vec<Conn>, Vec<Conn>) =
+            other_links.partition(|link| paths.eager.contains(link));
         for link in lazy {
             let changes = news.iter().map(|tagged| (tagged.member, tagged.number));
             self.announce_later.entry(link).or_default().extend(changes);
@@ -423,7 +416,7 @@ impl TagTable {
     /// Handles a neighbour's announcement of changed tags, or a step in which the two compare the
     /// parts of their tables. Returns a breach if a list in the message has a length that is not
     /// allowed.
-    pub fn sync_received(
+    pub(crate) fn sync_received(
         &mut self,
         cx: &mut Context,
         conn: Conn,
@@ -569,7 +562,7 @@ impl TagTable {
     }
 
     /// Shows the program tags that have waited.
-    pub fn show(&mut self, tagged: TaggedMember) {
+    pub(crate) fn show(&mut self, tagged: TaggedMember) {
         let member = tagged.member;
         let number = tagged.number;
 
@@ -589,7 +582,7 @@ impl TagTable {
     }
 
     /// Takes the tags of the members that these changes remove out of the table.
-    pub fn members_changed(&mut self, cx: &Context, changes: &Changes) {
+    pub(crate) fn members_changed(&mut self, cx: &Context, changes: &Changes) {
         for change in changes.among(&self.members) {
             let is_alive = matches!(change, MemberChange::Accepted(_, record) if record.status == Status::Alive);
             if !is_alive && change.peer() != cx.me() {
@@ -600,7 +593,7 @@ impl TagTable {
 
     /// Takes the tags of a member that is gone out of the table, unless they belong to its next
     /// incarnation.
-    pub fn member_gone(&mut self, cx: &Context, member: &Addr) {
+    pub(crate) fn member_gone(&mut self, cx: &Context, member: &Addr) {
         if let Some(record) = cx.members.get(member) {
             let is_of_next_run = self
                 .members

@@ -4,9 +4,7 @@ use bytes::Bytes;
 
 use super::connections::Dial;
 use super::*;
-use crate::proto::base::protocol_version::{
-    ProtocolVersion, VERSION_10, VERSION_11, VERSION_13, VERSION_16,
-};
+use crate::proto::base::protocol_version::HIGHEST;
 use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::request::{Request, StoreError};
 use crate::proto::kv::value::Value;
@@ -33,6 +31,7 @@ mod with_seeds;
 
 type Effect = EffectOf<PeerMachine>;
 
+const LEAVE: PeerCommand = PeerCommand::Leave { posted: 0 };
 const NOW: Time = Time::from_millis(1_800_000_000_000);
 
 fn seed_addr() -> Addr {
@@ -111,7 +110,7 @@ impl Stage {
         self.peer.data.skip(&mut self.peer.cx);
     }
 
-    fn give(&mut self, input: Input<ToPeerMachine>) {
+    fn give(&mut self, input: Input<PeerCommand>) {
         self.peer.follow_members();
         self.peer.handle(self.now, input, &mut self.effects);
     }
@@ -128,15 +127,11 @@ impl Stage {
 
     fn welcome(&mut self, conn: Conn, from: Addr, role: Role, incarnation: Incarnation) {
         let welcome = Welcome { role, from, incarnation, leaving: false, clock: 0, identity: None };
-        self.give(Input::Opened { conn, welcome, version: VERSION_10 });
+        self.give(Input::Opened { conn, welcome, version: HIGHEST });
     }
 
     /// A member opens a link.
     fn link(&mut self, number: u16) -> Conn {
-        self.link_in(VERSION_10, number)
-    }
-
-    fn link_in(&mut self, version: ProtocolVersion, number: u16) -> Conn {
         self.incoming += 2;
         let conn = self.incoming;
         // The peer's own attempt to link fails, because the other link exists already.
@@ -148,7 +143,7 @@ impl Stage {
         }
         let network = self.peer.cx.config.network.clone();
         let hello = network.hello(Role::Peer, addr(number), 1, Purpose::Link);
-        self.give(Input::Incoming { conn, hello: hello.into(), version });
+        self.give(Input::Incoming { conn, hello, version: HIGHEST });
         conn
     }
 
@@ -224,12 +219,11 @@ fn suspected(event: &Event) -> bool {
 fn a_leaving_peer_acknowledges_no_write_that_it_cannot_replicate() {
     let mut stage = Stage::new(5, 3);
     let put = || Request::put("key", Value::new(&serde_json::json!(1)).unwrap());
-    let store =
-        |token, request, seen| Input::Command(PeerCommand::Store { token, request, seen }.into());
+    let store = |token, request, seen| Input::Command(PeerCommand::store(token, request, seen));
     let mut clock = VersionVector::new();
     clock.raise(&"127.0.0.1:6001@7".into(), 1);
     stage.give(store(1, put(), Some(Seen::of(clock))));
-    stage.give(Input::Command(PeerCommand::Leave.into()));
+    stage.give(Input::Command(LEAVE));
     stage.give(store(2, put(), None));
     stage.give(store(3, Request::Get("key".into()), None));
     let answered = |effect: &Effect| match effect {
@@ -466,7 +460,7 @@ fn a_strangers_suspicion_is_answered_but_not_logged() {
     {
         stage.effects.clear();
         let (conn, hello) = (1_001 + 2 * u64::from(from + suspect), hello(&stage, from));
-        stage.give(Input::Incoming { conn, hello: hello.into(), version: VERSION_10 });
+        stage.give(Input::Incoming { conn, hello, version: HIGHEST });
         let notice = Detection::SuspectNotice { peer: addr(suspect), incarnation: 1 };
         stage.hear(conn, Message::Detection(notice));
         let what = format!("{from} says it of {suspect}");
@@ -523,7 +517,7 @@ fn a_message_is_delivered_once_and_crosses_each_link_once() {
 #[test]
 fn a_peer_asks_the_sender_where_to_start_if_the_neighbour_with_the_longer_history_has_nothing() {
     let mut stage = Stage::new(4, 0);
-    let (sender, longer) = (stage.link_in(VERSION_16, 1), stage.link_in(VERSION_16, 2));
+    let (sender, longer) = (stage.link(1), stage.link(2));
     stage.hear(sender, Custody::History(Duration::from_secs(10)));
     // The origin has run for longer than this peer, so its first messages may be gone.
     let gossip = Gossip { life: stage.now.millis() - 60_000, offset: 60_000, ..stage.gossip(5) };
@@ -546,7 +540,7 @@ fn a_peer_asks_the_sender_where_to_start_if_the_neighbour_with_the_longer_histor
 #[test]
 fn a_lost_message_before_a_flood_with_unordered_ones_costs_only_one_wait() {
     let mut stage = Stage::new(4, 0);
-    let sender = stage.link_in(VERSION_16, 1);
+    let sender = stage.link(1);
     let life = stage.now.millis();
 
     // They are more than the list keeps of one publisher.
@@ -596,7 +590,7 @@ fn the_tree_runs_to_the_oldest_neighbour() {
     stage.effects.clear();
     let token = 1;
     let payload = Bytes::from_static(b"mine");
-    stage.give(Input::Command(PeerCommand::Publish { token, payload: payload.clone() }.into()));
+    stage.give(Input::Command(PeerCommand::Publish { token, payload: payload.clone() }));
     let pushed = |stage: &Stage, to: Conn| {
         stage.effects.iter().any(|effect| {
             matches!(effect, Effect::Send { conn, message: Envelope::Base(Message::Broadcast(Broadcast::Gossip(_))) } if *conn == to)
@@ -610,7 +604,7 @@ fn the_tree_runs_to_the_oldest_neighbour() {
     let graft =
         Effect::Send { conn: next, message: Envelope::Base(Message::Broadcast(Broadcast::Graft)) };
     assert!(stage.effects.contains(&graft), "{:?}", stage.effects);
-    stage.give(Input::Command(PeerCommand::Publish { token, payload }.into()));
+    stage.give(Input::Command(PeerCommand::Publish { token, payload }));
     assert!(pushed(&stage, next));
 }
 
@@ -762,7 +756,7 @@ fn a_connection_for_one_comparison_carries_no_store_messages() {
     let of_store = |message: &Message| matches!(message, Message::StoreSync(_));
     let from = addr(3);
     let hello = Network::new("test", [seed_addr()]).hello(Role::Peer, from, 1, Purpose::Sync);
-    stage.give(Input::Incoming { conn: 101, hello: hello.into(), version: VERSION_10 });
+    stage.give(Input::Incoming { conn: 101, hello, version: HIGHEST });
     stage.give(Input::Congested { conn: 101 });
     stage.give(Input::Relieved { conn: 101 });
     assert_eq!(stage.sent(of_store), 0, "whoever is at the other end would close it for that");
@@ -782,9 +776,8 @@ fn an_unsolicited_answer_is_ignored() {
         lists: vec![(crate::proto::message::Prefix::ALL, vec![])],
         ..Default::default()
     };
-    stage.give(Input::Command(
-        PeerCommand::Publish { token: 1, payload: Bytes::from_static(b"a") }.into(),
-    ));
+    stage
+        .give(Input::Command(PeerCommand::Publish { token: 1, payload: Bytes::from_static(b"a") }));
     stage.effects.clear();
     for to in [0, asked + 1, u64::MAX] {
         stage.hear(conn, ranges(to, nothing.clone()));

@@ -64,22 +64,27 @@ pub(super) struct Tree {
 }
 
 impl Tree {
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.announcement.next()
     }
 
     /// Announces the distances that have changed.
-    pub fn wake(&mut self, cx: &mut Context, gossip: &mut Plumtree, flow: &mut Flow) {
+    pub(crate) fn wake(&mut self, cx: &mut Context, gossip: &mut Plumtree, flow: &mut Flow) {
         self.announcement.cancel();
         self.update(cx, gossip, flow, true);
     }
 
     /// Chooses this peer's parent, and announces the distance to the root.
-    pub fn choose_parent(&mut self, cx: &mut Context, gossip: &mut Plumtree, flow: &mut Flow) {
+    pub(crate) fn choose_parent(
+        &mut self,
+        cx: &mut Context,
+        gossip: &mut Plumtree,
+        flow: &mut Flow,
+    ) {
         self.update(cx, gossip, flow, false);
     }
 
-    pub fn link_down(&mut self, conn: Conn) {
+    pub(crate) fn link_down(&mut self, conn: Conn) {
         self.paths.remove(&conn);
     }
 
@@ -131,7 +136,7 @@ impl Tree {
 
     /// Whether the parent choice can be skipped after these members changed. It can if this peer
     /// has a parent, and neither this peer nor any neighbour changed.
-    pub fn keeps_parent(&self, cx: &Context, changes: &Changes) -> bool {
+    pub(crate) fn keeps_parent(&self, cx: &Context, changes: &Changes) -> bool {
         self.choice.parent.is_some()
             && cx.neighbours.keys().chain([&cx.me()]).all(|peer| changes.of(peer).is_none())
     }
@@ -177,7 +182,12 @@ impl Tree {
     }
 
     /// Handles a neighbour's announcement of its distance to the root, in microseconds.
-    pub fn distance_announced(&mut self, cx: &mut Context, link: Remote, micros: Option<u64>) {
+    pub(crate) fn distance_announced(
+        &mut self,
+        cx: &mut Context,
+        link: Remote,
+        micros: Option<u64>,
+    ) {
         let reported = micros.map(Duration::from_micros);
         let path = self.paths.entry(link.conn).or_default();
         if path.reported != reported {
@@ -187,7 +197,7 @@ impl Tree {
     }
 
     /// Sets the round trip of a link. Only a change in whole milliseconds counts as a changed path.
-    pub fn set_round_trip(&mut self, cx: &mut Context, link: Remote, least: Duration) {
+    pub(crate) fn set_round_trip(&mut self, cx: &mut Context, link: Remote, least: Duration) {
         let before = self.paths.entry(link.conn).or_default().round_trip.replace(least);
         if before.is_none_or(|before| before.as_millis() != least.as_millis()) {
             path_changed(cx, &link.addr);

@@ -16,19 +16,20 @@ use crate::proto::message::tags::TaggedMember;
 pub(super) struct WaitingTags {
     /// The last entry that has waited for its past, with the later changes that need not wait.
     pub shown: TaggedMember,
-    /// The names of those *prompt* changes, each with the number of the latest entry that has it.
+    /// The names of those [prompt](crate::proto::message::order::TagOrder::prompt) changes, each
+    /// with the number of the latest entry that has it.
     prompt: SortedMap<Arc<str>, u64>,
 }
 
 impl WaitingTags {
     /// Begins with the entry that was shown before `next`, if there was one.
-    pub fn new(known: Option<&TaggedMember>, next: &TaggedMember) -> Self {
+    pub(crate) fn new(known: Option<&TaggedMember>, next: &TaggedMember) -> Self {
         let empty = || TaggedMember { number: 0, tags: TagMap::new(), ..*next };
         Self { shown: known.cloned().unwrap_or_else(empty), prompt: SortedMap::new() }
     }
 
     /// Shows the changes of an entry that wait for nothing.
-    pub fn add_prompt(&mut self, next: &TaggedMember, names: &[Arc<str>]) {
+    pub(crate) fn add_prompt(&mut self, next: &TaggedMember, names: &[Arc<str>]) {
         // The tags of an earlier run must not mix with those of the new one.
         if !names.is_empty() && !self.is_of_same_run(next) {
             self.shown = TaggedMember { number: self.shown.number, tags: TagMap::new(), ..*next };
@@ -41,12 +42,12 @@ impl WaitingTags {
     }
 
     /// Whether it remembers more names than a member may send at a time.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.prompt.len() > MAX_PROMPT
     }
 
     /// Whether an entry has nothing that is not shown already.
-    pub fn shows(&self, next: &TaggedMember) -> bool {
+    pub(crate) fn shows(&self, next: &TaggedMember) -> bool {
         self.is_of_same_run(next) && self.shown.tags == next.tags
     }
 
@@ -55,7 +56,7 @@ impl WaitingTags {
     }
 
     /// Shows an entry whose wait is over. Returns false if a later one was shown.
-    pub fn show(&mut self, mut tagged: TaggedMember) -> bool {
+    pub(crate) fn show(&mut self, mut tagged: TaggedMember) -> bool {
         if tagged.number <= self.shown.number {
             return false;
         }

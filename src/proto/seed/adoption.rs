@@ -43,7 +43,7 @@ pub(super) struct Adoption {
 
 impl Adoption {
     /// The seeds of the newest list that waits.
-    pub fn awaited_seeds(&self) -> &[Addr] {
+    pub(crate) fn awaited_seeds(&self) -> &[Addr] {
         self.waiting.lists.last().map_or(&[], |list| &list.seeds)
     }
 
@@ -52,7 +52,7 @@ impl Adoption {
     ///
     /// Returns true if the lists are new and proved. They then wait until [`Self::advance`] adopts
     /// them.
-    pub fn forgotten_received(&mut self, cx: &SeedContext<'_>, lists: &[SeedList]) -> bool {
+    pub(crate) fn forgotten_received(&mut self, cx: &SeedContext<'_>, lists: &[SeedList]) -> bool {
         let network = cx.electorate.network();
         let ours = network.list();
         let waiting = self.waiting.lists.last();
@@ -97,7 +97,7 @@ impl Adoption {
     /// Adopts the seed lists that this seed had lost in a wipe or a restore, and has received
     /// again. They wait until a quorum of the seeds in the newest one is connected. Otherwise this
     /// seed could retire in favour of seeds that are gone for good.
-    pub fn advance(&mut self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn advance(&mut self, cx: &mut SeedContext<'_>) {
         let Some(newest) = self.waiting.lists.last() else { return };
         if newest.number <= cx.electorate.network().told_number() {
             // This seed has received that list or a later one meanwhile.
@@ -132,17 +132,18 @@ impl Adoption {
     ///
     /// Peers repeat such lists with each poll. Drops them and returns true once no node has sent
     /// them for [`WAITING_TIME`].
-    pub fn check_waiting(&mut self, cx: &mut SeedContext<'_>) -> bool {
+    pub(crate) fn check_waiting(&mut self, cx: &mut SeedContext<'_>) -> bool {
         let Some(newest) = self.waiting.lists.last() else { return false };
 
         let me = cx.electorate.me();
         let seeds = Addr::join(&newest.seeds);
+        let reason = advice::LATER_LIST_SILENT.words(cx.electorate.reader());
         cx.warn_once("seed list waits", me, &seeds, |_| {
             vec![
                 ("number", newest.number.to_string()),
                 ("seeds", seeds.clone()),
                 ("by", me.to_string()),
-                ("reason", advice::LATER_LIST_SILENT.to_owned()),
+                ("reason", reason.to_owned()),
             ]
         });
 
@@ -210,7 +211,11 @@ pub(super) fn lists_received(
 /// Warns that `seed` has sent a newer list which does not count here.
 fn warn_of_unproved_list(cx: &mut SeedContext<'_>, seed: Addr, number: u64) {
     let is_new_seed = cx.electorate.network().is_assumed();
-    let reason = if is_new_seed { advice::NEW_SEED_NOT_LISTED } else { advice::LIST_NOT_SIGNED };
+    let reason = if is_new_seed {
+        advice::NEW_SEED_NOT_LISTED.words(cx.electorate.reader())
+    } else {
+        advice::LIST_NOT_SIGNED.words(cx.electorate.reader())
+    };
     cx.warn_once("seed list refused", seed, reason, |_| {
         vec![
             ("from", seed.to_string()),

@@ -1,4 +1,4 @@
-//! Decides when a seed may vote after its start. A seed's *stage* is fresh,
+//! Decides when a seed may vote after its start. A seed's [stage](BootstrapStage) is fresh,
 //! founding or voting.
 //!
 //! A seed with an empty disk may be new, or it may have lost its disk. In the second case it first
@@ -82,7 +82,8 @@ enum BootstrapStep {
 pub(super) struct Bootstrap {
     /// The bootstrap stage on disk, or the later stage that is being written.
     next_stage: BootstrapStage,
-    /// The founder marks: one unique number from each seed that founded this network.
+    /// The *founder marks*: one unique number from each seed that founded this network, greater for
+    /// a later founding. Seeds that share no mark belong to networks that were founded separately.
     founders: SortedSet<u64>,
     timers: Timers<BootstrapTimer>,
     /// Before this time, this seed founds a network only if it reaches all other seeds.
@@ -99,27 +100,31 @@ pub(super) struct Bootstrap {
 
 impl Bootstrap {
     /// Restores the bootstrap stage and the founder marks from disk.
-    pub fn recover(&mut self, stage: BootstrapStage, founders: impl IntoIterator<Item = u64>) {
+    pub(crate) fn recover(
+        &mut self,
+        stage: BootstrapStage,
+        founders: impl IntoIterator<Item = u64>,
+    ) {
         self.founders.extend(founders);
         self.next_stage = stage;
     }
 
-    pub fn founders(&self) -> Vec<u64> {
+    pub(crate) fn founders(&self) -> Vec<u64> {
         self.founders.iter().copied().collect()
     }
 
     /// Whether this is a new seed that the others have not added yet.
-    pub fn awaits_listing(&self, network: &Network) -> bool {
+    pub(crate) fn awaits_listing(&self, network: &Network) -> bool {
         self.was_refused && network.is_assumed()
     }
 
     /// Time of the next timer.
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.timers.next()
     }
 
     /// Handles a timer that is due.
-    pub fn wake(&mut self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn wake(&mut self, cx: &mut SeedContext<'_>) {
         match self.timers.due(cx.turn.now) {
             Some((_, BootstrapTimer::Vote)) => self.begin_voting(cx),
             Some((_, BootstrapTimer::Found)) => cx.events.push(SeedEvent::WaitForSeedsEnded),
@@ -128,7 +133,7 @@ impl Bootstrap {
     }
 
     /// Sets the first deadlines after the start of the process.
-    pub fn start(&mut self, cx: &SeedContext<'_>) {
+    pub(crate) fn start(&mut self, cx: &SeedContext<'_>) {
         if cx.voting.stage == BootstrapStage::Voting {
             self.timers.set(BootstrapTimer::Vote, cx.turn.now + COMPARE_TIMEOUT);
         } else if cx.electorate.is_signing() {
@@ -144,7 +149,7 @@ impl Bootstrap {
     ///
     /// A seed that names its own seeds in its refusal has a network. This seed then founds no
     /// second one for [`REFUSAL_TIME`].
-    pub fn dial_failed(&mut self, cx: &mut SeedContext<'_>, seed: Addr, error: &OpenError) {
+    pub(crate) fn dial_failed(&mut self, cx: &mut SeedContext<'_>, seed: Addr, error: &OpenError) {
         if !cx.electorate.network().is_assumed() || !cx.electorate.is_seed(&seed) {
             return;
         }
@@ -160,7 +165,7 @@ impl Bootstrap {
         {
             self.refused_until = cx.turn.now + REFUSAL_TIME;
             self.was_refused = true;
-            let advice = advice::LISTED_SEED_HAS_NETWORK;
+            let advice = advice::LISTED_SEED_HAS_NETWORK.words(cx.electorate.reader());
             cx.warn_once("seed list refused", seed, advice, |_| {
                 vec![
                     ("from", seed.to_string()),
@@ -176,14 +181,14 @@ impl Bootstrap {
 
     /// Adapts to a new seed list. After `--force-new-network`, a seed with an empty disk waits for
     /// the seed that has the registry.
-    pub fn follow_list(&mut self, cx: &SeedContext<'_>) {
+    pub(crate) fn follow_list(&mut self, cx: &SeedContext<'_>) {
         if cx.electorate.list().is_forced() && cx.voting.stage == BootstrapStage::Fresh {
             self.wait_for_registry(cx.turn.now);
         }
     }
 
     /// Makes an empty seed wait for the seed that has the registry.
-    pub fn wait_for_registry(&mut self, now: Time) {
+    pub(crate) fn wait_for_registry(&mut self, now: Time) {
         self.need_all(now + HOLDER_TIMEOUT);
     }
 
@@ -199,7 +204,7 @@ impl Bootstrap {
     /// Returns the stage that the caller has to write next. `None` if this seed has to wait, or
     /// votes now.
     #[must_use]
-    pub fn advance(&mut self, cx: &mut SeedContext<'_>) -> Option<BootstrapStage> {
+    pub(crate) fn advance(&mut self, cx: &mut SeedContext<'_>) -> Option<BootstrapStage> {
         // If other seeds have a list in force, this seed has to receive that list first. With only
         // its CONFIG it would found a second network.
         let lacks_list =
@@ -285,9 +290,8 @@ impl Bootstrap {
     /// Writes the next bootstrap stage to disk: `Founding` if this seed takes part in founding a
     /// network, or `Voting`. The stage takes effect once it is durable.
     ///
-    /// Before it go the first seed list and the *founder marks*. Each founding seed makes one such
-    /// unique number. Seeds that share no mark belong to networks that were founded separately.
-    pub fn write_stage(&mut self, cx: &mut SeedContext<'_>, stage: BootstrapStage) {
+    /// Before it go the first seed list and the [founder marks](Self::founders).
+    pub(crate) fn write_stage(&mut self, cx: &mut SeedContext<'_>, stage: BootstrapStage) {
         let network = cx.electorate.network();
         if network.is_assumed() && cx.electorate.is_listed() {
             // No list is in force yet, so this seed has only assumed the seeds of its CONFIG. In
@@ -331,7 +335,7 @@ impl Bootstrap {
     }
 
     /// Enters a bootstrap stage that has become durable.
-    pub fn stage_persisted(&mut self, cx: &mut SeedContext<'_>, stage: BootstrapStage) {
+    pub(crate) fn stage_persisted(&mut self, cx: &mut SeedContext<'_>, stage: BootstrapStage) {
         let before = std::mem::replace(&mut cx.voting.stage, stage);
 
         let what = match stage {
@@ -347,7 +351,7 @@ impl Bootstrap {
     }
 
     /// Lets this seed vote from now on.
-    pub fn begin_voting(&mut self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn begin_voting(&mut self, cx: &mut SeedContext<'_>) {
         cx.voting.may_vote = true;
         self.timers.cancel(&BootstrapTimer::Vote);
         cx.events.push(SeedEvent::VotingBegins);
@@ -356,13 +360,12 @@ impl Bootstrap {
     // Conflicts with networks that other seeds have founded.
 
     /// Detects that another seed belongs to a network that was founded separately. `theirs` are its
-    /// *founder marks*: a unique number from each seed that has founded its network, greater for a
-    /// later founding. `records` is the size of its registry.
+    /// [founder marks](Self::founders). `records` is the size of its registry.
     ///
     /// If both seeds vote and their foundings share no mark, a majority of the seeds has lost its
     /// disks and has founded the network again. The next comparison merges the two registries.
     /// Before that, the seed with the earlier network keeps a copy of its registry.
-    pub fn founders_received(
+    pub(crate) fn founders_received(
         &mut self,
         cx: &mut SeedContext<'_>,
         seed: Addr,
@@ -410,7 +413,7 @@ impl Bootstrap {
 
     /// Whether this seed abandons its network for the forced one that `seed` reports. No seed has
     /// signed that list. Over plain links it is adopted like any other.
-    pub fn gives_way_to_forced(
+    pub(crate) fn gives_way_to_forced(
         &self,
         cx: &SeedContext<'_>,
         seed: &Addr,
@@ -423,7 +426,7 @@ impl Bootstrap {
     }
 
     /// Whether this seed abandons its network for that of `seed`, which has these founders.
-    pub fn gives_way_to_earlier(
+    pub(crate) fn gives_way_to_earlier(
         &self,
         cx: &SeedContext<'_>,
         seed: &Addr,
@@ -454,19 +457,19 @@ impl Bootstrap {
     }
 
     /// Whether this seed's network was founded less than a day ago, or it does not vote yet.
-    pub fn is_young(&self, cx: &SeedContext<'_>) -> bool {
+    pub(crate) fn is_young(&self, cx: &SeedContext<'_>) -> bool {
         cx.voting.stage != BootstrapStage::Voting
             || self.founded().is_some_and(|founded| cx.turn.wall().since(founded) < YOUNG)
     }
 
     /// The time of the last founding, by the wall clock of a founder.
-    pub fn founded(&self) -> Option<Time> {
+    pub(crate) fn founded(&self) -> Option<Time> {
         self.founders.last().map(|mark| Time::from_micros(mark / MARK_FACTOR))
     }
 
     /// Lets a test set the founding of this seed's registry.
     #[cfg(test)]
-    pub fn set_founders(&mut self, marks: &[u64]) {
+    pub(crate) fn set_founders(&mut self, marks: &[u64]) {
         self.founders.extend(marks);
     }
 }

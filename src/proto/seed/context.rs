@@ -64,55 +64,55 @@ pub(super) struct SeedContext<'a> {
 
 impl SeedContext<'_> {
     /// The quorum of all seeds in force, reachable or not.
-    pub fn quorum(&self) -> usize {
+    pub(crate) fn quorum(&self) -> usize {
         self.electorate.quorum(self.connections.reachable())
     }
 
-    pub fn persist(&mut self, writes: Vec<PendingWrite>) {
+    pub(crate) fn persist(&mut self, writes: Vec<PendingWrite>) {
         self.writes.persist(&mut self.turn, writes);
     }
 
     /// Sends a message to another seed.
-    pub fn send(&mut self, seed: &Addr, message: impl Into<Envelope>) {
+    pub(crate) fn send(&mut self, seed: &Addr, message: impl Into<Envelope>) {
         self.connections.send(&mut self.turn, seed, message);
     }
 
     /// Sends a message to all other seeds, and to the candidates for the next seed list.
-    pub fn broadcast(&mut self, message: impl Into<Envelope>) {
+    pub(crate) fn broadcast(&mut self, message: impl Into<Envelope>) {
         self.connections.broadcast(&mut self.turn, message);
     }
 
     /// Sends a committed record to another seed.
-    pub fn send_record(&mut self, seed: &Addr, peer: Addr, record: Record) {
+    pub(crate) fn send_record(&mut self, seed: &Addr, peer: Addr, record: Record) {
         let records = vec![(peer, record)];
         self.send(seed, Council::Records { records, wanted: Vec::new(), done: None });
     }
 
     /// The time in which a peer that runs answers a probe.
-    pub fn probe_time(&self, peer: &Addr) -> Duration {
+    pub(crate) fn probe_time(&self, peer: &Addr) -> Duration {
         self.electorate.probe_timeout() + self.connections.limits.measured_allowance(peer)
     }
 
     /// The allowance for the round trips to the farthest seed.
-    pub fn seeds_allowance(&self) -> Duration {
+    pub(crate) fn seeds_allowance(&self) -> Duration {
         let seeds = self.electorate.seeds().iter();
         seeds.map(|seed| self.connections.limits.measured_allowance(seed)).max().unwrap_or_default()
     }
 
     /// Learns the round trip to a process from its answer to a ping.
-    pub fn pong_received(&mut self, from: Addr, number: u64) {
+    pub(crate) fn pong_received(&mut self, from: Addr, number: u64) {
         // The number of a ping is the time at which it was sent, by this seed's wall clock.
         let sample = self.turn.wall().since(Time::from_micros(number));
         self.connections.limits.add_round_trip(self.turn.now, from, sample);
     }
 
     /// Opens a connection that only shows whether a peer answers.
-    pub fn probe(&mut self, peer: Addr) -> Conn {
+    pub(crate) fn probe(&mut self, peer: Addr) -> Conn {
         self.open_probe(peer, Duration::ZERO)
     }
 
     /// As [`probe`](Self::probe), for a peer that may be only busy, because a whole fleet starts.
-    pub fn probe_patiently(&mut self, peer: Addr) -> Conn {
+    pub(crate) fn probe_patiently(&mut self, peer: Addr) -> Conn {
         self.open_probe(peer, self.connections.limits.patience())
     }
 
@@ -120,7 +120,7 @@ impl SeedContext<'_> {
         let conn = self.connections.next_conn();
         let hello = self.electorate.hello(Purpose::Probe);
         let limits = DialLimits { patience, ..DialLimits::within(self.probe_time(&peer)) };
-        self.turn.open(conn, peer, hello.into(), limits);
+        self.turn.open(conn, peer, hello, limits);
         conn
     }
 
@@ -134,7 +134,7 @@ impl SeedContext<'_> {
     }
 
     /// Logs a step of the vote on a change. Lines with the same `outcome` count as repetitions.
-    pub fn log_step(&mut self, event: Event, kind: &'static str, peer: Addr, outcome: &str) {
+    pub(crate) fn log_step(&mut self, event: Event, kind: &'static str, peer: Addr, outcome: &str) {
         let is_news = self.log.repeats.should_log(self.turn.now, kind, peer, outcome);
         let is_news = is_news && self.allow_line_about(&peer);
         self.turn.log(event.aside_unless(is_news));
@@ -142,14 +142,20 @@ impl SeedContext<'_> {
 
     /// Logs this seed's vote to accept. No rate limit is needed, because a non-member must answer a
     /// probe to get such a vote.
-    pub fn log_accept(&mut self, event: Event, kind: &'static str, peer: Addr, outcome: &str) {
+    pub(crate) fn log_accept(
+        &mut self,
+        event: Event,
+        kind: &'static str,
+        peer: Addr,
+        outcome: &str,
+    ) {
         let is_news = self.log.repeats.should_log(self.turn.now, kind, peer, outcome);
         self.turn.log(event.aside_unless(is_news));
     }
 
     /// Refuses a caller, and logs that. If the caller has another seed list, the answer includes
     /// the seeds in force.
-    pub fn refuse(&mut self, conn: Conn, hello: &Hello, reason: Refused) {
+    pub(crate) fn refuse(&mut self, conn: Conn, hello: &Hello, reason: Refused) {
         let in_force = if reason == Refused::SeedList { self.electorate.seeds() } else { &[] };
         let calls_as_seed = hello.role == Role::Seed && hello.purpose == Purpose::Council;
 
@@ -159,7 +165,10 @@ impl SeedContext<'_> {
             keys.push(("in-force", Addr::join(in_force)));
         }
         if reason == Refused::WrongRole && calls_as_seed {
-            keys.push(("advice", advice::CALLER_NOT_LISTED.to_owned()));
+            keys.push((
+                "advice",
+                advice::CALLER_NOT_LISTED.words(self.electorate.reader()).to_owned(),
+            ));
         }
 
         // A caller that is sent these seeds concludes that a network exists, and founds none. So
@@ -179,9 +188,9 @@ impl SeedContext<'_> {
 
     /// Logs that a seed could not be reached, if an operator can fix the cause. A seed that is
     /// merely stopped has logged its own stop.
-    pub fn note_unreachable(&mut self, seed: Addr, error: &OpenError) {
+    pub(crate) fn note_unreachable(&mut self, seed: Addr, error: &OpenError) {
         let (what, key, reason) = match error {
-            // A seed up to version 0.1.1 answers so until it has reached this one.
+            // This ends by itself, once that seed has reached this one.
             OpenError::Refused(refusal) if refusal.reason == Refused::UnknownIdentity => return,
             OpenError::Refused(refusal) => ("link refused", "from", refusal.reason.words()),
             OpenError::Unresolved => {
@@ -192,13 +201,16 @@ impl SeedContext<'_> {
 
         let mut keys = vec![(key, seed.to_string()), ("reason", reason.to_owned())];
         if matches!(error, OpenError::Refused(refusal) if refusal.reason == Refused::WrongRole) {
-            keys.push(("advice", advice::CALLED_LACKS_SEED.to_owned()));
+            keys.push((
+                "advice",
+                advice::CALLED_LACKS_SEED.words(self.electorate.reader()).to_owned(),
+            ));
         }
         self.note_change(Severity::Warn, what, seed, reason, keys);
     }
 
     /// Logs a refused report of a death.
-    pub fn note_refused_report(&mut self, keys: impl FnOnce() -> Keys) {
+    pub(crate) fn note_refused_report(&mut self, keys: impl FnOnce() -> Keys) {
         if self.log.refused_reports.allows(self.turn.now, MAX_REPORT_LINES) {
             self.turn.note(Severity::Info, "dead-node report refused", keys());
         }
@@ -206,7 +218,7 @@ impl SeedContext<'_> {
 
     /// Logs a change in the state of a seed. If the last line had the same `outcome`, this one is
     /// logged at debug level.
-    pub fn note_change(
+    pub(crate) fn note_change(
         &mut self,
         severity: Severity,
         what: &'static str,
@@ -219,7 +231,7 @@ impl SeedContext<'_> {
     }
 
     /// Warns about a seed, unless a recent line about it had the same `outcome`.
-    pub fn warn_once(
+    pub(crate) fn warn_once(
         &mut self,
         what: &'static str,
         seed: Addr,

@@ -83,7 +83,7 @@ pub(super) struct DeathReport {
     pub incarnation: Incarnation,
 }
 
-/// The reports of members. The first report of a death opens a case.
+/// The reports of members. The reports of one death form a *case*, which the first of them opens.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Reports {
     /// For each open case, the members that have reported the death.
@@ -389,12 +389,12 @@ impl DeathDetector {
     }
 
     /// Time of the next timer.
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.next_timer().map(|(at, _)| at)
     }
 
     /// Handles the first timer that is due. `links` has the neighbours of each member.
-    pub fn wake(&mut self, cx: &mut SeedContext<'_>, links: &ReportedLinks) {
+    pub(crate) fn wake(&mut self, cx: &mut SeedContext<'_>, links: &ReportedLinks) {
         match self.next_timer() {
             Some((_, Wake::Reports)) => {
                 // No report of that death has arrived for a long time.
@@ -436,9 +436,9 @@ impl DeathDetector {
 
     // Reports of members.
 
-    /// Records a member's report that another member is dead. The reports of one death form a
-    /// *case*. [`Self::review`] then proposes the death if the case has enough reporters.
-    pub fn report(&mut self, cx: &mut SeedContext<'_>, report: &DeathReport) {
+    /// Records a member's report that another member is dead. [`Self::review`] then proposes the
+    /// death if its [case](Reports) has enough reporters.
+    pub(crate) fn report(&mut self, cx: &mut SeedContext<'_>, report: &DeathReport) {
         let DeathReport { conn, reporter, dead, incarnation } = *report;
 
         // The report has to name a member in its present incarnation. If this seed does not know
@@ -498,7 +498,7 @@ impl DeathDetector {
     }
 
     /// Proposes a death if enough members have reported it, unless a vote on it `is_under_way`.
-    pub fn review(
+    pub(crate) fn review(
         &self,
         cx: &mut SeedContext<'_>,
         member: MemberId,
@@ -519,7 +519,7 @@ impl DeathDetector {
     }
 
     /// Counts the members that have reported a death to this seed or to the proposer.
-    pub fn evidence(&self, registry: &Registry, change: &Change) -> Evidence {
+    pub(crate) fn evidence(&self, registry: &Registry, change: &Change) -> Evidence {
         let mut reporters: SortedSet<Addr> = change.reporters.iter().copied().collect();
         let member = MemberId { peer: change.peer, incarnation: change.incarnation };
         if let Some(here) = self.reports.reporters.get(&member) {
@@ -533,7 +533,7 @@ impl DeathDetector {
 
     /// Discards the reports of a death that was voted down, so another proposal needs new reports.
     /// If this seed detected the death itself and too few seeds voted, it probes the member again.
-    pub fn rejected(&mut self, cx: &SeedContext<'_>, decision: &Decision) {
+    pub(crate) fn rejected(&mut self, cx: &SeedContext<'_>, decision: &Decision) {
         let Change { peer, incarnation, .. } = decision.change;
         self.reports.close(MemberId { peer, incarnation });
 
@@ -549,7 +549,7 @@ impl DeathDetector {
 
     /// Discards the death reports that a new record of `peer` makes obsolete: those about earlier
     /// incarnations, and those about this one if it has left or died.
-    pub fn settle(&mut self, peer: Addr, incarnation: Incarnation, status: Status) {
+    pub(crate) fn settle(&mut self, peer: Addr, incarnation: Incarnation, status: Status) {
         let range = MemberId { peer, incarnation: 0 }..=MemberId { peer, incarnation };
         let cases = self.reports.reporters.range(range).map(|(member, _)| *member);
         let settled =
@@ -562,7 +562,7 @@ impl DeathDetector {
     // This seed's own evidence.
 
     /// Begins to probe all members, because some may have died while no seed ran.
-    pub fn start(&mut self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn start(&mut self, cx: &mut SeedContext<'_>) {
         let registry = &*cx.registry;
         let suspect = |(peer, record): (&Addr, &Record)| Suspect {
             peer: *peer,
@@ -590,7 +590,7 @@ impl DeathDetector {
     /// Notes a request to join. While the members return after a power cut, the missing ones are
     /// probably still starting. Probes and votes on their deaths would only delay them. Members can
     /// report a death as always.
-    pub fn join_requested(&mut self, cx: &SeedContext<'_>) {
+    pub(crate) fn join_requested(&mut self, cx: &SeedContext<'_>) {
         if cx.turn.now < *self.returns_until {
             let members = u32::try_from(cx.registry.size()).unwrap_or(u32::MAX);
             *self.put_off_until =
@@ -599,7 +599,7 @@ impl DeathDetector {
     }
 
     /// Searches for members that have been silent for too long, and queues their probes.
-    pub fn find_silent(&mut self, cx: &mut SeedContext<'_>, links: &ReportedLinks) {
+    pub(crate) fn find_silent(&mut self, cx: &mut SeedContext<'_>, links: &ReportedLinks) {
         if cx.turn.now < *self.put_off_until {
             return;
         }
@@ -616,17 +616,17 @@ impl DeathDetector {
     }
 
     /// Notes that the connection of a member has ended.
-    pub fn connection_closed(&mut self, cx: &SeedContext<'_>, peer: Addr) {
+    pub(crate) fn connection_closed(&mut self, cx: &SeedContext<'_>, peer: Addr) {
         self.absences.closed(cx.turn.now, peer, SeedRank::of(cx));
     }
 
     /// Whether a connection is a probe of a member.
-    pub fn is_probe(&self, conn: Conn) -> bool {
+    pub(crate) fn is_probe(&self, conn: Conn) -> bool {
         self.probes.under_way.contains_key(&conn)
     }
 
     /// Begins as many probes as the limit allows.
-    pub fn probe_next(&mut self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn probe_next(&mut self, cx: &mut SeedContext<'_>) {
         while let Some(suspect) = self.probes.next() {
             if suspect.record(cx.registry).is_none() {
                 continue;
@@ -648,7 +648,12 @@ impl DeathDetector {
     ///
     /// A member that does not answer is probed again. After its last probe, other members are asked
     /// about it, because the fault may be between this seed and that member.
-    pub fn probe_ended(&mut self, cx: &mut SeedContext<'_>, conn: Conn, result: &OpenResult) {
+    pub(crate) fn probe_ended(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        conn: Conn,
+        result: &OpenResult,
+    ) {
         let Some(suspect) = self.probes.under_way.remove(&conn) else { return };
         if *result == Err(OpenError::Local) {
             // This seed failed to open a connection, which proves nothing about the member.
@@ -678,7 +683,7 @@ impl DeathDetector {
     }
 
     /// Handles the answer of the member `from` to a question about `peer`.
-    pub fn answered(
+    pub(crate) fn answered(
         &mut self,
         cx: &mut SeedContext<'_>,
         conn: Conn,
@@ -691,7 +696,7 @@ impl DeathDetector {
 
     /// Number of open cases, and number of members that have reported.
     #[cfg(test)]
-    pub fn counts(&self) -> (usize, usize) {
+    pub(crate) fn counts(&self) -> (usize, usize) {
         (self.reports.reporters.len(), self.reports.counts.len())
     }
 }

@@ -19,6 +19,7 @@ use std::time::Duration;
 use sha2::Digest;
 
 use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::advice::Reader;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::planted::Flaw;
@@ -85,85 +86,89 @@ fn transition(change: &Change) -> Transition {
 }
 
 impl Electorate {
-    pub fn new(config: SeedConfig) -> Self {
+    pub(crate) fn new(config: SeedConfig) -> Self {
         Self { config, signing: IgnoredInEq::default(), unproven: SortedMap::new() }
     }
 
     // The settings.
 
     /// Address at which the other seeds and the peers reach this seed.
-    pub fn me(&self) -> Addr {
+    pub(crate) fn me(&self) -> Addr {
         self.config.me
     }
 
-    pub fn probe_timeout(&self) -> Duration {
+    pub(crate) fn probe_timeout(&self) -> Duration {
         self.config.probe_timeout
     }
 
-    pub fn suspect_timeout(&self) -> Duration {
+    pub(crate) fn reader(&self) -> Reader {
+        self.config.reader
+    }
+
+    pub(crate) fn suspect_timeout(&self) -> Duration {
         self.config.suspect_timeout
     }
 
-    pub fn max_members(&self) -> usize {
+    pub(crate) fn max_members(&self) -> usize {
         self.config.max_members
     }
 
     /// Maximum number of members per source IP.
-    pub fn max_members_per_source(&self) -> usize {
+    pub(crate) fn max_members_per_source(&self) -> usize {
         self.config.max_members_per_source
     }
 
     /// When the CONFIG of the start was written.
-    pub fn written(&self) -> u64 {
+    pub(crate) fn written(&self) -> u64 {
         self.config.written
     }
 
-    pub fn flaw(&self) -> Flaw {
+    pub(crate) fn flaw(&self) -> Flaw {
         self.config.flaw()
     }
 
     // The seed lists.
 
-    pub fn network(&self) -> &Network {
+    pub(crate) fn network(&self) -> &Network {
         &self.config.network
     }
 
-    pub fn network_mut(&mut self) -> &mut Network {
+    pub(crate) fn network_mut(&mut self) -> &mut Network {
         &mut self.config.network
     }
 
     /// The seed list in force, by which votes are counted now.
-    pub fn list(&self) -> &SeedList {
+    pub(crate) fn list(&self) -> &SeedList {
         self.network().list()
     }
 
     /// The seeds in force, sorted by address.
-    pub fn seeds(&self) -> &[Addr] {
+    pub(crate) fn seeds(&self) -> &[Addr] {
         self.network().seeds()
     }
 
     /// Number of seeds in force.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.seeds().len()
     }
 
-    pub fn is_seed(&self, addr: &Addr) -> bool {
+    pub(crate) fn is_seed(&self, addr: &Addr) -> bool {
         self.list().contains(addr)
     }
 
     /// Whether this process is a seed of the list in force.
-    pub fn is_listed(&self) -> bool {
+    pub(crate) fn is_listed(&self) -> bool {
         self.is_seed(&self.config.me)
     }
 
     /// This seed's index in the list in force; `u16::MAX` if it is not in it.
-    pub fn own_index(&self) -> u16 {
+    pub(crate) fn own_index(&self) -> u16 {
         self.list().index_of(&self.config.me).unwrap_or(u16::MAX)
     }
 
     /// The quorum of all seeds in force. `reachable` matters only in a test that plants the defect
     /// of counting reachable seeds alone.
-    pub fn quorum(&self, reachable: usize) -> usize {
+    pub(crate) fn quorum(&self, reachable: usize) -> usize {
         match self.config.flaw() {
             Flaw::ReachableQuorum => reachable / 2 + 1,
             _ => self.network().quorum(),
@@ -175,7 +180,7 @@ impl Electorate {
     /// Every granted change is on disk at a quorum of this list or of the one before. The seed has
     /// to read at least one member of that quorum. It assumes the worst case: the quorum included
     /// its own lost disk and any removed seed.
-    pub fn max_unread(&self) -> usize {
+    pub(crate) fn max_unread(&self) -> usize {
         let list = self.list();
         let before = self.network().list_of(list.number.saturating_sub(1)).unwrap_or(list);
         self.max_unread_under(list).min(self.max_unread_under(before))
@@ -189,27 +194,27 @@ impl Electorate {
     }
 
     /// Returns the reason to refuse a caller that belongs to another network.
-    pub fn refusal(&self, hello: &Hello) -> Option<Refused> {
+    pub(crate) fn refusal(&self, hello: &Hello) -> Option<Refused> {
         self.network().objection(hello)
     }
 
-    pub fn hello(&self, purpose: Purpose) -> Hello {
+    pub(crate) fn hello(&self, purpose: Purpose) -> Hello {
         self.network().hello(Role::Seed, self.config.me, 0, purpose)
     }
 
     /// Discards the history of seed lists, and starts again from the seeds in CONFIG.
-    pub fn assume_config(&mut self) {
+    pub(crate) fn assume_config(&mut self) {
         self.config.network.assume(self.network().configured().to_vec());
     }
 
     /// Adds lists that are or were in force. Returns whether that has put another list in force.
-    pub fn follow(&mut self, lists: Vec<SeedList>) -> bool {
+    pub(crate) fn follow(&mut self, lists: Vec<SeedList>) -> bool {
         self.config.network.follow(lists)
     }
 
     /// Returns the list that `--force-new-network` puts in force after `last`, the last list on
     /// disk. None if the option is off, or `last` already has the configured seeds.
-    pub fn forced(&self, last: Option<&SeedList>) -> Option<SeedList> {
+    pub(crate) fn forced(&self, last: Option<&SeedList>) -> Option<SeedList> {
         let configured = self.network().configured();
         let last = last.filter(|last| last.seeds != configured)?;
         let forced = last.forced(&self.network().name, self.written(), configured);
@@ -217,12 +222,12 @@ impl Electorate {
     }
 
     /// Whether this process was started with `--force-new-network`, and that list is in force.
-    pub fn has_forced(&self) -> bool {
+    pub(crate) fn has_forced(&self) -> bool {
         self.config.forces_new_network && !self.network().is_assumed()
     }
 
     /// Returns the list that this seed would propose next, with these seeds.
-    pub fn next_list(&self, now: u64, seeds: Vec<Addr>) -> SeedList {
+    pub(crate) fn next_list(&self, now: u64, seeds: Vec<Addr>) -> SeedList {
         let identities = self.network().pins_of(if self.is_signing() { &seeds } else { &[] });
         SeedList {
             number: self.list().number + 1,
@@ -238,17 +243,17 @@ impl Electorate {
     // Identities and signatures.
 
     /// Makes this seed sign its votes.
-    pub fn sign_with(&mut self, signer: Arc<dyn Signer>) {
+    pub(crate) fn sign_with(&mut self, signer: Arc<dyn Signer>) {
         self.config.network.pin_own(self.config.me, signer.identity());
         self.signing = IgnoredInEq(Some(signer));
     }
 
-    pub fn signer(&self) -> Option<&dyn Signer> {
+    pub(crate) fn signer(&self) -> Option<&dyn Signer> {
         self.signing.as_deref()
     }
 
     /// Whether votes are signed, as they are over encrypted links.
-    pub fn is_signing(&self) -> bool {
+    pub(crate) fn is_signing(&self) -> bool {
         self.signing.is_some()
     }
 
@@ -266,12 +271,12 @@ impl Electorate {
     }
 
     /// Returns this seed's signature of a seed list; none over plain links.
-    pub fn sign_list(&self, list: &SeedList) -> Option<Signature> {
+    pub(crate) fn sign_list(&self, list: &SeedList) -> Option<Signature> {
         Some(self.signing.as_ref()?.sign(&list.statement(&self.network().name)))
     }
 
     /// Whether a seed has signed a list with its present identity. Always true over plain links.
-    pub fn has_signed_list(
+    pub(crate) fn has_signed_list(
         &self,
         seed: &Addr,
         list: &SeedList,
@@ -285,14 +290,14 @@ impl Electorate {
     }
 
     /// Signs this seed's vote to accept `change`. None over plain links.
-    pub fn sign_accept(&self, change: &Change) -> Option<Signature> {
+    pub(crate) fn sign_accept(&self, change: &Change) -> Option<Signature> {
         let signer = self.signing.as_ref()?;
         Some(signer.sign(&accept_statement(&self.network().name, self.list(), transition(change))))
     }
 
     /// Whether an accept carries its voter's signature, so that other seeds can check it. Always
     /// true over plain links.
-    pub fn has_signed_accept(
+    pub(crate) fn has_signed_accept(
         &self,
         change: &Change,
         voter: &Addr,
@@ -308,28 +313,28 @@ impl Electorate {
 
     /// Counts this seed's accept of `change` towards the matching record, if that record still
     /// lacks verified votes.
-    pub fn vouch(&mut self, change: &Change) {
+    pub(crate) fn vouch(&mut self, change: &Change) {
         if let Some(vouchers) = self.unproven.get_mut(&transition(change)) {
             vouchers.insert(self.config.me);
         }
     }
 
     /// Whether the member in `change` has an alive record that still waits in `unproven`.
-    pub fn has_unproven(&self, change: &Change) -> bool {
+    pub(crate) fn has_unproven(&self, change: &Change) -> bool {
         self.unproven.contains_key(&Transition { status: Status::Alive, ..transition(change) })
     }
 
     // Records.
 
     /// The seeds that accepted a record; none if its seed list is no longer remembered.
-    pub fn voters(&self, record: &Record) -> impl Iterator<Item = Addr> {
+    pub(crate) fn voters(&self, record: &Record) -> impl Iterator<Item = Addr> {
         let seeds = self.network().list_of(record.list).map_or(&[][..], |list| &list.seeds);
         record.voters.iter().filter_map(|index| seeds.get(usize::from(*index)).copied())
     }
 
     /// The number of seeds in the list under which a record was voted on. If that list is no longer
     /// remembered, returns a lower bound: the highest voter index plus one.
-    pub fn seeds_at_vote(&self, record: &Record) -> usize {
+    pub(crate) fn seeds_at_vote(&self, record: &Record) -> usize {
         let last_voter = record.voters.last().map_or(0, |index| usize::from(*index) + 1);
         self.network().list_of(record.list).map_or(last_voter, |list| list.seeds.len())
     }
@@ -340,7 +345,7 @@ impl Electorate {
     ///
     /// A seed vouches by its signature in the record, or by sending the record. If too few have
     /// done so, they are remembered, and a later sender can complete the proof.
-    pub fn check_record(
+    pub(crate) fn check_record(
         &mut self,
         sender: &Addr,
         peer: &Addr,

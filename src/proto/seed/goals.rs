@@ -2,7 +2,7 @@
 //! identities.
 //!
 //! One seed's CONFIG is enough for one change. For more, and for a new identity, the seeds first
-//! compare their *intents*: the seeds in the CONFIG of each, and the identities that it has pinned.
+//! compare their [intents](Intent), which cover both their CONFIG and their pins.
 
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ fn intent_of(cx: &SeedContext<'_>) -> Intent {
 
 impl Goals {
     /// Keeps the intent of another seed. Only those of the seeds in force stay.
-    pub fn received(&mut self, cx: &SeedContext<'_>, seed: Addr, intent: Intent) {
+    pub(crate) fn received(&mut self, cx: &SeedContext<'_>, seed: Addr, intent: Intent) {
         self.intents.insert(seed, ReceivedIntent { at: cx.turn.now, intent });
         self.intents.retain(|seed, _| cx.electorate.is_seed(seed));
     }
@@ -73,13 +73,13 @@ impl Goals {
     }
 
     /// Whether a quorum of the seeds in force has this seed's CONFIG.
-    pub fn is_config_shared(&self, cx: &SeedContext<'_>) -> bool {
+    pub(crate) fn is_config_shared(&self, cx: &SeedContext<'_>) -> bool {
         let network = cx.electorate.network();
         self.sharing(cx, |intent| intent.config == network.configured()).len() >= network.quorum()
     }
 
     /// The seeds of the list to propose next, if there is one.
-    pub fn next(&self, cx: &SeedContext<'_>, course: Course) -> Option<Vec<Addr>> {
+    pub(crate) fn next(&self, cx: &SeedContext<'_>, course: Course) -> Option<Vec<Addr>> {
         // A list with the same seeds gives some of them new identities.
         if self.are_pins_shared(cx) {
             return Some(cx.electorate.seeds().to_vec());
@@ -97,8 +97,8 @@ impl Goals {
     /// of their disks. Those seeds have to run, and a quorum has to expect the same identities as
     /// this seed.
     ///
-    /// Each seed reports the identities that it expects, its *pins*, in a message called its
-    /// *intent*.
+    /// Each seed reports its [pins](crate::proto::machine::network::Network::pin_of) in its
+    /// [intent](Intent).
     fn are_pins_shared(&self, cx: &SeedContext<'_>) -> bool {
         let network = cx.electorate.network();
         let renewed = network.undecided_pins();

@@ -73,7 +73,7 @@ fn shorten(hash: Sha256) -> Fingerprint {
 
 impl HashTree {
     /// Updates the tree after a peer's record was added to the registry, changed or removed.
-    pub fn record_changed(&mut self, registry: &Registry, peer: &Addr) {
+    pub(crate) fn record_changed(&mut self, registry: &Registry, peer: &Addr) {
         let index = leaf_of(peer);
         let leaf = self.leaves.entry(index).or_default();
 
@@ -133,11 +133,11 @@ impl HashTree {
         leaves_of(branch).map(|index| self.leaf(registry, index)).collect()
     }
 
-    pub fn branches(&mut self, registry: &Registry) -> Vec<Fingerprint> {
+    pub(crate) fn branches(&mut self, registry: &Registry) -> Vec<Fingerprint> {
         (0..FAN).map(|branch| self.branch(registry, branch)).collect()
     }
 
-    pub fn root(&mut self, registry: &Registry) -> [u8; 32] {
+    pub(crate) fn root(&mut self, registry: &Registry) -> [u8; 32] {
         if let Some(root) = self.root {
             return root;
         }
@@ -171,7 +171,7 @@ impl HashTree {
     /// # Errors
     ///
     /// If `theirs` does not have exactly `FAN` branches.
-    pub fn compare_branches(
+    pub(crate) fn compare_branches(
         &mut self,
         registry: &Registry,
         theirs: &[Fingerprint],
@@ -199,7 +199,7 @@ impl HashTree {
     /// # Errors
     ///
     /// If `theirs` has too many branches, an invalid branch number, or a wrong number of leaves.
-    pub fn compare_leaves(
+    pub(crate) fn compare_leaves(
         &mut self,
         registry: &Registry,
         theirs: &Fingerprints,
@@ -229,7 +229,11 @@ impl HashTree {
 
     /// Compares the records in some leaves with another seed's. `theirs` has the fingerprints of
     /// that seed's records by leaf.
-    pub fn compare_records(&self, registry: &Registry, theirs: Fingerprints) -> RecordDifference {
+    pub(crate) fn compare_records(
+        &self,
+        registry: &Registry,
+        theirs: Fingerprints,
+    ) -> RecordDifference {
         let mut lacking = Vec::new();
         let mut wanted: Fingerprints = Vec::new();
         for (index, theirs) in theirs {
@@ -249,7 +253,7 @@ impl HashTree {
     }
 
     /// Returns the records with these fingerprints.
-    pub fn find(&self, registry: &Registry, wanted: &Fingerprints) -> Vec<(Addr, Record)> {
+    pub(crate) fn find(&self, registry: &Registry, wanted: &Fingerprints) -> Vec<(Addr, Record)> {
         let mut found = Vec::new();
         for (index, prints) in wanted {
             let prints: SortedSet<&Fingerprint> = prints.iter().collect();

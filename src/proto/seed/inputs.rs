@@ -1,7 +1,7 @@
 //! Passes each input of a seed to the part that handles it: connections, messages and commands.
 //!
 //! The session of a connection decides which messages may arrive over it. Any other message is a
-//! *breach* of the protocol, which closes the connection.
+//! [breach](Breach) of the protocol, which closes the connection.
 
 use super::ballot::{Accept, BallotId};
 use super::bootstrap::MAX_FOUNDERS;
@@ -16,7 +16,7 @@ use super::{SeedParts, adoption, registry_sync};
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::Flaw;
-use crate::proto::machine::commands::{AboutSeeds, SeedCommand, ToSeedMachine};
+use crate::proto::machine::commands::{AboutSeeds, SeedCommand};
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::interface::Input;
 use crate::proto::machine::{Conn, OpenError, OpenResult, Remote};
@@ -30,7 +30,7 @@ use crate::proto::message::{
 impl SeedParts {
     /// Passes an input from the host to the part that handles it. The caller then delivers the
     /// events that the part has reported.
-    pub(super) fn input(&mut self, cx: &mut SeedContext<'_>, input: Input<ToSeedMachine>) {
+    pub(super) fn input(&mut self, cx: &mut SeedContext<'_>, input: Input<SeedCommand>) {
         match input {
             Input::Start => self.start(cx),
             Input::Incoming { conn, hello, .. } => self.incoming(cx, conn, &hello),
@@ -50,18 +50,15 @@ impl SeedParts {
             Input::Persisted { batch } => {
                 cx.events.extend(cx.writes.persisted(batch).into_iter().map(SeedEvent::Persisted));
             }
-            Input::Command(ToSeedMachine::Base(command)) => match command {
-                SeedCommand::Stop => {
-                    // Releases of locks may still wait for their write.
-                    self.claims.write_delayed(cx);
-                    cx.turn.stopped();
-                }
-                SeedCommand::Configure(read) => self.lists.configure(cx, read, None),
-            },
-            Input::Command(ToSeedMachine::Seeds(AboutSeeds::Config { read, identities })) => {
+            Input::Command(SeedCommand::Stop) => {
+                // Releases of locks may still wait for their write.
+                self.claims.write_delayed(cx);
+                cx.turn.stopped();
+            }
+            Input::Command(SeedCommand::Seeds(AboutSeeds::Config { read, identities })) => {
                 self.lists.configure(cx, read, identities);
             }
-            Input::Command(ToSeedMachine::Seeds(AboutSeeds::Reached { seed, at })) => {
+            Input::Command(SeedCommand::Seeds(AboutSeeds::Reached { seed, at })) => {
                 // The host has reached a seed with a host name. The processes that have dialled
                 // this seed can try that address, too.
                 if cx.electorate.network_mut().add_reached(seed, at) {
@@ -119,6 +116,7 @@ impl SeedParts {
                     last_message: cx.turn.now,
                 };
                 cx.connections.set_peer(conn, session);
+                self.disks.peer_connected(cx, conn);
             }
             Purpose::Council => self.seed_called(cx, conn, hello),
             // A probe ends with the welcome.
@@ -346,6 +344,7 @@ impl SeedParts {
             Envelope::ListNews(ListNews::Forgotten(lists)) => {
                 self.lists.forgotten_received(cx, &lists);
             }
+            Envelope::DataDisks(report) => self.disks.received(cx, &session, report)?,
             // A peer may report only its own slowness.
             Envelope::Slow(report) if report.peer == session.peer => {
                 if session.is_member(cx.registry) {

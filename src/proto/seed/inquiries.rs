@@ -2,8 +2,7 @@
 //! and that member, so this seed's failed probes alone remove nobody
 //! (docs/design/failure-detection.md).
 //!
-//! Each such member has a *case*. In a *round* of that case, up to two members probe it and report
-//! the result.
+//! Each such member has a [case](Case), which is examined in rounds.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -32,7 +31,8 @@ const ROUND_PROBES: u32 = 3;
 /// Time for which the list of members that can be asked is reused. Making it scans all connections.
 const LIST_LASTS: Duration = Duration::from_millis(250);
 
-/// A member that this seed does not reach.
+/// The *case* of a member that this seed does not reach. In a *round* of that case, up to two
+/// members probe it and report the result.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Case {
     incarnation: Incarnation,
@@ -65,12 +65,12 @@ pub(super) struct Inquiries {
 }
 
 impl Inquiries {
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.timers.next()
     }
 
     /// Handles the timer that is due first.
-    pub fn wake(&mut self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn wake(&mut self, cx: &mut SeedContext<'_>) {
         let Some((_, peer)) = self.timers.due(cx.turn.now) else { return };
 
         let is_between_rounds = self.cases.get(&peer).is_some_and(|case| case.asked.is_empty());
@@ -86,7 +86,7 @@ impl Inquiries {
     }
 
     /// Opens a case, unless the member has one.
-    pub fn open(&mut self, cx: &mut SeedContext<'_>, member: MemberId, has_ended: bool) {
+    pub(crate) fn open(&mut self, cx: &mut SeedContext<'_>, member: MemberId, has_ended: bool) {
         let MemberId { peer, incarnation } = member;
         if !self.cases.contains_key(&peer) {
             self.cases.insert(peer, Case { incarnation, has_ended, ..Case::default() });
@@ -99,7 +99,7 @@ impl Inquiries {
     /// it does not reach `peer` itself. The answer counts only if that question was sent over
     /// `conn`. Once all asked members have answered, this seed decides whether to propose the
     /// death.
-    pub fn answered(
+    pub(crate) fn answered(
         &mut self,
         cx: &mut SeedContext<'_>,
         conn: Conn,
@@ -126,8 +126,8 @@ impl Inquiries {
     }
 
     /// Asks other members to probe the members that this seed does not reach, as far as the limit
-    /// on open questions allows. Each unreached member has a *case*, and one set of questions about
-    /// it is a *round*.
+    /// on open questions allows. Each unreached member has a [case](Case), and is asked about in
+    /// rounds.
     fn ask_next(&mut self, cx: &mut SeedContext<'_>) {
         let now = cx.turn.now;
         // `present` caches the connections of the members that have sent a message lately.

@@ -39,9 +39,9 @@ const MAX_HELD: usize = 8_192;
 /// within a second.
 const HOLD: Duration = Duration::from_millis(500);
 
-/// Minimum size of a *wave*: many members reported dead within one suspect timeout. In a wave, each
-/// death needs two failed probes. A wave must also cover more than a third of all members.
-/// Otherwise two crashes in a small network would count as a wave.
+/// Minimum size of a [wave](Judge::is_in_wave), in members. In a wave, each death needs two failed
+/// probes. A wave must also cover more than a third of all members. Otherwise two crashes in a
+/// small network would count as a wave.
 const WAVE: usize = 3;
 /// How many times per suspect timeout expired reports are swept from the wave count.
 const WAVE_SWEEPS: u32 = 32;
@@ -127,7 +127,7 @@ pub(super) struct Judge {
 
 impl Judge {
     /// Time at which [`Judge::wake`] has something to do.
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         let held = self.held.front().map(|held| held.until);
         let timers = [self.second_probes.next(), self.ping_deadlines.next(), self.queue.wake_at()];
         timers.into_iter().flatten().chain(held).min()
@@ -135,7 +135,7 @@ impl Judge {
 
     /// Continues the votes whose wait is over: for the answer to a ping, for this seed to begin
     /// voting, for the second probe of a member that is reported dead, or for a free probe slot.
-    pub fn wake(&mut self, cx: &mut SeedContext<'_>, deaths: &DeathDetector) {
+    pub(crate) fn wake(&mut self, cx: &mut SeedContext<'_>, deaths: &DeathDetector) {
         // These members are reported dead, have failed their probe, and have not answered a ping in
         // time. Their votes go on in the same function as after an answer or a closed connection.
         while let Some((_, peer)) = self.ping_deadlines.due(cx.turn.now) {
@@ -160,13 +160,13 @@ impl Judge {
     }
 
     /// Whether a vote on this change waits for its probe.
-    pub fn is_open(&self, key: &ChangeKey) -> bool {
+    pub(crate) fn is_open(&self, key: &ChangeKey) -> bool {
         self.open.contains_key(key)
     }
 
     /// Whether there is room to judge a death that a seed has found itself. Such deaths get half of
     /// `MAX_DEATHS`. The other half is kept for deaths that members report.
-    pub fn has_room_for_own(&self) -> bool {
+    pub(crate) fn has_room_for_own(&self) -> bool {
         self.open_deaths < MAX_DEATHS / 2
     }
 
@@ -175,7 +175,7 @@ impl Judge {
     ///
     /// A rejection may follow from the registry alone. An accept always rests on a probe, and
     /// ballots on the same change share one.
-    pub fn judge(
+    pub(crate) fn judge(
         &mut self,
         cx: &mut SeedContext<'_>,
         deaths: &DeathDetector,
@@ -268,7 +268,7 @@ impl Judge {
     }
 
     /// Judges the proposals that waited until this seed may vote.
-    pub fn release_held(&mut self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn release_held(&mut self, cx: &mut SeedContext<'_>) {
         for HeldProposal { change, ballot, .. } in std::mem::take(&mut self.held) {
             cx.events.push(SeedEvent::Judge { change, ballot });
         }
@@ -340,7 +340,7 @@ impl Judge {
     }
 
     /// Whether a connection is a probe for a vote.
-    pub fn is_probe(&self, conn: Conn) -> bool {
+    pub(crate) fn is_probe(&self, conn: Conn) -> bool {
         self.probes.contains_key(&conn)
     }
 
@@ -369,7 +369,7 @@ impl Judge {
     /// Continues the vote on a member's death, if its probe has failed and it only waits for a
     /// ping. Called when the member has answered a ping or closed a connection, and when the wait
     /// is over.
-    pub fn connection_changed(
+    pub(crate) fn connection_changed(
         &mut self,
         cx: &mut SeedContext<'_>,
         deaths: &DeathDetector,
@@ -394,7 +394,7 @@ impl Judge {
     /// This seed votes against a change that has waited too long for a slot, or whose unanswered
     /// probe is ended to free one. The function returns after such a vote, so that the vote's
     /// events are handled first. [`SeedEvent::VoteProbeEnded`] then has it called again.
-    pub fn probe_next(&mut self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn probe_next(&mut self, cx: &mut SeedContext<'_>) {
         while let Some(next) = self.queue.next(cx.turn.now) {
             let (key, objection) = match next {
                 NextProbe::Begin(key) => {
@@ -420,7 +420,7 @@ impl Judge {
     }
 
     /// Votes according to the result of a probe.
-    pub fn probe_ended(
+    pub(crate) fn probe_ended(
         &mut self,
         cx: &mut SeedContext<'_>,
         deaths: &DeathDetector,
@@ -516,8 +516,8 @@ impl Judge {
         }
     }
 
-    /// Whether so many members are reported dead that this seed's own network may be at fault. In
-    /// such a *wave*, one failed probe does not prove a death.
+    /// Whether so many members are reported dead within one suspect timeout that this seed's own
+    /// network may be at fault. In such a *wave*, one failed probe does not prove a death.
     ///
     /// A wave needs at least [`WAVE`] members, and more than a third of all, reported within
     /// `window`. Older reports are dropped from `accused`.

@@ -29,6 +29,7 @@ mod ballot;
 mod bootstrap;
 mod claims;
 mod context;
+mod data_disks;
 mod death_detection;
 mod electorate;
 mod event;
@@ -59,6 +60,7 @@ use std::time::Duration;
 use self::bootstrap::Bootstrap;
 use self::claims::ClaimVotes;
 use self::context::{SeedContext, SeedLog, Voting};
+use self::data_disks::DiskList;
 use self::death_detection::DeathDetector;
 use self::electorate::Electorate;
 use self::event::SeedEvent;
@@ -73,14 +75,13 @@ use self::registry_sync::RegistrySync;
 use self::seed_connections::{ConnectionTimer, SeedConnections};
 use self::seed_registry::SeedRegistry;
 use self::status::{History, ReportedLinks};
-pub use crate::compat::proto::seed::*;
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::signature::Signer;
 use crate::proto::base::time::{Time, offset_words};
 use crate::proto::machine::claims::{MissedHolders, StoredClaim};
-use crate::proto::machine::commands::{KeptLists, SeedWrite, ToSeedMachine};
+use crate::proto::machine::commands::{KeptLists, SeedChange, SeedCommand};
 use crate::proto::machine::config::SeedConfig;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::interface::{EffectOf, Input, StateMachine};
@@ -128,6 +129,7 @@ struct SeedParts {
     claims: ClaimVotes,
     history: History,
     links: ReportedLinks,
+    disks: DiskList,
     slow_members: IgnoredInEq<SlowMembers>,
 }
 
@@ -162,6 +164,7 @@ impl SeedMachine {
             claims: ClaimVotes::default(),
             history: History::default(),
             links: ReportedLinks::default(),
+            disks: DiskList::default(),
             slow_members: IgnoredInEq::default(),
         };
 
@@ -237,7 +240,6 @@ impl SeedMachine {
     }
 
     /// Restores the last holders of names from disk. Call this after [`SeedMachine::with_claims`].
-    #[doc(hidden)]
     #[must_use]
     pub fn with_last_holders(
         mut self,
@@ -246,6 +248,23 @@ impl SeedMachine {
     ) -> Self {
         self.parts.claims.recover_holders(holders, missed);
         self
+    }
+
+    /// Restores the result of [`SeedMachine::data_disks`] from before a restart.
+    #[must_use]
+    pub(crate) fn with_data_disks(mut self, members: Vec<Addr>) -> Self {
+        self.parts.disks.members = members;
+        self
+    }
+
+    /// The members that have the data on their disks. The host keeps them across a restart.
+    pub fn data_disks(&self) -> &[Addr] {
+        &self.parts.disks.members
+    }
+
+    /// A number that rises whenever those members change.
+    pub(crate) fn data_disks_revision(&self) -> u64 {
+        self.parts.disks.revision
     }
 
     /// Makes the seed sign its votes, and check those of others. `known` holds seed identities that
@@ -262,7 +281,6 @@ impl SeedMachine {
 
     /// Continues with the notes and the pinned identities from before a restart, the oldest pin
     /// first.
-    #[doc(hidden)]
     #[must_use]
     pub fn recalling(
         mut self,
@@ -274,13 +292,11 @@ impl SeedMachine {
     }
 
     /// The network, with this seed's lists.
-    #[doc(hidden)]
     pub fn network(&self) -> &Network {
         self.electorate.network()
     }
 
     #[cfg(feature = "planted")]
-    #[doc(hidden)]
     #[must_use]
     pub fn with_claim_flaw(mut self, flaw: crate::proto::base::planted::ClaimFlaw) -> Self {
         self.parts.claims.flaw = flaw;
@@ -408,9 +424,9 @@ impl SeedMachine {
 }
 
 impl StateMachine for SeedMachine {
-    type Command = ToSeedMachine;
+    type Command = SeedCommand;
     type Reply = Infallible;
-    type Change = SeedWrite;
+    type Change = SeedChange;
 
     /// Handles one input, and then all timers that are due. The events that the parts report are
     /// delivered after the input and after each timer.

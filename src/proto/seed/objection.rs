@@ -249,7 +249,7 @@ impl Objection {
     ///
     /// `now` is the machine's own time, and `wall` that of the wall clock. `evidence` counts the
     /// reports of a death; `None` if a seed has found the death itself.
-    pub fn before_probe(
+    pub(crate) fn before_probe(
         electorate: &Electorate,
         registry: &SeedRegistry,
         now: Time,
@@ -353,7 +353,7 @@ impl Objection {
     }
 
     /// Returns an objection to a join if there is no room for another member.
-    pub fn for_want_of_room(
+    pub(crate) fn for_want_of_room(
         electorate: &Electorate,
         registry: &SeedRegistry,
         change: &Change,
@@ -375,7 +375,7 @@ impl Objection {
     }
 
     /// The limit that caused the objection, if any.
-    pub fn limit(&self) -> Option<Limit> {
+    pub(crate) fn limit(&self) -> Option<Limit> {
         match self {
             Objection::RegistryFull(_) => Some(Limit::Members),
             Objection::SourceFull(..) => Some(Limit::MembersOfSource),

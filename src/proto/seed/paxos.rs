@@ -53,7 +53,7 @@ pub(super) struct PaxosQuestion {
 
 impl PaxosQuestion {
     /// A request that no seed has answered yet.
-    pub fn new(request: Reconfiguration) -> Self {
+    pub(crate) fn new(request: Reconfiguration) -> Self {
         Self { request, answered: SortedSet::new() }
     }
 }
@@ -96,7 +96,7 @@ pub(super) struct Paxos {
 }
 
 impl Paxos {
-    pub fn new(rng_seed: u64) -> Self {
+    pub(crate) fn new(rng_seed: u64) -> Self {
         Self {
             state: AcceptorState::default(),
             attempt: None,
@@ -108,48 +108,48 @@ impl Paxos {
     }
 
     /// Sets the state that was on disk.
-    pub fn recover(&mut self, state: AcceptorState) {
+    pub(crate) fn recover(&mut self, state: AcceptorState) {
         self.latest = state.promised.map_or(0, |round| round.number);
         self.state = state;
     }
 
     /// Forgets all promises, because this seed begins again with an empty disk.
-    pub fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         self.state = AcceptorState::default();
         self.attempt = None;
     }
 
     /// The list that this seed has accepted last. It may be in force already.
-    pub fn accepted_list(&self) -> Option<&SeedList> {
+    pub(crate) fn accepted_list(&self) -> Option<&SeedList> {
         self.state.accepted.as_ref().map(|(_, list)| list)
     }
 
     /// Whether this seed has accepted a list after the one with this number.
-    pub fn is_under_way(&self, in_force: u64) -> bool {
+    pub(crate) fn is_under_way(&self, in_force: u64) -> bool {
         self.state.list > in_force && self.state.accepted.is_some()
     }
 
     // The timer.
 
     /// Time at which to repeat a request or to begin another attempt.
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.wake
     }
 
     /// Clears the timer and returns true if it is due.
-    pub fn due(&mut self, now: Time) -> bool {
+    pub(crate) fn due(&mut self, now: Time) -> bool {
         self.wake.take_if(|at| *at <= now).is_some()
     }
 
     /// Schedules a retry after a short random backoff, unless the timer fires sooner.
-    pub fn retry_soon(&mut self, now: Time) {
+    pub(crate) fn retry_soon(&mut self, now: Time) {
         let at = now + self.random.random_range(MIN_PAUSE..MAX_PAUSE);
         self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
     }
 
     /// Schedules a retry late enough for another proposer to finish, unless the timer is already
     /// set.
-    pub fn retry_late(&mut self, now: Time) {
+    pub(crate) fn retry_late(&mut self, now: Time) {
         let pause = self.timeout() + self.random.random_range(MIN_PAUSE..MAX_PAUSE);
         self.wake.get_or_insert(now + pause);
     }
@@ -162,7 +162,7 @@ impl Paxos {
 
     /// Promises a round for the list with this number. Returns the state to persist before the
     /// promise is sent, or the later round that was promised already.
-    pub fn promise(&mut self, list: u64, round: Round) -> Result<AcceptorState, Round> {
+    pub(crate) fn promise(&mut self, list: u64, round: Round) -> Result<AcceptorState, Round> {
         self.latest = self.latest.max(round.number);
 
         // Each list is agreed on by itself, so promises for another one do not count.
@@ -181,7 +181,7 @@ impl Paxos {
 
     /// Accepts a list. Like [`Paxos::promise`], returns the state to persist, or the later round
     /// already promised.
-    pub fn accept(&mut self, round: Round, list: SeedList) -> Result<AcceptorState, Round> {
+    pub(crate) fn accept(&mut self, round: Round, list: SeedList) -> Result<AcceptorState, Round> {
         self.promise(list.number, round)?;
         debug_assert!(
             self.state.accepted.as_ref().is_none_or(|(earlier, _)| *earlier <= round),
@@ -194,12 +194,18 @@ impl Paxos {
     // The proposer.
 
     /// The list that this seed proposes.
-    pub fn proposed_list(&self) -> Option<&SeedList> {
+    pub(crate) fn proposed_list(&self) -> Option<&SeedList> {
         self.attempt.as_ref().map(|attempt| &attempt.list)
     }
 
     /// Begins an attempt. Returns the request for all seeds; this seed handles it first.
-    pub fn propose(&mut self, now: Time, wall: Time, me: Addr, list: SeedList) -> Reconfiguration {
+    pub(crate) fn propose(
+        &mut self,
+        now: Time,
+        wall: Time,
+        me: Addr,
+        list: SeedList,
+    ) -> Reconfiguration {
         // Base the round on the clock, so it increases even if this seed lost its disk.
         self.latest = (self.latest + 1).max(wall.micros());
         let round = Round { number: self.latest, by: me };
@@ -218,13 +224,13 @@ impl Paxos {
     }
 
     /// Whether the round may be sent to other seeds.
-    pub fn is_round_durable(&self) -> bool {
+    pub(crate) fn is_round_durable(&self) -> bool {
         self.attempt.as_ref().is_some_and(|attempt| attempt.is_durable)
     }
 
     /// Notes that this seed's own promise is on disk. Returns true only the first time for the
     /// current round.
-    pub fn round_persisted(&mut self, now: Time, round: Round) -> bool {
+    pub(crate) fn round_persisted(&mut self, now: Time, round: Round) -> bool {
         let Some(attempt) = &mut self.attempt else { return false };
         let is_first = attempt.round == round && !attempt.is_durable;
         if is_first {
@@ -235,7 +241,7 @@ impl Paxos {
     }
 
     /// Returns the request that still lacks answers. Ends the attempt if it has taken too long.
-    pub fn repeat(&mut self, now: Time) -> Option<PaxosQuestion> {
+    pub(crate) fn repeat(&mut self, now: Time) -> Option<PaxosQuestion> {
         let timeout = self.timeout();
         self.attempt.take_if(|attempt| now.since(attempt.began) >= timeout);
         let attempt = self.attempt.as_ref()?;
@@ -260,7 +266,7 @@ impl Paxos {
     /// Once a quorum of the list in force has promised, returns the request to accept, which begins
     /// the second phase of Paxos. `renew` builds a fresh list from the seeds of a previously
     /// accepted list.
-    pub fn promised(
+    pub(crate) fn promised(
         &mut self,
         now: Time,
         by: Addr,
@@ -307,7 +313,7 @@ impl Paxos {
     /// Counts the accept of the seed `by` for this seed's attempt. Once both the list in force and
     /// the next list have a quorum, the next list is chosen, and is returned with its signatures.
     /// `ignores_next_quorum` plants a defect for tests.
-    pub fn accepted(
+    pub(crate) fn accepted(
         &mut self,
         by: Addr,
         round: Round,
@@ -335,7 +341,7 @@ impl Paxos {
 
     /// Ends an attempt because a seed has promised a later round. Schedules a new attempt after a
     /// backoff.
-    pub fn preempted(&mut self, now: Time, round: Round, promised: Round) {
+    pub(crate) fn preempted(&mut self, now: Time, round: Round, promised: Round) {
         self.latest = self.latest.max(promised.number);
         let ended = self.attempt.take_if(|attempt| attempt.round == round);
         if ended.is_some() {
@@ -345,7 +351,7 @@ impl Paxos {
     }
 
     /// Ends any attempt because another list is in force.
-    pub fn decided(&mut self, now: Time) {
+    pub(crate) fn decided(&mut self, now: Time) {
         self.attempt = None;
         self.wake = None;
         self.retry_soon(now);

@@ -1,8 +1,8 @@
 //! The requests of peers, and the registry updates that are sent to all connected peers.
 //!
-//! A peer gets the whole member list when it joins. After that it gets *updates*: numbered batches
-//! of changed records. A peer that has missed updates requests only those. The list plus all later
-//! updates equals the registry, except for changes not sent yet.
+//! A peer gets the whole member list when it joins. After that it gets [updates](Update). A peer
+//! that has missed updates requests only those. The list plus all later updates equals the
+//! registry, except for changes not sent yet.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ const MAX_KEPT_RECORDS: usize = 16_384;
 /// the full list (`SeedConnections::allow_list`).
 const FEW_RECORDS: usize = 256;
 
-/// A numbered batch of registry changes, sent to the connected peers.
+/// An *update*: a numbered batch of registry changes, sent to the connected peers.
 #[derive(Clone, Debug)]
 struct Update {
     number: u64,
@@ -135,12 +135,12 @@ impl PeerRequests {
     // Updates.
 
     /// Time of the next update.
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.update_at
     }
 
     /// Whether the record of `peer` has changed and still waits to be sent to the peers.
-    pub fn has_change(&self, peer: &Addr) -> bool {
+    pub(crate) fn has_change(&self, peer: &Addr) -> bool {
         self.changed.contains(peer)
     }
 
@@ -149,7 +149,7 @@ impl PeerRequests {
     /// A leave is sent immediately, so that no peer probes the departed member. A death is also
     /// sent immediately, unless an update was just sent. Until they receive the death, the dead
     /// peer's neighbours keep probing and reporting it. Other changes are batched.
-    pub fn record_changed(
+    pub(crate) fn record_changed(
         &mut self,
         now: Time,
         peer: Addr,
@@ -172,7 +172,7 @@ impl PeerRequests {
     /// `waiting` has the connections of the peers that wait to be registered. They are left out,
     /// because they get the full list later. In a mass join, updates to them would be most of the
     /// traffic.
-    pub fn send_update(&mut self, cx: &mut SeedContext<'_>, waiting: &SortedSet<Conn>) {
+    pub(crate) fn send_update(&mut self, cx: &mut SeedContext<'_>, waiting: &SortedSet<Conn>) {
         cx.registry.update_sent();
         let digest = cx.registry.status_digest();
         self.update_at = None;
@@ -243,7 +243,7 @@ impl PeerRequests {
     /// # Errors
     ///
     /// If the peer requests the leave of another member.
-    pub fn request(
+    pub(crate) fn request(
         &mut self,
         cx: &mut SeedContext<'_>,
         proposals: &Proposals,
@@ -302,7 +302,7 @@ impl PeerRequests {
     }
 
     /// Grants a request whose change is committed. After a registration the member list follows.
-    pub fn grant(
+    pub(crate) fn grant(
         &self,
         cx: &mut SeedContext<'_>,
         granted: RequestId,

@@ -8,7 +8,6 @@ use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::machine::Conn;
 use crate::proto::machine::claims::{MissedHolders, StoredClaim};
 use crate::proto::machine::commands::SeedChange;
-use crate::proto::machine::commands::SeedWrite;
 use crate::proto::machine::turn::SeedTurn;
 use crate::proto::membership::change::{BootstrapStage, Decision};
 use crate::proto::membership::registry::Record;
@@ -57,23 +56,20 @@ pub(super) enum PendingWrite {
 
 impl PendingWrite {
     /// A record for which no ballot waits.
-    pub fn record(peer: Addr, record: Record) -> Self {
+    pub(crate) fn record(peer: Addr, record: Record) -> Self {
         PendingWrite::Record { peer, record, ballot: None, decision: None }
     }
 
     /// The change that the host makes on disk for this write, without the data that only the next
     /// step needs. `None` for an entry that writes nothing, and only waits until the earlier writes
     /// are durable.
-    fn disk_change(&self) -> Option<SeedWrite> {
+    fn disk_change(&self) -> Option<SeedChange> {
         let change = match self {
             PendingWrite::Compared { .. } | PendingWrite::Expired { .. } => return None,
-
-            // `SeedChange` is public API and cannot gain variants, so `SeedWrite` has these two.
             PendingWrite::LastHolders(name, holders) => {
-                return Some(SeedWrite::LastHolders(Arc::clone(name), holders.clone()));
+                SeedChange::LastHolders(Arc::clone(name), holders.clone())
             }
-            PendingWrite::HoldersMissed(missed) => return Some(SeedWrite::HoldersMissed(*missed)),
-
+            PendingWrite::HoldersMissed(missed) => SeedChange::HoldersMissed(*missed),
             PendingWrite::Record { peer, record, .. } => SeedChange::Record(*peer, record.clone()),
             PendingWrite::Stage(stage) => SeedChange::Standing(*stage),
             PendingWrite::Founders(marks) => SeedChange::Founders(marks.clone()),
@@ -88,7 +84,7 @@ impl PendingWrite {
                 SeedChange::ForgetClaim { name: Arc::clone(name), floor: *token_bound }
             }
         };
-        Some(SeedWrite::Base(change))
+        Some(change)
     }
 }
 
@@ -116,31 +112,31 @@ pub(super) struct PendingWrites {
 
 impl PendingWrites {
     /// The state for a disk with outdated data that has to be removed.
-    pub fn outdated() -> Self {
+    pub(crate) fn outdated() -> Self {
         Self { is_outdated: true, ..Self::default() }
     }
 
     /// Drops all pending writes, because this seed begins again with an empty disk.
-    pub fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         *self = Self { last_batch: self.last_batch, ..Self::default() };
     }
 
-    pub fn is_outdated(&self) -> bool {
+    pub(crate) fn is_outdated(&self) -> bool {
         self.is_outdated
     }
 
-    pub fn has_retired(&self) -> bool {
+    pub(crate) fn has_retired(&self) -> bool {
         self.has_retired
     }
 
     /// Sets whether records were on disk at the start.
-    pub fn set_recovered(&mut self, has_recovered: bool) {
+    pub(crate) fn set_recovered(&mut self, has_recovered: bool) {
         self.has_recovered = has_recovered;
     }
 
     /// Sends a batch to the disk. Nothing is written after the final `ClearDisk` has wiped the
     /// disk. The next start would mistake such a write for valid seed data.
-    pub fn persist(&mut self, turn: &mut SeedTurn<'_>, writes: Vec<PendingWrite>) {
+    pub(crate) fn persist(&mut self, turn: &mut SeedTurn<'_>, writes: Vec<PendingWrite>) {
         if self.has_retired {
             return;
         }
@@ -156,18 +152,18 @@ impl PendingWrites {
     }
 
     /// Removes and returns the writes of a batch that has become durable.
-    pub fn persisted(&mut self, batch: u64) -> Vec<PendingWrite> {
+    pub(crate) fn persisted(&mut self, batch: u64) -> Vec<PendingWrite> {
         self.batches.remove(&batch).unwrap_or_default()
     }
 
     /// Whether a quorum has the record of a peer on disk.
-    pub fn is_settled(&self, peer: &Addr, quorum: usize) -> bool {
+    pub(crate) fn is_settled(&self, peer: &Addr, quorum: usize) -> bool {
         let is_own_disk_enough = quorum <= 1;
         is_own_disk_enough || (!self.has_recovered && !self.unsettled.contains(peer))
     }
 
     /// Notes a new record that `seeds` seeds have on disk, this one included.
-    pub fn record_changed(&mut self, peer: Addr, seeds: usize, quorum: usize) {
+    pub(crate) fn record_changed(&mut self, peer: Addr, seeds: usize, quorum: usize) {
         self.equal_seeds.clear();
         if seeds < quorum {
             self.unsettled.insert(peer);
@@ -177,18 +173,18 @@ impl PendingWrites {
     }
 
     /// Notes that a quorum has acknowledged the record of a peer.
-    pub fn settled(&mut self, peer: &Addr) {
+    pub(crate) fn settled(&mut self, peer: &Addr) {
         self.unsettled.remove(peer);
     }
 
     /// Clears `equal_seeds`, because those seeds may not be in the new seed list.
-    pub fn list_changed(&mut self) {
+    pub(crate) fn list_changed(&mut self) {
         self.equal_seeds.clear();
     }
 
     /// Notes that another seed has the same records as this one. Once a quorum matches, every
     /// record is known to be on a quorum of disks.
-    pub fn mark_same_records(&mut self, seed: Addr, quorum: usize) {
+    pub(crate) fn mark_same_records(&mut self, seed: Addr, quorum: usize) {
         self.equal_seeds.insert(seed);
         if self.equal_seeds.len() + 1 >= quorum {
             self.has_recovered = false;

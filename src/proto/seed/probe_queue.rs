@@ -58,30 +58,30 @@ pub(super) enum NextProbe {
 
 impl ProbeQueue {
     /// Whether a new change may be probed at once: there is room, and no other change waits.
-    pub fn is_free(&self) -> bool {
+    pub(crate) fn is_free(&self) -> bool {
         self.under_way.len() < MAX_PROBES && self.waiting_count == 0
     }
 
-    pub fn has_room(&self) -> bool {
+    pub(crate) fn has_room(&self) -> bool {
         self.is_free() || self.waiting_count < MAX_WAITING
     }
 
-    pub fn begin(&mut self, now: Time, conn: Conn) {
+    pub(crate) fn begin(&mut self, now: Time, conn: Conn) {
         self.under_way.insert(conn, now);
     }
 
     /// Frees the slot of a probe. Returns when the probe began.
-    pub fn end(&mut self, conn: Conn) -> Option<Time> {
+    pub(crate) fn end(&mut self, conn: Conn) -> Option<Time> {
         self.under_way.remove(&conn)
     }
 
-    pub fn wait(&mut self, now: Time, key: ChangeKey) {
+    pub(crate) fn wait(&mut self, now: Time, key: ChangeKey) {
         self.waiting.entry(key.peer.ip()).or_default().push_back(WaitingChange { since: now, key });
         self.waiting_count += 1;
     }
 
     /// Time of the next step, unless a probe ends earlier.
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         if self.waiting_count == 0 {
             return None;
         }
@@ -95,7 +95,7 @@ impl ProbeQueue {
     /// Decides what to do next for the joins and leaves that wait for a probe slot: begin a probe,
     /// reject a change that has waited too long, or end a slow probe to free its slot. `None` if no
     /// change waits, or if no slot can be freed yet.
-    pub fn next(&mut self, now: Time) -> Option<NextProbe> {
+    pub(crate) fn next(&mut self, now: Time) -> Option<NextProbe> {
         if self.waiting_count == 0 {
             return None;
         }

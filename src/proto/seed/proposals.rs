@@ -4,7 +4,7 @@
 //! it writes the record to its disk and sends it to the others. It grants the request when a quorum
 //! has the record on disk (docs/design/membership.md).
 //!
-//! A change needs accepts from a quorum of *all* seeds of the list in force, reachable or not. If
+//! A change needs accepts from a quorum of all seeds of the list in force, reachable or not. If
 //! unreachable seeds lowered the quorum, both halves of a partitioned network could decide on their
 //! own.
 
@@ -54,12 +54,12 @@ pub(super) struct Proposals {
 impl Proposals {
     /// Starts the ballot numbers at the current time, so they are not reused after a restart. A
     /// late vote from before the restart then matches no ballot.
-    pub fn start(&mut self, now: Time) {
+    pub(crate) fn start(&mut self, now: Time) {
         self.last_ballot = now.micros();
     }
 
     /// Time of the next deadline.
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.deadlines.next()
     }
 
@@ -67,7 +67,7 @@ impl Proposals {
     ///
     /// A join gets more time while its peer is connected, and a quorum of working seeds may still
     /// accept it. After a denial the peer would request again, and all seeds would probe again.
-    pub fn wake(&mut self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn wake(&mut self, cx: &mut SeedContext<'_>) {
         let Some((_, number)) = self.deadlines.due(cx.turn.now) else { return };
         let Some(ballot) = self.ballots.get(&number) else { return };
 
@@ -87,30 +87,30 @@ impl Proposals {
         }
     }
 
-    pub fn ballots(&self) -> impl Iterator<Item = &Ballot> {
+    pub(crate) fn ballots(&self) -> impl Iterator<Item = &Ballot> {
         self.ballots.values()
     }
 
     /// Whether there is an open ballot on a change.
-    pub fn is_open(&self, key: &ChangeKey) -> bool {
+    pub(crate) fn is_open(&self, key: &ChangeKey) -> bool {
         self.by_change.contains_key(key)
     }
 
     /// Whether `conn` has reached `MAX_REQUESTS`.
-    pub fn has_too_many_requests(&self, conn: Conn) -> bool {
+    pub(crate) fn has_too_many_requests(&self, conn: Conn) -> bool {
         self.requests.get(&conn).is_some_and(|requests| *requests >= MAX_REQUESTS)
     }
 
     /// Returns the connections of peers that wait to be registered. These peers are not sent
     /// registry changes. A grant brings the whole list, and after a denial the next poll brings
     /// them.
-    pub fn waiting_to_join(&self) -> SortedSet<Conn> {
+    pub(crate) fn waiting_to_join(&self) -> SortedSet<Conn> {
         let joins = self.ballots.values().filter(|ballot| ballot.change.kind == ChangeKind::Join);
         joins.flat_map(|ballot| &ballot.requests).map(|request| request.conn).collect()
     }
 
     /// The messages that propose all open changes to a seed.
-    pub fn messages(&self, list: u64) -> impl Iterator<Item = Council> {
+    pub(crate) fn messages(&self, list: u64) -> impl Iterator<Item = Council> {
         self.ballots.iter().map(move |(number, ballot)| Council::Propose {
             ballot: *number,
             change: ballot.change.clone(),
@@ -187,7 +187,7 @@ impl Proposals {
 
     /// Proposes a change to all seeds. `request` waits for the outcome. If the change is proposed
     /// already, the request waits for that ballot.
-    pub fn propose(
+    pub(crate) fn propose(
         &mut self,
         cx: &mut SeedContext<'_>,
         change: Change,
@@ -225,7 +225,13 @@ impl Proposals {
     }
 
     /// Delivers this seed's vote to the proposer, which may be this seed.
-    pub fn cast(&mut self, cx: &mut SeedContext<'_>, to: BallotId, vote: Vote, known: Incarnation) {
+    pub(crate) fn cast(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        to: BallotId,
+        vote: Vote,
+        known: Incarnation,
+    ) {
         let BallotId { proposer, ballot } = to;
         if proposer == cx.electorate.me() {
             self.count(cx, ballot, proposer, vote, known);
@@ -243,7 +249,7 @@ impl Proposals {
 
     /// Counts the vote of another seed. An accept without that seed's signature counts as a
     /// rejection, because no other seed could check it.
-    pub fn vote_received(
+    pub(crate) fn vote_received(
         &mut self,
         cx: &mut SeedContext<'_>,
         ballot: u64,
@@ -344,7 +350,7 @@ impl Proposals {
     /// Continues a commit once its record is on this seed's disk. The proposer sends the commit to
     /// the other seeds, and counts its own disk. Any other seed acknowledges the commit to the
     /// proposer.
-    pub fn record_stored(
+    pub(crate) fn record_stored(
         &mut self,
         cx: &mut SeedContext<'_>,
         peer: Addr,
@@ -366,7 +372,7 @@ impl Proposals {
 
     /// Notes that a seed has the record of a ballot on disk. With a quorum of such seeds the
     /// waiting requests are granted.
-    pub fn acknowledged(&mut self, cx: &mut SeedContext<'_>, ballot: u64, seed: Addr) {
+    pub(crate) fn acknowledged(&mut self, cx: &mut SeedContext<'_>, ballot: u64, seed: Addr) {
         let Some(open) = self.ballots.get_mut(&ballot) else { return };
         let Stage::Committing { durable, .. } = &mut open.stage else { return };
         durable.insert(seed);
@@ -394,7 +400,7 @@ impl Proposals {
 
     /// Ends the ballot on a change that another proposer has committed first. The waiting requests
     /// are answered with its record.
-    pub fn committed_elsewhere(&mut self, cx: &mut SeedContext<'_>, key: &ChangeKey) {
+    pub(crate) fn committed_elsewhere(&mut self, cx: &mut SeedContext<'_>, key: &ChangeKey) {
         let Some(ballot) = self.by_change.get(key).copied() else { return };
         if self.ballots.get(&ballot).is_none_or(|ballot| ballot.stage != Stage::Voting) {
             return;
@@ -410,7 +416,7 @@ impl Proposals {
     ///
     /// A grant promises that a quorum has the record on disk. If that is not known, this seed
     /// repeats the commit, and the request waits for the acknowledgements.
-    pub fn answer_committed(
+    pub(crate) fn answer_committed(
         &mut self,
         cx: &mut SeedContext<'_>,
         request: RequestId,
@@ -457,7 +463,7 @@ impl Proposals {
 
     /// Restarts every ballot that is still collecting votes. Votes under the former seed list do
     /// not count any more.
-    pub fn reopen(&mut self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn reopen(&mut self, cx: &mut SeedContext<'_>) {
         let voting = self.ballots.iter().filter(|(_, ballot)| ballot.stage == Stage::Voting);
         let numbers: Vec<u64> = voting.map(|(number, _)| *number).collect();
 
@@ -475,7 +481,7 @@ impl Proposals {
     }
 
     /// Sends all open commits again, because a new seed may have missed them.
-    pub fn repeat_commits(&self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn repeat_commits(&self, cx: &mut SeedContext<'_>) {
         let wall = cx.turn.wall();
         let me = cx.electorate.me();
         for (number, ballot) in &self.ballots {
@@ -487,7 +493,7 @@ impl Proposals {
 
     /// The number of the last ballot, and how many are open.
     #[cfg(test)]
-    pub fn counts(&self) -> (u64, usize) {
+    pub(crate) fn counts(&self) -> (u64, usize) {
         (self.last_ballot, self.ballots.len())
     }
 }
@@ -528,7 +534,7 @@ fn log_rejection(cx: &mut SeedContext<'_>, ballot: &Ballot, outcome: &str) {
 
 /// The phase of a ballot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Stage {
+pub(crate) enum Stage {
     /// Seeds are voting.
     Voting,
     /// A quorum has accepted. `durable` are the seeds that have the record on disk.
@@ -537,7 +543,7 @@ pub enum Stage {
 
 /// The votes on one change, and the requests that wait for the outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Ballot {
+pub(crate) struct Ballot {
     pub change: Change,
     pub accepts: SortedMap<Addr, Accept>,
     pub rejects: SortedMap<Addr, String>,
@@ -549,7 +555,7 @@ pub struct Ballot {
 
 /// Effect of a vote on its ballot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum VoteEffect {
+pub(crate) enum VoteEffect {
     /// The vote decides nothing. Either more votes are needed, or this one does not count: it came
     /// too late, was a duplicate, or did not come from a seed.
     Undecided,
@@ -560,7 +566,7 @@ pub enum VoteEffect {
 }
 
 impl Ballot {
-    pub fn new(change: Change) -> Self {
+    pub(crate) fn new(change: Change) -> Self {
         Self {
             change,
             accepts: SortedMap::new(),
@@ -573,7 +579,7 @@ impl Ballot {
 
     /// Counts a vote, and returns whether it decides the ballot. Only the first vote of each seed
     /// in `list` counts. `known` is the greatest incarnation of the peer in the voter's records.
-    pub fn count(
+    pub(crate) fn count(
         &mut self,
         voter: Addr,
         vote: Vote,
@@ -631,7 +637,7 @@ impl Ballot {
     }
 
     /// Returns the ballot's state as a `Decision`, for the history and for other seeds.
-    pub fn decision(&self, now: Time, proposer: Addr, committed: bool) -> Decision {
+    pub(crate) fn decision(&self, now: Time, proposer: Addr, committed: bool) -> Decision {
         let vote = |seed: &Addr, accept, reason: &String| CastVote {
             seed: *seed,
             accept,
@@ -650,7 +656,7 @@ impl Ballot {
     }
 
     /// Returns the message that brings the accepted record to the other seeds.
-    pub fn commit(&self, ballot: u64, now: Time, proposer: Addr) -> Option<Council> {
+    pub(crate) fn commit(&self, ballot: u64, now: Time, proposer: Addr) -> Option<Council> {
         let Stage::Committing { record, .. } = &self.stage else { return None };
         let decision = Box::new(self.decision(now, proposer, true));
         Some(Council::Commit { ballot, peer: self.change.peer, record: record.clone(), decision })
@@ -658,7 +664,7 @@ impl Ballot {
 
     /// Explains a rejection: the voters' reasons, and the seeds that did not answer if their votes
     /// could have made a quorum.
-    pub fn reason(&self, seeds: &[Addr], quorum: usize) -> String {
+    pub(crate) fn reason(&self, seeds: &[Addr], quorum: usize) -> String {
         let mut words: Vec<String> = Vec::new();
         for (seed, reason) in &self.rejects {
             words.push(format!("{seed}: {reason}"));
@@ -683,7 +689,7 @@ impl Ballot {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::machine::commands::{SeedChange, SeedWrite};
+    use crate::proto::machine::commands::SeedChange;
     use crate::proto::machine::interface::Effect;
     use crate::proto::message::{Envelope, Message};
     use crate::proto::seed::tests::fixture::{Fixture, peer, seed};
@@ -728,9 +734,9 @@ mod tests {
 
         /// Number of records that were sent to the disk.
         fn written(&self) -> usize {
-            let is_record = |effect: &&Effect<_, SeedWrite>| match effect {
+            let is_record = |effect: &&Effect<_, SeedChange>| match effect {
                 Effect::Persist { changes, .. } => {
-                    matches!(changes[..], [SeedWrite::Base(SeedChange::Record(..))])
+                    matches!(changes[..], [SeedChange::Record(..)])
                 }
                 _ => false,
             };

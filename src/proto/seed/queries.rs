@@ -32,13 +32,13 @@ impl SeedMachine {
     }
 
     /// Returns the latest decisions about any member since this seed started, newest first.
-    pub fn decisions(&self) -> impl Iterator<Item = &Decision> {
+    pub(crate) fn decisions(&self) -> impl Iterator<Item = &Decision> {
         self.parts.history.latest()
     }
 
     /// Returns the changes that this seed has proposed and that are not decided yet, with the votes
     /// so far.
-    pub fn proposals(&self) -> impl Iterator<Item = Decision> {
+    pub(crate) fn proposals(&self) -> impl Iterator<Item = Decision> {
         let me = self.electorate.me();
         self.parts
             .proposals
@@ -47,12 +47,12 @@ impl SeedMachine {
     }
 
     /// Returns the time since which the history of a member is complete.
-    pub fn remembers_since(&self, peer: &Addr) -> Time {
+    pub(crate) fn remembers_since(&self, peer: &Addr) -> Time {
         self.parts.history.complete_since(peer)
     }
 
     /// Returns the number and the digest of the records that a seed reported last.
-    pub fn held_by(&self, seed: &Addr) -> Option<Held> {
+    pub(crate) fn held_by(&self, seed: &Addr) -> Option<Held> {
         self.parts.sync.held_by(seed)
     }
 
@@ -77,18 +77,17 @@ impl SeedMachine {
     }
 
     /// Returns the identity of a seed, if links are encrypted.
-    pub fn identity_of(&self, seed: &Addr) -> Option<Identity> {
+    pub(crate) fn identity_of(&self, seed: &Addr) -> Option<Identity> {
         self.electorate.network().identity(seed)
     }
 
     /// Returns the seeds that accepted a record, each with its signature if the record is signed.
-    pub fn votes_for(&self, record: &Record) -> Vec<(Addr, Option<Signature>)> {
+    pub(crate) fn votes_for(&self, record: &Record) -> Vec<(Addr, Option<Signature>)> {
         let voters = self.electorate.voters(record).enumerate();
         voters.map(|(index, voter)| (voter, record.signatures.get(index).copied())).collect()
     }
 
     /// The members that lag, or have a slow disk.
-    #[doc(hidden)]
     pub fn slow_members(&self, now: Time) -> Vec<(Addr, Slowness)> {
         self.parts
             .slow_members
@@ -98,7 +97,7 @@ impl SeedMachine {
     }
 
     /// Returns the clocks of other processes that disagree with this one's.
-    pub fn clocks(&self) -> &Clocks {
+    pub(crate) fn clocks(&self) -> &Clocks {
         &self.log.clocks
     }
 
@@ -118,7 +117,7 @@ impl SeedMachine {
     }
 
     /// Whether this seed is connected with a quorum of seeds whose disks answer, itself included.
-    pub fn has_quorum(&self) -> bool {
+    pub(crate) fn has_quorum(&self) -> bool {
         self.connections.working() >= self.electorate.network().quorum()
     }
 
@@ -138,7 +137,10 @@ impl SeedMachine {
         // A new seed is of no use until the others have added it to their list.
         let network = self.electorate.network();
         if !self.electorate.is_listed() || self.parts.bootstrap.awaits_listing(network) {
-            return Some(Obstacle::new(ObstacleKind::Quorum, advice::NOT_LISTED));
+            return Some(Obstacle::new(
+                ObstacleKind::Quorum,
+                advice::NOT_LISTED.words(self.electorate.reader()),
+            ));
         }
 
         // A change needs a quorum of seeds that are connected, and whose disks answer.
@@ -171,7 +173,7 @@ impl SeedMachine {
     }
 
     /// Returns the number of seeds in force.
-    pub fn seeds_configured(&self) -> usize {
+    pub(crate) fn seeds_configured(&self) -> usize {
         self.electorate.count()
     }
 }

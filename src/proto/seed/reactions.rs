@@ -163,7 +163,8 @@ impl SeedParts {
     /// Enters a committed record into the registry, now that it is on this seed's disk. `at_seeds`
     /// is the number of seeds that are known to have it on disk.
     ///
-    /// A *transition*, which is a new incarnation or status, is also logged and sent to the peers.
+    /// A [transition](crate::proto::membership::registry::Merge::Transition) is also logged and
+    /// sent to the peers.
     fn add_record(
         &mut self,
         cx: &mut SeedContext<'_>,

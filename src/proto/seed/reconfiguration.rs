@@ -94,7 +94,7 @@ pub(super) struct SeedListChanges {
 }
 
 impl SeedListChanges {
-    pub fn new(written: u64, rng_seed: u64) -> Self {
+    pub(crate) fn new(written: u64, rng_seed: u64) -> Self {
         Self {
             written,
             was_rewritten: false,
@@ -114,7 +114,7 @@ impl SeedListChanges {
     }
 
     /// Sets the state that was on disk.
-    pub fn recover(&mut self, kept: &KeptLists) {
+    pub(crate) fn recover(&mut self, kept: &KeptLists) {
         self.paxos.recover(kept.vow.clone());
 
         // A seed that retires deletes its lists, and stores the time of its CONFIG with a flag.
@@ -125,7 +125,7 @@ impl SeedListChanges {
     }
 
     /// Handles the start of the process.
-    pub fn start(&mut self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn start(&mut self, cx: &mut SeedContext<'_>) {
         if cx.registry.size() > 0 {
             *self.waits_for_peers_until = cx.turn.now + WAIT_FOR_PEERS;
         }
@@ -140,14 +140,14 @@ impl SeedListChanges {
     }
 
     /// Begins again with an empty disk and the seeds of CONFIG.
-    pub fn restart(&mut self, electorate: &mut Electorate) {
+    pub(crate) fn restart(&mut self, electorate: &mut Electorate) {
         electorate.assume_config();
         self.paxos.restart();
         *self.alone_since = None;
     }
 
     /// Continues after [`Self::restart`] as a removed seed that waits for the others to add it.
-    pub fn apply_again(&mut self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn apply_again(&mut self, cx: &mut SeedContext<'_>) {
         self.may_return = true;
         self.awaits_invitation = true;
         self.was_rewritten = false;
@@ -172,7 +172,7 @@ impl SeedListChanges {
 
     /// Handles a CONFIG that was read again while this seed runs. It lists the `seeds` that the
     /// operator wants, and was modified at the time `written`.
-    pub fn configure(
+    pub(crate) fn configure(
         &mut self,
         cx: &mut SeedContext<'_>,
         ConfiguredSeeds { seeds, written }: ConfiguredSeeds,
@@ -201,7 +201,7 @@ impl SeedListChanges {
     }
 
     /// Writes to disk which CONFIG was read last.
-    pub fn persist_config(&self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn persist_config(&self, cx: &mut SeedContext<'_>) {
         let flag = if self.was_removed { REMOVED } else { 0 };
         cx.persist(vec![PendingWrite::Config(self.written | flag)]);
     }
@@ -209,7 +209,7 @@ impl SeedListChanges {
     /// Compares the seeds in CONFIG with the list in force, and acts on the difference. This seed
     /// retires if it has no place in the list, warns of a CONFIG that cannot take effect, or
     /// schedules a proposal of the next list.
-    pub fn check_config(&mut self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn check_config(&mut self, cx: &mut SeedContext<'_>) {
         let network = cx.electorate.network();
         let course = course_of(cx);
         if network.is_assumed() {
@@ -244,10 +244,16 @@ impl SeedListChanges {
             Course::Behind => self.warn_of_config(
                 cx,
                 "CONFIG is behind",
-                &advice::or_begin_afresh(advice::LIST_BEHIND),
+                &advice::or_begin_afresh(
+                    advice::LIST_BEHIND.words(cx.electorate.reader()),
+                    cx.electorate.reader(),
+                ),
             ),
             Course::Foreign if !lacks_quorum(cx) => {
-                let advice = advice::or_begin_afresh(advice::KEEP_ONE_SEED);
+                let advice = advice::or_begin_afresh(
+                    advice::KEEP_ONE_SEED.words(cx.electorate.reader()),
+                    cx.electorate.reader(),
+                );
                 self.warn_of_config(cx, "seed list refused", &advice);
             }
             _ => {}
@@ -271,9 +277,9 @@ impl SeedListChanges {
         track_since(&mut self.unshared_since, is_unshared, now);
 
         let advice = if course.is_request() && self.has_long_lacked_quorum(now) {
-            advice::OLD_SEEDS_SILENT
+            advice::OLD_SEEDS_SILENT.words(cx.electorate.reader())
         } else if self.unshared_since.is_some_and(|since| now.since(since) >= ALONE) {
-            advice::ONE_SEED_AT_A_TIME
+            advice::ONE_SEED_AT_A_TIME.words(cx.electorate.reader())
         } else {
             return;
         };
@@ -330,7 +336,7 @@ impl SeedListChanges {
     /// Whether this seed was removed, was started again with the same CONFIG, and has not received
     /// the list in force yet. The others have the registry, so it must not found a network with a
     /// seed that has lost its disk.
-    pub fn is_removed_and_lacks_list(&self, electorate: &Electorate) -> bool {
+    pub(crate) fn is_removed_and_lacks_list(&self, electorate: &Electorate) -> bool {
         self.was_removed && electorate.network().is_assumed()
     }
 
@@ -341,7 +347,7 @@ impl SeedListChanges {
 
     /// Whether this process is a seed, or has accepted a list that makes it one. Such a list may be
     /// in force already, and then the other seeds rely on this one.
-    pub fn may_be_seed(&self, electorate: &Electorate) -> bool {
+    pub(crate) fn may_be_seed(&self, electorate: &Electorate) -> bool {
         let accepted =
             if self.is_under_way(electorate) { self.paxos.accepted_list() } else { None };
         electorate.is_listed() || accepted.is_some_and(|list| list.contains(&electorate.me()))
@@ -349,7 +355,7 @@ impl SeedListChanges {
 
     /// Stops this process, because it is no seed any more. It keeps a copy of its data and deletes
     /// the original, which would miss every later change.
-    pub fn retire(&self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn retire(&self, cx: &mut SeedContext<'_>) {
         if cx.writes.has_retired() {
             return;
         }
@@ -364,7 +370,13 @@ impl SeedListChanges {
             keys.push(("copy", format!("registry-{number}.redb in the data directory")));
             writes.push(PendingWrite::Backup(number));
         }
-        keys.push(("advice", advice::or_begin_afresh(advice::MAKE_SEED_AGAIN)));
+        keys.push((
+            "advice",
+            advice::or_begin_afresh(
+                advice::MAKE_SEED_AGAIN.words(cx.electorate.reader()),
+                cx.electorate.reader(),
+            ),
+        ));
         cx.turn.note(Severity::Warn, "no seed any more", keys);
 
         // The disk keeps only the modification time of CONFIG, with the flag `REMOVED`. After a
@@ -395,7 +407,7 @@ impl SeedListChanges {
     /// *applicant* is admitted and also dialled, because only then do its messages count. That is a
     /// process with a newer list or, over plain links, one that wants to become a seed. Over
     /// encrypted links the CONFIG of the seeds has to name a new seed.
-    pub fn admits(&mut self, cx: &mut SeedContext<'_>, hello: &Hello) -> bool {
+    pub(crate) fn admits(&mut self, cx: &mut SeedContext<'_>, hello: &Hello) -> bool {
         // `hello.list` and `told_number` are the numbers of the lists in force there and here. They
         // are 0 at a process that has no list yet, and only assumes the seeds of its CONFIG.
         let network = cx.electorate.network();
@@ -431,7 +443,7 @@ impl SeedListChanges {
     }
 
     /// Removes the application of a process that has disconnected.
-    pub fn caller_gone(&mut self, cx: &mut SeedContext<'_>, seed: &Addr) {
+    pub(crate) fn caller_gone(&mut self, cx: &mut SeedContext<'_>, seed: &Addr) {
         if cx.connections.is_calling(seed) {
             return;
         }
@@ -443,7 +455,7 @@ impl SeedListChanges {
 
     /// Warns of what keeps the next seed list from coming into force, and ends the waits that have
     /// lasted too long. It is called with each comparison of registries.
-    pub fn check_obstacles(&mut self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn check_obstacles(&mut self, cx: &mut SeedContext<'_>) {
         self.check_quorum(cx);
         self.check_request(cx);
         self.check_return(cx);
@@ -497,7 +509,7 @@ impl SeedListChanges {
     // Lists in force.
 
     /// Handles a seed that has reported its state.
-    pub fn seed_reported(&mut self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn seed_reported(&mut self, cx: &mut SeedContext<'_>) {
         self.adoption.advance(cx);
     }
 
@@ -529,7 +541,7 @@ impl SeedListChanges {
     }
 
     /// Handles lists that this seed may have forgotten.
-    pub fn forgotten_received(&mut self, cx: &mut SeedContext<'_>, lists: &[SeedList]) {
+    pub(crate) fn forgotten_received(&mut self, cx: &mut SeedContext<'_>, lists: &[SeedList]) {
         let are_waiting = self.adoption.forgotten_received(cx, lists);
         if are_waiting {
             self.connect(cx);
@@ -539,7 +551,7 @@ impl SeedListChanges {
 
     /// Handles another seed's news about seed lists, other than the steps of Paxos and the lists in
     /// force.
-    pub fn news_received(
+    pub(crate) fn news_received(
         &mut self,
         cx: &mut SeedContext<'_>,
         bootstrap: &Bootstrap,
@@ -587,7 +599,7 @@ impl SeedListChanges {
 
     /// Adopts the lists for which this seed has given up its network. They are in force at once,
     /// because the other seeds of that network may still send its list.
-    pub fn take_over(&mut self, cx: &mut SeedContext<'_>, holder: Addr, lists: &[SeedList]) {
+    pub(crate) fn take_over(&mut self, cx: &mut SeedContext<'_>, holder: Addr, lists: &[SeedList]) {
         let lists = adoption::check(cx, holder, lists).lists;
         cx.persist(vec![PendingWrite::Lists(lists.clone())]);
         self.lists_persisted(cx, lists);
@@ -596,7 +608,7 @@ impl SeedListChanges {
     /// Puts seed lists into force that have become durable. If that changes the list in force, all
     /// connected processes are sent the new lists. This seed then continues with the new seeds,
     /// unless it was removed.
-    pub fn lists_persisted(&mut self, cx: &mut SeedContext<'_>, lists: Vec<SeedList>) {
+    pub(crate) fn lists_persisted(&mut self, cx: &mut SeedContext<'_>, lists: Vec<SeedList>) {
         // `was_seed` is needed below, to detect this seed's removal. Being in a list that was only
         // assumed from CONFIG does not count. Nor does it for an applicant: a process with an empty
         // disk whose CONFIG requests a change of the list. It may receive the old lists in several
@@ -650,13 +662,13 @@ impl SeedListChanges {
     // Agreement on the next list.
 
     /// Time of the next attempt, or of the next check of CONFIG.
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.paxos.wake_at()
     }
 
     /// Handles the timer of Paxos. It repeats an open request, or proposes the next seed list if
     /// there is something to change.
-    pub fn wake(&mut self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn wake(&mut self, cx: &mut SeedContext<'_>) {
         let is_due = self.paxos.due(cx.turn.now);
         if !is_due {
             return;
@@ -714,7 +726,7 @@ impl SeedListChanges {
     }
 
     /// Handles a message of another seed about seed lists.
-    pub fn received(
+    pub(crate) fn received(
         &mut self,
         cx: &mut SeedContext<'_>,
         bootstrap: &Bootstrap,
@@ -829,7 +841,7 @@ impl SeedListChanges {
     }
 
     /// Sends an answer to the proposer, which may be this seed.
-    pub fn answer(&mut self, cx: &mut SeedContext<'_>, to: Addr, answer: Reconfiguration) {
+    pub(crate) fn answer(&mut self, cx: &mut SeedContext<'_>, to: Addr, answer: Reconfiguration) {
         if to == cx.electorate.me() {
             self.answer_received(cx, to, answer);
         } else {
@@ -976,7 +988,7 @@ impl SeedListChanges {
             let agrees = added.iter().all(|seed| configured.contains(seed))
                 && !removed.iter().any(|seed| configured.contains(seed));
             if !agrees {
-                return Some(advice::OWN_LIST_DIFFERS.to_owned());
+                return Some(advice::OWN_LIST_DIFFERS.words(cx.electorate.reader()).to_owned());
             }
         }
 
@@ -1053,7 +1065,7 @@ fn note_delay(cx: &mut SeedContext<'_>, next: &SeedList, by: Addr, reason: &str)
         ("reason", reason.to_owned()),
     ];
     // A seed that is being removed needs no new CONFIG.
-    let needs_operator = reason == advice::OWN_LIST_DIFFERS && next.contains(&by);
+    let needs_operator = advice::OWN_LIST_DIFFERS.is(reason) && next.contains(&by);
     let severity = if needs_operator { Severity::Warn } else { Severity::Info };
     cx.note_change(severity, "seed list waits", by, reason, keys);
 }

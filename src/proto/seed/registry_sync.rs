@@ -14,7 +14,7 @@
 //! records that it had when the walk began.
 //!
 //! Records of members that left or died long ago are removed in rounds. If one seed still listed
-//! such a member as alive, it could bring the member back. So a record is removed only after *all*
+//! such a member as alive, it could bring the member back. So a record is removed only after all
 //! seeds have it on disk. A seed that is down prevents every removal.
 
 use std::time::Duration;
@@ -85,12 +85,12 @@ pub(super) struct RegistrySync {
 
 impl RegistrySync {
     /// Updates the hash tree after a change of a peer's record.
-    pub fn record_changed(&mut self, registry: &Registry, peer: &Addr) {
+    pub(crate) fn record_changed(&mut self, registry: &Registry, peer: &Addr) {
         self.tree.record_changed(registry, peer);
     }
 
     /// The record count and root hash that a seed last reported.
-    pub fn held_by(&self, seed: &Addr) -> Option<Held> {
+    pub(crate) fn held_by(&self, seed: &Addr) -> Option<Held> {
         self.held.get(seed).copied()
     }
 
@@ -102,12 +102,20 @@ impl RegistrySync {
 
     /// Builds a `Compare` message with the marks that identify this network's founders. It is sent
     /// over a new connection, and when this seed's bootstrap stage changes.
-    pub fn first_comparison(&mut self, cx: &SeedContext<'_>, bootstrap: &Bootstrap) -> Council {
+    pub(crate) fn first_comparison(
+        &mut self,
+        cx: &SeedContext<'_>,
+        bootstrap: &Bootstrap,
+    ) -> Council {
         self.comparison(cx, bootstrap.founders())
     }
 
     /// Builds a periodic `Compare` message. It omits the founder marks once this seed votes.
-    pub fn next_comparison(&mut self, cx: &SeedContext<'_>, bootstrap: &Bootstrap) -> Council {
+    pub(crate) fn next_comparison(
+        &mut self,
+        cx: &SeedContext<'_>,
+        bootstrap: &Bootstrap,
+    ) -> Council {
         match cx.voting.stage {
             BootstrapStage::Voting => self.comparison(cx, Vec::new()),
             BootstrapStage::Fresh | BootstrapStage::Founding => {
@@ -130,7 +138,7 @@ impl RegistrySync {
     ///
     /// Only the seed with the lower address walks, because two walks would send every record twice.
     /// If that is the other seed, this seed sends its root hash at once to trigger the walk.
-    pub fn compare(
+    pub(crate) fn compare(
         &mut self,
         cx: &mut SeedContext<'_>,
         bootstrap: &Bootstrap,
@@ -179,7 +187,7 @@ impl RegistrySync {
     /// # Errors
     ///
     /// If there are not exactly `FAN` branches.
-    pub fn branches_received(
+    pub(crate) fn branches_received(
         &mut self,
         cx: &mut SeedContext<'_>,
         seed: &Addr,
@@ -197,7 +205,7 @@ impl RegistrySync {
     /// # Errors
     ///
     /// If `leaves` does not fit the shape of the hash tree.
-    pub fn leaves_received(
+    pub(crate) fn leaves_received(
         &mut self,
         cx: &mut SeedContext<'_>,
         seed: &Addr,
@@ -212,7 +220,7 @@ impl RegistrySync {
 
     /// Handles step 2 of a walk, which brings the fingerprints of the other seed's records. Answers
     /// with the records that it lacks, and requests those that this seed lacks.
-    pub fn holdings_received(
+    pub(crate) fn holdings_received(
         &mut self,
         cx: &mut SeedContext<'_>,
         seed: &Addr,
@@ -230,7 +238,7 @@ impl RegistrySync {
     ///
     /// `done` marks that seed's last frame, and has its bootstrap stage. The comparison is complete
     /// once all its records are on this disk.
-    pub fn records_received(
+    pub(crate) fn records_received(
         &mut self,
         cx: &mut SeedContext<'_>,
         seed: Addr,
@@ -276,7 +284,7 @@ impl RegistrySync {
     /// Handles a record that another seed has committed. It is written to disk if a quorum has
     /// voted for it, and acknowledged afterwards. `decision` has the votes for the member's
     /// history.
-    pub fn commit_received(
+    pub(crate) fn commit_received(
         &mut self,
         cx: &mut SeedContext<'_>,
         ballot: BallotId,
@@ -308,7 +316,7 @@ impl RegistrySync {
     // Removals.
 
     /// Time of the next removal.
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.remove_at
     }
 
@@ -316,7 +324,7 @@ impl RegistrySync {
     ///
     /// All seeds have to store these records first, because one that still listed such a member as
     /// alive could bring it back. So a round begins only while all seeds vote.
-    pub fn remove_expired(&mut self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn remove_expired(&mut self, cx: &mut SeedContext<'_>) {
         self.remove_at = Some(cx.turn.now + REMOVAL_INTERVAL);
         if !cx.connections.are_all_voting() || !cx.voting.may_vote {
             return;
@@ -343,7 +351,7 @@ impl RegistrySync {
 
     /// Persists the records of another seed's removal round. They are refused if any of them is
     /// alive or has no quorum.
-    pub fn expire_received(
+    pub(crate) fn expire_received(
         &mut self,
         cx: &mut SeedContext<'_>,
         seed: Addr,
@@ -364,7 +372,7 @@ impl RegistrySync {
     }
 
     /// Notes that a seed has the records of a round on disk.
-    pub fn expired_received(&mut self, cx: &mut SeedContext<'_>, seed: &Addr, round: u64) {
+    pub(crate) fn expired_received(&mut self, cx: &mut SeedContext<'_>, seed: &Addr, round: u64) {
         if let Some(removal) = &mut self.removal
             && removal.round == round
         {

@@ -1,7 +1,7 @@
 //! A seed's connections, and the state that each other seed last reported.
 //!
 //! Each seed dials every other one. So two seeds have two connections between them, and a message
-//! travels over the one that its *receiver* has opened. A seed accepts the messages of another seed
+//! travels over the one that its receiver has opened. A seed accepts the messages of another seed
 //! only over a connection that it has opened itself, to an address in its seed list. If a process
 //! connects and claims to be a seed, this seed sends messages to it, but ignores what it sends. So
 //! a stranger cannot vote, although seeds have no keys over plain links.
@@ -65,7 +65,7 @@ pub(super) enum SeedSession {
 
 impl SeedSession {
     /// The address that the process at the other end claims.
-    pub fn with(self) -> Addr {
+    pub(crate) fn with(self) -> Addr {
         match self {
             SeedSession::ToSeed(addr) | SeedSession::FromSeed(addr) => addr,
             SeedSession::FromPeer(session) => session.peer,
@@ -96,7 +96,7 @@ pub(super) struct PeerSession {
 
 impl PeerSession {
     /// Whether the peer is the member at its address, and not another process that claims it.
-    pub fn is_member(&self, registry: &Registry) -> bool {
+    pub(crate) fn is_member(&self, registry: &Registry) -> bool {
         registry.alive(&self.peer).is_some_and(|record| record.can_be(self.identity))
     }
 }
@@ -250,7 +250,11 @@ pub(super) struct SeedConnections {
 
 impl SeedConnections {
     /// Starts without a connection to any of the other seeds.
-    pub fn new(seeds: impl Iterator<Item = Addr>, probe_timeout: Duration, rng_seed: u64) -> Self {
+    pub(crate) fn new(
+        seeds: impl Iterator<Item = Addr>,
+        probe_timeout: Duration,
+        rng_seed: u64,
+    ) -> Self {
         let seed = |seed| (seed, OtherSeed { is_seed: true, ..OtherSeed::default() });
         Self {
             open: SortedMap::new(),
@@ -269,22 +273,22 @@ impl SeedConnections {
     // All connections.
 
     /// Returns a number for a connection that this seed is about to open. Such numbers are even.
-    pub fn next_conn(&mut self) -> Conn {
+    pub(crate) fn next_conn(&mut self) -> Conn {
         self.last_conn += 2;
         self.last_conn
     }
 
-    pub fn session(&self, conn: Conn) -> Option<SeedSession> {
+    pub(crate) fn session(&self, conn: Conn) -> Option<SeedSession> {
         self.open.get(&conn).copied()
     }
 
     /// Number of open connections.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.open.len()
     }
 
     /// The connections that other processes have opened.
-    pub fn incoming(&self) -> Vec<Conn> {
+    pub(crate) fn incoming(&self) -> Vec<Conn> {
         let incoming =
             self.open.iter().filter(|(_, session)| !matches!(session, SeedSession::ToSeed(_)));
         incoming.map(|(conn, _)| *conn).collect()
@@ -298,7 +302,7 @@ impl SeedConnections {
     }
 
     /// Removes a closed connection. Schedules a redial if it was the outgoing connection to a seed.
-    pub fn closed(&mut self, turn: &mut SeedTurn<'_>, conn: Conn) -> Option<SeedSession> {
+    pub(crate) fn closed(&mut self, turn: &mut SeedTurn<'_>, conn: Conn) -> Option<SeedSession> {
         let session = self.remove(conn);
         if let Some(SeedSession::ToSeed(seed) | SeedSession::FromSeed(seed)) = session {
             self.lost(turn, conn, seed);
@@ -308,7 +312,7 @@ impl SeedConnections {
 
     /// Closes connections with peers and seeds that have been silent for too long. A peer opens a
     /// new one when it needs it, and seeds are dialled again.
-    pub fn close_silent(&mut self, turn: &mut SeedTurn<'_>) {
+    pub(crate) fn close_silent(&mut self, turn: &mut SeedTurn<'_>) {
         let mut silent_peers = Vec::new();
         for (conn, session) in &self.open {
             if let SeedSession::FromPeer(session) = session
@@ -341,14 +345,14 @@ impl SeedConnections {
 
     /// Restarts the silence of the other seeds, because this process has not run. Their messages
     /// may wait unread.
-    pub fn mark_awake(&mut self, now: Time) {
+    pub(crate) fn mark_awake(&mut self, now: Time) {
         for seed in self.seeds.values_mut() {
             seed.last_message = now;
         }
     }
 
     /// Closes all connections, and drops the reports of the other seeds.
-    pub fn restart(&mut self, turn: &mut SeedTurn<'_>) {
+    pub(crate) fn restart(&mut self, turn: &mut SeedTurn<'_>) {
         // Removing the other seeds and adding them again resets their state.
         let others: SortedSet<Addr> = self.seeds().collect();
         let none = SortedSet::new();
@@ -366,14 +370,14 @@ impl SeedConnections {
     // Peers.
 
     /// Adds the connection of a peer, or replaces its session.
-    pub fn set_peer(&mut self, conn: Conn, session: PeerSession) {
+    pub(crate) fn set_peer(&mut self, conn: Conn, session: PeerSession) {
         if self.open.insert(conn, SeedSession::FromPeer(session)).is_none() {
             self.of_peers.insert((session.peer, conn));
         }
     }
 
     /// The open connections of a member, each with the time of its last message.
-    pub fn of_member(&self, registry: &Registry, member: Addr) -> Vec<(Conn, Time)> {
+    pub(crate) fn of_member(&self, registry: &Registry, member: Addr) -> Vec<(Conn, Time)> {
         let conns = self.of_peers.range((member, 0)..=(member, Conn::MAX));
         conns
             .filter_map(|&(_, conn)| {
@@ -383,20 +387,20 @@ impl SeedConnections {
     }
 
     /// The open connections of all members, each with the time of its last message.
-    pub fn of_members(&self, registry: &Registry) -> impl Iterator<Item = (Conn, Time)> {
+    pub(crate) fn of_members(&self, registry: &Registry) -> impl Iterator<Item = (Conn, Time)> {
         self.open
             .iter()
             .filter_map(|(conn, session)| Some((*conn, session.last_message_of_member(registry)?)))
     }
 
     /// Connections of peers.
-    pub fn peers(&self) -> impl Iterator<Item = Conn> {
+    pub(crate) fn peers(&self) -> impl Iterator<Item = Conn> {
         let peers =
             self.open.iter().filter(|(_, session)| matches!(session, SeedSession::FromPeer(_)));
         peers.map(|(conn, _)| *conn)
     }
 
-    pub fn peer_sessions(&self) -> impl Iterator<Item = &PeerSession> {
+    pub(crate) fn peer_sessions(&self) -> impl Iterator<Item = &PeerSession> {
         self.open.values().filter_map(|session| match session {
             SeedSession::FromPeer(session) => Some(session),
             SeedSession::ToSeed(_) | SeedSession::FromSeed(_) => None,
@@ -404,7 +408,7 @@ impl SeedConnections {
     }
 
     /// Whether the member list may be sent over a connection now. If so, it is recorded as sent.
-    pub fn allow_list(&mut self, now: Time, conn: Conn) -> bool {
+    pub(crate) fn allow_list(&mut self, now: Time, conn: Conn) -> bool {
         let was_sent = self.list_sent.get(&conn).is_some_and(|at| now.since(*at) < LIST_PAUSE);
         if !was_sent && self.open.contains_key(&conn) {
             self.list_sent.insert(conn, now);
@@ -413,23 +417,23 @@ impl SeedConnections {
     }
 
     /// Resets the rate limit for sending the member list, because the list has changed.
-    pub fn list_changed(&mut self) {
+    pub(crate) fn list_changed(&mut self) {
         self.list_sent.clear();
     }
 
     // Connections with other seeds.
 
     /// The other seeds and the candidates.
-    pub fn seeds_and_candidates(&self) -> impl Iterator<Item = Addr> {
+    pub(crate) fn seeds_and_candidates(&self) -> impl Iterator<Item = Addr> {
         self.seeds.keys().copied()
     }
 
     /// The other seeds.
-    pub fn seeds(&self) -> impl Iterator<Item = Addr> {
+    pub(crate) fn seeds(&self) -> impl Iterator<Item = Addr> {
         self.seeds.iter().filter(|(_, seed)| seed.is_seed).map(|(addr, _)| *addr)
     }
 
-    pub fn contains(&self, seed: &Addr) -> bool {
+    pub(crate) fn contains(&self, seed: &Addr) -> bool {
         self.seeds.contains_key(seed)
     }
 
@@ -472,7 +476,7 @@ impl SeedConnections {
     }
 
     /// Sets the other seeds from the list in force, before this seed has any connection.
-    pub fn set_seeds(&mut self, electorate: &Electorate) {
+    pub(crate) fn set_seeds(&mut self, electorate: &Electorate) {
         let me = electorate.me();
         let others = electorate.seeds().iter().copied().filter(|seed| *seed != me).collect();
         self.replace_seeds(&others, &SortedSet::new(), electorate.is_listed());
@@ -481,7 +485,7 @@ impl SeedConnections {
     /// Sets the other seeds from the list in force. Dials new seeds and `candidates`, and closes
     /// the connections with those that are neither any more. Candidates are processes outside the
     /// list that may become seeds, such as those in CONFIG or in a proposed list.
-    pub fn follow_list(
+    pub(crate) fn follow_list(
         &mut self,
         turn: &mut SeedTurn<'_>,
         electorate: &Electorate,
@@ -505,7 +509,7 @@ impl SeedConnections {
     }
 
     /// Dials a seed, unless this seed has a connection to it, or a dial that is not overdue.
-    pub fn dial(&mut self, turn: &mut SeedTurn<'_>, electorate: &Electorate, addr: Addr) {
+    pub(crate) fn dial(&mut self, turn: &mut SeedTurn<'_>, electorate: &Electorate, addr: Addr) {
         let conn = self.next_conn();
         let Some(seed) = self.seeds.get_mut(&addr) else { return };
         let is_in_time = seed.first_dial.is_some_and(|dial| turn.now < dial.overdue);
@@ -528,12 +532,12 @@ impl SeedConnections {
         };
 
         let limits = DialLimits { patience, ..DialLimits::within(within) };
-        turn.open(conn, addr, electorate.hello(Purpose::Council).into(), limits);
+        turn.open(conn, addr, electorate.hello(Purpose::Council), limits);
         self.limits.begin_dial(turn.now, conn, addr);
     }
 
     /// Dials all seeds and candidates, and sets the timer of the first comparison.
-    pub fn dial_all(&mut self, turn: &mut SeedTurn<'_>, electorate: &Electorate) {
+    pub(crate) fn dial_all(&mut self, turn: &mut SeedTurn<'_>, electorate: &Electorate) {
         for seed in self.seeds.keys().copied().collect::<Vec<_>>() {
             self.dial(turn, electorate, seed);
         }
@@ -542,7 +546,7 @@ impl SeedConnections {
 
     /// Handles the result of a dial of another seed. If that seed has answered, its messages count
     /// over this connection from now on. Otherwise it is dialled again after a pause.
-    pub fn opened(
+    pub(crate) fn opened(
         &mut self,
         turn: &mut SeedTurn<'_>,
         network: &mut Network,
@@ -601,7 +605,12 @@ impl SeedConnections {
 
     /// Adds an incoming connection that claims to be from the seed `addr`. At `MAX_CALLS`, it
     /// replaces the newest existing connection.
-    pub fn add_call(&mut self, turn: &mut SeedTurn<'_>, call: Remote, identity: Option<Identity>) {
+    pub(crate) fn add_call(
+        &mut self,
+        turn: &mut SeedTurn<'_>,
+        call: Remote,
+        identity: Option<Identity>,
+    ) {
         let Remote { conn, addr } = call;
         if let Some(seed) = self.seeds.get_mut(&addr) {
             let is_full = seed.calls.len() >= MAX_CALLS;
@@ -620,14 +629,14 @@ impl SeedConnections {
     }
 
     /// Adds the call of a seed of another network. Nothing is sent over it.
-    pub fn add_foreign_call(&mut self, conn: Conn, addr: Addr) {
+    pub(crate) fn add_foreign_call(&mut self, conn: Conn, addr: Addr) {
         self.open.insert(conn, SeedSession::FromSeed(addr));
     }
 
-    /// Closes the connections with seeds whose identity differs from the one that is *pinned*,
-    /// which means expected, for their address. Called after the connections or the pins have
-    /// changed.
-    pub fn follow_pins(&mut self, turn: &mut SeedTurn<'_>, network: &mut Network) {
+    /// Closes the connections with seeds whose identity differs from the one that is
+    /// [pinned](crate::proto::machine::network::Network::pin_of) for their address. Called after
+    /// the connections or the pins have changed.
+    pub(crate) fn follow_pins(&mut self, turn: &mut SeedTurn<'_>, network: &mut Network) {
         let mut refused = Vec::new();
         for (addr, seed) in &self.seeds {
             if let Some(conn) = seed.conn
@@ -643,7 +652,7 @@ impl SeedConnections {
     }
 
     /// Closes both connections with a seed.
-    pub fn disconnect(&mut self, turn: &mut SeedTurn<'_>, seed: &Addr) {
+    pub(crate) fn disconnect(&mut self, turn: &mut SeedTurn<'_>, seed: &Addr) {
         let Some(seed) = self.seeds.get(seed) else { return };
         self.close(turn, seed.calls.keys().copied().chain(seed.conn).collect());
     }
@@ -676,29 +685,29 @@ impl SeedConnections {
     }
 
     /// Time of the next timer.
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.timers.next()
     }
 
     /// Returns a timer that is due.
-    pub fn due(&mut self, now: Time) -> Option<ConnectionTimer> {
+    pub(crate) fn due(&mut self, now: Time) -> Option<ConnectionTimer> {
         self.timers.due(now).map(|(_, timer)| timer)
     }
 
     /// Sets the timer of the next comparison.
-    pub fn compare_later(&mut self, now: Time) {
+    pub(crate) fn compare_later(&mut self, now: Time) {
         self.timers.set(ConnectionTimer::Compare, now + COMPARE_INTERVAL);
     }
 
     /// Sends a message to one seed.
-    pub fn send(&self, turn: &mut SeedTurn<'_>, seed: &Addr, message: impl Into<Envelope>) {
+    pub(crate) fn send(&self, turn: &mut SeedTurn<'_>, seed: &Addr, message: impl Into<Envelope>) {
         if let Some(seed) = self.seeds.get(seed) {
             turn.send_many(seed.calls.keys().copied().collect(), message);
         }
     }
 
     /// Sends a message to all other seeds and to the candidates.
-    pub fn broadcast(&self, turn: &mut SeedTurn<'_>, message: impl Into<Envelope>) {
+    pub(crate) fn broadcast(&self, turn: &mut SeedTurn<'_>, message: impl Into<Envelope>) {
         let calls = self.seeds.values().flat_map(|seed| seed.calls.keys().copied());
         turn.send_many(calls.collect(), message);
     }
@@ -710,52 +719,52 @@ impl SeedConnections {
     }
 
     /// Whether any incoming connection claims to be from `seed`.
-    pub fn is_calling(&self, seed: &Addr) -> bool {
+    pub(crate) fn is_calling(&self, seed: &Addr) -> bool {
         self.seeds.get(seed).is_some_and(OtherSeed::is_reachable)
     }
 
     /// Number of seeds to which messages can be sent, this one included.
-    pub fn reachable(&self) -> usize {
+    pub(crate) fn reachable(&self) -> usize {
         self.count(OtherSeed::is_reachable)
     }
 
     /// Number of connected seeds whose disks answer, this one included. Only these can commit a
     /// change.
-    pub fn working(&self) -> usize {
+    pub(crate) fn working(&self) -> usize {
         // A report of a stalled disk counts only while its connection lasts.
         let seeds = self.count(|seed| seed.is_connected() && seed.stalled != seed.conn);
         seeds - usize::from(self.is_listed && self.is_disk_stalled)
     }
 
-    pub fn is_disk_stalled(&self) -> bool {
+    pub(crate) fn is_disk_stalled(&self) -> bool {
         self.is_disk_stalled
     }
 
     /// Notes whether this seed's disk has stopped answering, and reports that to the others.
-    pub fn set_disk_stalled(&mut self, turn: &mut SeedTurn<'_>, is_stalled: bool) {
+    pub(crate) fn set_disk_stalled(&mut self, turn: &mut SeedTurn<'_>, is_stalled: bool) {
         self.is_disk_stalled = is_stalled;
         self.broadcast(turn, Envelope::DiskStalled(is_stalled));
     }
 
     /// Handles the report of another seed about its disk.
-    pub fn disk_reported(&mut self, seed: &Addr, is_stalled: bool) {
+    pub(crate) fn disk_reported(&mut self, seed: &Addr, is_stalled: bool) {
         if let Some(seed) = self.seeds.get_mut(seed) {
             seed.stalled = if is_stalled { seed.conn } else { None };
         }
     }
 
     /// Number of seeds connected in both directions, this one included.
-    pub fn connected(&self) -> usize {
+    pub(crate) fn connected(&self) -> usize {
         self.count(OtherSeed::is_connected)
     }
 
     /// As [`connected`](Self::connected), without the seeds that are past this seed list.
-    pub fn connected_up_to(&self, list: u64) -> usize {
+    pub(crate) fn connected_up_to(&self, list: u64) -> usize {
         self.count(|seed| seed.is_connected() && seed.list <= list)
     }
 
     /// The other seeds that are not connected in both directions, each with the reason.
-    pub fn unconnected(&self) -> impl Iterator<Item = (Addr, String)> {
+    pub(crate) fn unconnected(&self) -> impl Iterator<Item = (Addr, String)> {
         let unconnected =
             self.seeds.iter().filter(|(_, seed)| seed.is_seed && !seed.is_connected());
         unconnected.map(|(addr, seed)| {
@@ -771,14 +780,14 @@ impl SeedConnections {
     // Reports of the other seeds.
 
     /// Records that a message from `seed` has arrived.
-    pub fn received(&mut self, now: Time, seed: &Addr) {
+    pub(crate) fn received(&mut self, now: Time, seed: &Addr) {
         if let Some(seed) = self.seeds.get_mut(seed) {
             seed.last_message = now;
         }
     }
 
     /// Sets the founder marks that a seed reports. Seeds leave them out when they have not changed.
-    pub fn set_founders(&mut self, seed: &Addr, founders: &[u64]) {
+    pub(crate) fn set_founders(&mut self, seed: &Addr, founders: &[u64]) {
         if let Some(seed) = self.seeds.get_mut(seed)
             && !founders.is_empty()
         {
@@ -786,14 +795,14 @@ impl SeedConnections {
         }
     }
 
-    pub fn set_stage(&mut self, seed: &Addr, stage: BootstrapStage) {
+    pub(crate) fn set_stage(&mut self, seed: &Addr, stage: BootstrapStage) {
         if let Some(seed) = self.seeds.get_mut(seed) {
             seed.stage = Some(stage);
         }
     }
 
     /// The bootstrap stages of the other seeds.
-    pub fn stages(&self) -> Vec<SeedStage> {
+    pub(crate) fn stages(&self) -> Vec<SeedStage> {
         let stage = |seed: &OtherSeed| SeedStage {
             reported: seed.reported(),
             compared: seed.compared,
@@ -803,44 +812,44 @@ impl SeedConnections {
     }
 
     /// Whether some other seed has neither reported its state nor failed to answer.
-    pub fn awaits_first_answer(&self) -> bool {
+    pub(crate) fn awaits_first_answer(&self) -> bool {
         self.seeds
             .values()
             .any(|other| other.is_seed && other.failures == 0 && other.stage.is_none())
     }
 
     /// Whether a seed has reported its state over the present connection.
-    pub fn has_reported(&self, seed: &Addr) -> bool {
+    pub(crate) fn has_reported(&self, seed: &Addr) -> bool {
         self.seeds.get(seed).is_some_and(|seed| seed.reported().is_some())
     }
 
     /// Whether a seed can be sent messages, and has all granted changes.
-    pub fn is_voting(&self, seed: &Addr) -> bool {
+    pub(crate) fn is_voting(&self, seed: &Addr) -> bool {
         self.seeds.get(seed).is_some_and(|seed| {
             seed.is_reachable() && seed.reported() == Some(BootstrapStage::Voting)
         })
     }
 
     /// Whether all other seeds can be sent messages, and have all granted changes.
-    pub fn are_all_voting(&self) -> bool {
+    pub(crate) fn are_all_voting(&self) -> bool {
         self.seeds().all(|seed| self.is_voting(&seed))
     }
 
     /// Sets the number of the seed list in force at a seed. Returns the previous number.
-    pub fn set_list(&mut self, seed: &Addr, list: u64) -> u64 {
+    pub(crate) fn set_list(&mut self, seed: &Addr, list: u64) -> u64 {
         let Some(seed) = self.seeds.get_mut(seed) else { return list };
         std::mem::replace(&mut seed.list, list)
     }
 
     /// Number of the seed list in force at a seed; `None` if that seed cannot send messages to this
     /// one.
-    pub fn list_at(&self, seed: &Addr) -> Option<u64> {
+    pub(crate) fn list_at(&self, seed: &Addr) -> Option<u64> {
         self.seeds.get(seed).filter(|seed| seed.conn.is_some()).map(|seed| seed.list)
     }
 
     /// Whether any other seed reports a seed list in force. A seed that votes has one, even if the
     /// message with its number was lost.
-    pub fn is_list_in_force_elsewhere(&self) -> bool {
+    pub(crate) fn is_list_in_force_elsewhere(&self) -> bool {
         let voting = Some(BootstrapStage::Voting);
         let mut connected = self.seeds.values().filter(|seed| seed.conn.is_some());
         connected.any(|seed| seed.list > 0 || seed.stage == voting || seed.compared == voting)
@@ -849,7 +858,7 @@ impl SeedConnections {
     // Comparisons with the other seeds.
 
     /// Begins to walk the hash tree of a seed. Returns false if a walk is under way.
-    pub fn begin_walk(&mut self, now: Time, seed: &Addr) -> bool {
+    pub(crate) fn begin_walk(&mut self, now: Time, seed: &Addr) -> bool {
         let Some(seed) = self.seeds.get_mut(seed) else { return false };
         let begins = seed.walking.is_none_or(|since| now.since(since) > WALK_TIMEOUT);
         if begins {
@@ -860,14 +869,14 @@ impl SeedConnections {
     }
 
     /// Notes that another seed walks this seed's hash tree.
-    pub fn mark_walked_by(&mut self, seed: &Addr) {
+    pub(crate) fn mark_walked_by(&mut self, seed: &Addr) {
         if let Some(seed) = self.seeds.get_mut(seed) {
             seed.comparing_list.get_or_insert(seed.list);
         }
     }
 
     /// Notes that a seed has the same records as this one.
-    pub fn mark_same_records(&mut self, seed: &Addr) {
+    pub(crate) fn mark_same_records(&mut self, seed: &Addr) {
         if let Some(seed) = self.seeds.get_mut(seed) {
             seed.comparing_list = Some(seed.list);
         }
@@ -875,7 +884,7 @@ impl SeedConnections {
 
     /// Records a completed comparison: all records of `seed` are stored here. `stage` is the
     /// bootstrap stage that `seed` reported.
-    pub fn compared(&mut self, seed: &Addr, stage: BootstrapStage) {
+    pub(crate) fn compared(&mut self, seed: &Addr, stage: BootstrapStage) {
         if let Some(seed) = self.seeds.get_mut(seed) {
             seed.compared = seed.compared.max(Some(stage));
             seed.walking = None;
@@ -886,7 +895,7 @@ impl SeedConnections {
 
     /// Connects a seed in both directions, for a test.
     #[cfg(test)]
-    pub fn connect(&mut self, conn: Conn, addr: Addr, stage: BootstrapStage) {
+    pub(crate) fn connect(&mut self, conn: Conn, addr: Addr, stage: BootstrapStage) {
         if let Some(seed) = self.seeds.get_mut(&addr) {
             seed.conn = Some(conn);
             seed.stage = Some(stage);
@@ -896,7 +905,7 @@ impl SeedConnections {
 
     /// Whether this seed has compared its registry with a quorum, itself included. A comparison
     /// counts only if the other seed was on seed list `list` or later.
-    pub fn has_compared_with_quorum(&self, list: u64, quorum: usize) -> bool {
+    pub(crate) fn has_compared_with_quorum(&self, list: u64, quorum: usize) -> bool {
         self.count(|seed| seed.compared_list >= list) >= quorum
     }
 }

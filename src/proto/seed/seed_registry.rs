@@ -118,12 +118,12 @@ impl Deref for SeedRegistry {
 impl SeedRegistry {
     /// Lets a test write records without a vote.
     #[cfg(test)]
-    pub fn registry_mut(&mut self) -> &mut Registry {
+    pub(crate) fn registry_mut(&mut self) -> &mut Registry {
         &mut self.registry
     }
 
     /// Adds the records that were on disk.
-    pub fn recover(&mut self, records: impl IntoIterator<Item = (Addr, Record)>) {
+    pub(crate) fn recover(&mut self, records: impl IntoIterator<Item = (Addr, Record)>) {
         for (peer, record) in records {
             let was_member = self.registry.alive(&peer).is_some();
             self.registry.merge(peer, record);
@@ -154,7 +154,7 @@ impl SeedRegistry {
 
     /// Merges a record that is on disk into the registry, and returns what has changed.
     /// `is_in_update` is true if the record of `peer` is already queued for sending to all peers.
-    pub fn add(
+    pub(crate) fn add(
         &mut self,
         now: Time,
         peer: Addr,
@@ -191,7 +191,7 @@ impl SeedRegistry {
     }
 
     /// Drops the record of an incarnation that is no longer alive. Returns whether there was one.
-    pub fn drop_record(&mut self, now: Time, peer: Addr, incarnation: Incarnation) -> bool {
+    pub(crate) fn drop_record(&mut self, now: Time, peer: Addr, incarnation: Incarnation) -> bool {
         let is_there = self.registry.get(&peer).is_some_and(|record| {
             record.incarnation == incarnation && record.status != Status::Alive
         });
@@ -204,29 +204,29 @@ impl SeedRegistry {
     }
 
     /// The last incarnation of a peer whose record was dropped; 0 if there was none.
-    pub fn last_dropped(&self, now: Time, peer: &Addr) -> Incarnation {
+    pub(crate) fn last_dropped(&self, now: Time, peer: &Addr) -> Incarnation {
         let life = self.dropped.last.get(peer).filter(|life| now.since(life.at) < RETENTION);
         life.map_or(0, |life| life.incarnation)
     }
 
     /// Whether the record of this incarnation or of a later one was dropped.
-    pub fn has_dropped(&self, now: Time, peer: &Addr, incarnation: Incarnation) -> bool {
+    pub(crate) fn has_dropped(&self, now: Time, peer: &Addr, incarnation: Incarnation) -> bool {
         incarnation <= self.last_dropped(now, peer)
     }
 
     /// The last incarnation of a peer that has or had a record; 0 if there was none.
-    pub fn last_incarnation(&self, now: Time, peer: &Addr) -> Incarnation {
+    pub(crate) fn last_incarnation(&self, now: Time, peer: &Addr) -> Incarnation {
         let known = self.registry.get(peer).map_or(0, |record| record.incarnation);
         known.max(self.last_dropped(now, peer))
     }
 
     /// Number of members that share the IPv4 address or IPv6 /64 prefix of `peer`.
-    pub fn members_of_source(&self, peer: &Addr) -> usize {
+    pub(crate) fn members_of_source(&self, peer: &Addr) -> usize {
         self.sources.get(&source(peer)).copied().unwrap_or(0)
     }
 
     /// The record that a change leads to, if that change is already committed.
-    pub fn committed(&self, change: &Change) -> Option<&Record> {
+    pub(crate) fn committed(&self, change: &Change) -> Option<&Record> {
         self.registry.get(&change.peer).filter(|record| {
             record.incarnation == change.incarnation
                 && record.status == change.kind.status()
@@ -236,7 +236,7 @@ impl SeedRegistry {
 
     /// Turns the death of a member into a leave if the member has come back at another address in a
     /// later incarnation.
-    pub fn death_or_move(&self, change: Change) -> Change {
+    pub(crate) fn death_or_move(&self, change: Change) -> Change {
         let member = self.registry.alive(&change.peer);
         let is_members_death = change.kind == ChangeKind::Dead
             && member.is_some_and(|record| record.incarnation == change.incarnation);
@@ -252,7 +252,7 @@ impl SeedRegistry {
 
     /// The changes that end a member's earlier incarnations at other addresses, now that it has
     /// joined at `home`.
-    pub fn leaves_of_former_addresses(&self, now: Time, home: &Addr) -> Vec<Change> {
+    pub(crate) fn leaves_of_former_addresses(&self, now: Time, home: &Addr) -> Vec<Change> {
         let Some(record) = self.registry.alive(home) else { return Vec::new() };
         let Some(identity) = record.identity else { return Vec::new() };
 
@@ -270,13 +270,13 @@ impl SeedRegistry {
     }
 
     /// All records without the signatures, which peers do not need.
-    pub fn for_peers(&self) -> impl Iterator<Item = (Addr, Record)> {
+    pub(crate) fn for_peers(&self) -> impl Iterator<Item = (Addr, Record)> {
         self.registry.iter().map(|(peer, record)| (*peer, record.unsigned()))
     }
 
     /// The member list in frames, each with a "more follow" flag. Above `FRESH_LIST` records, it
     /// is cached and may lack changes that are still queued for sending to all peers.
-    pub fn list(&mut self) -> Vec<(Records, bool)> {
+    pub(crate) fn list(&mut self) -> Vec<(Records, bool)> {
         if self.list.is_empty() {
             let most = Bound::RecordsOfFrame.applied_to(self.registry.len(), MEMBERS_A_FRAME);
             let frames = frames(self.for_peers(), most, |_| 1);
@@ -286,7 +286,7 @@ impl SeedRegistry {
     }
 
     /// Invalidates the cached member list after the queued changes were sent to all peers.
-    pub fn update_sent(&mut self) {
+    pub(crate) fn update_sent(&mut self) {
         self.list.clear();
     }
 }

@@ -43,13 +43,13 @@ pub(super) struct History {
 
 impl History {
     /// Sets the time of the start.
-    pub fn start(&mut self, now: Time) {
+    pub(crate) fn start(&mut self, now: Time) {
         *self.start = now;
     }
 
     /// Keeps the outcome of a ballot for operators: among the latest of all members, and among
     /// those of its member. Both are bounded, so the oldest decisions are dropped.
-    pub fn add(&mut self, mut decision: Decision) {
+    pub(crate) fn add(&mut self, mut decision: Decision) {
         for vote in &mut decision.votes {
             shorten_reason(&mut vote.reason);
         }
@@ -89,12 +89,12 @@ impl History {
     }
 
     /// The decisions about a member, oldest first.
-    pub fn of(&self, peer: &Addr) -> impl Iterator<Item = &Decision> {
+    pub(crate) fn of(&self, peer: &Addr) -> impl Iterator<Item = &Decision> {
         self.of.get(peer).into_iter().flatten()
     }
 
     /// The time since which the history of a member is complete.
-    pub fn complete_since(&self, peer: &Addr) -> Time {
+    pub(crate) fn complete_since(&self, peer: &Addr) -> Time {
         // A member with the maximum number of decisions may have lost earlier ones.
         let decisions = self.of.get(peer).filter(|decisions| decisions.len() >= MAX_OF_MEMBER);
         let oldest = decisions.and_then(VecDeque::front).map_or(0, |decision| decision.decided);
@@ -102,12 +102,12 @@ impl History {
     }
 
     /// The latest decisions about any member, newest first.
-    pub fn latest(&self) -> impl Iterator<Item = &Decision> {
+    pub(crate) fn latest(&self) -> impl Iterator<Item = &Decision> {
         self.latest.iter().rev()
     }
 
     /// Drops all decisions about a member.
-    pub fn remove(&mut self, peer: &Addr) {
+    pub(crate) fn remove(&mut self, peer: &Addr) {
         // The member's entries in `order` stay until they are the oldest: a search for them would
         // cost more than their memory.
         self.of.remove(peer);
@@ -137,14 +137,14 @@ pub(super) struct ReportedLinks {
 
 impl ReportedLinks {
     /// The overlay of all members.
-    pub fn topology(&self, registry: &Registry) -> Topology {
+    pub(crate) fn topology(&self, registry: &Registry) -> Topology {
         Topology::of(registry, |peer| {
             self.reports.get(peer).map_or(&[], |report| report.neighbours.as_slice())
         })
     }
 
     /// The neighbours of a peer. Both ends of a link have to report it.
-    pub fn neighbours(&self, peer: &Addr) -> Vec<Addr> {
+    pub(crate) fn neighbours(&self, peer: &Addr) -> Vec<Addr> {
         let reported = self.reports.get(peer).map_or(&[][..], |report| &report.neighbours);
         reported.iter().filter(|other| self.has_reported_link(other, peer)).copied().collect()
     }
@@ -154,7 +154,13 @@ impl ReportedLinks {
     }
 
     /// Adds a report that a peer has sent to this seed.
-    pub fn report(&mut self, registry: &Registry, peer: Addr, number: u64, neighbours: Vec<Addr>) {
+    pub(crate) fn report(
+        &mut self,
+        registry: &Registry,
+        peer: Addr,
+        number: u64,
+        neighbours: Vec<Addr>,
+    ) {
         let Some(record) = registry.alive(&peer) else { return };
         let incarnation = record.incarnation;
         if self.add(registry, LinkReport { peer, incarnation, number, neighbours }) {
@@ -164,7 +170,7 @@ impl ReportedLinks {
 
     /// Adds a report if it is the latest one of a member's present incarnation. Returns whether it
     /// was added.
-    pub fn add(&mut self, registry: &Registry, mut report: LinkReport) -> bool {
+    pub(crate) fn add(&mut self, registry: &Registry, mut report: LinkReport) -> bool {
         let is_current = registry
             .alive(&report.peer)
             .is_some_and(|record| record.incarnation == report.incarnation);
@@ -181,18 +187,18 @@ impl ReportedLinks {
     }
 
     /// Removes the report of a peer that is no longer a member.
-    pub fn remove(&mut self, peer: &Addr) {
+    pub(crate) fn remove(&mut self, peer: &Addr) {
         self.reports.remove(peer);
     }
 
     /// Takes the reports that the other seeds lack, in frames.
-    pub fn take_unsent(&mut self) -> Vec<Vec<LinkReport>> {
+    pub(crate) fn take_unsent(&mut self) -> Vec<Vec<LinkReport>> {
         let unsent = std::mem::take(&mut self.unsent);
         in_frames(unsent.iter().filter_map(|peer| self.reports.get(peer)).cloned())
     }
 
     /// All reports, in frames.
-    pub fn all(&self) -> Vec<Vec<LinkReport>> {
+    pub(crate) fn all(&self) -> Vec<Vec<LinkReport>> {
         in_frames(self.reports.values().cloned())
     }
 }

@@ -1,6 +1,7 @@
 //! The tables of `store.redb`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use redb::{
     AccessGuard, Database, Durability, Key, ReadOnlyTable, ReadTransaction, ReadableDatabase,
@@ -15,6 +16,7 @@ use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::store::StoreState;
 use crate::proto::kv::write::{Version, Write};
+use crate::storage::migrations;
 use crate::storage::{FileFormat, META, VERSION_KEY};
 
 /// Maps each key to its versions, as JSON.
@@ -40,12 +42,11 @@ const TIME_KEY: &str = "timeline now";
 /// Key in `META` for the time at which the timeline began.
 const BEGIN_KEY: &str = "timeline begin";
 
-/// Format of the file. Version 2 had no seals, version 3 no journal, version 4 no epoch, and
-/// version 5 no table of siblings.
+/// Format of the file.
 pub(in crate::storage) const FORMAT: FileFormat = FileFormat {
     name: "store.redb",
     version: 6,
-    older: &[2, 3, WITHOUT_EPOCH, 5],
+    older: migrations::store::FORMATS,
     make_tables: |transaction| {
         transaction.open_table(VERSIONS)?;
         transaction.open_table(CONTEXT)?;
@@ -54,9 +55,6 @@ pub(in crate::storage) const FORMAT: FileFormat = FileFormat {
         Ok(())
     },
 };
-/// The format with a journal but no epoch. A replica that has stopped cleanly has it too, because
-/// its journal is empty, and its siblings have their texts. So the previous release can take over.
-pub(super) const WITHOUT_EPOCH: u64 = 4;
 
 /// The clock of the deadlines on disk. It counts the time that passes while the peer runs, whatever
 /// the wall clock is set to. Between two runs it follows the wall clock, but never backwards.
@@ -67,6 +65,8 @@ pub(super) struct Timeline {
     offset: i64,
     /// The start of the times to live of values that were stored without a deadline.
     begin: Time,
+    /// Time between the last checkpoint and the start of this run.
+    downtime: Duration,
 }
 
 impl Timeline {
@@ -84,7 +84,8 @@ impl Timeline {
 
         let now = clock.now().shifted(offset.saturating_neg());
         let begin = number(transaction, BEGIN_KEY)?.map_or(now, Time::from_micros);
-        Ok(Self { clock, offset, begin })
+        let downtime = now.since(Time::from_micros(last_checkpoint));
+        Ok(Self { clock, offset, begin, downtime })
     }
 
     /// Stores the timeline, so that the next run can continue it.
@@ -100,12 +101,12 @@ impl Timeline {
     }
 
     /// Microseconds by which a deadline of this process is moved for the disk.
-    pub fn shift(&self) -> i64 {
+    pub(crate) fn shift(&self) -> i64 {
         self.offset.saturating_neg()
     }
 
     /// Microseconds by which the wall clock was set forward since the start.
-    pub fn ahead(&self) -> i64 {
+    pub(crate) fn ahead(&self) -> i64 {
         self.clock.ahead()
     }
 
@@ -115,9 +116,7 @@ impl Timeline {
             let Some(ttl) = value.ttl() else { continue };
             let deadline = match value.deadline() {
                 Some(deadline) => deadline.shifted(self.offset),
-                // An earlier format has stored no deadline. The time to live counts from the start
-                // of the timeline, or from the write if that is later.
-                None => self.begin.shifted(self.offset).max(*at) + ttl,
+                None => migrations::store::deadline(self.begin.shifted(self.offset), *at, ttl),
             };
 
             // No value has more time left than its whole time to live.
@@ -140,8 +139,8 @@ pub(super) struct Meta {
 
 impl Meta {
     /// Whether the database is of a format that has a journal. A new database is not.
-    pub fn has_journal(&self) -> bool {
-        self.format >= Some(WITHOUT_EPOCH)
+    pub(crate) fn has_journal(&self) -> bool {
+        self.format.is_some_and(migrations::store::has_journal)
     }
 }
 
@@ -167,7 +166,7 @@ pub(super) fn read_meta(database: &Database) -> Result<Meta, redb::Error> {
     let format = number(&transaction, VERSION_KEY)?;
     let timeline = Timeline::read(&transaction)?;
 
-    let has_epoch = format > Some(WITHOUT_EPOCH);
+    let has_epoch = format.is_some_and(migrations::store::has_epoch);
     let epoch = if has_epoch { number(&transaction, EPOCH_KEY)? } else { None };
     let known = number(&transaction, JOURNAL_KEY)?.unwrap_or(0);
     Ok(Meta { format, epoch, known, timeline })
@@ -254,7 +253,8 @@ pub(super) fn read_all(
         (key, versions)
     });
     let seal_count = seals.len();
-    let store = StoreState::recovered(name, context, lamport, seals, keys);
+    let mut store = StoreState::recovered(name, context, lamport, seals, keys);
+    store.downtime = Some(timeline.downtime);
 
     // A seal is a write that removes stopped replicas from the version vector, and it builds on
     // earlier seals. The store ignores one that does not fit them, so a lower count shows damage.
@@ -322,9 +322,9 @@ struct StoredKey {
     bytes: u64,
 }
 
-/// Decodes the versions of one key from its row, at the start. If the key has several concurrent
-/// values (*siblings*), the long ones have their texts in the table `texts`, and get them back
-/// here.
+/// Decodes the versions of one key from its row, at the start. If the key has
+/// [siblings](crate::proto::kv::write::Version), the long ones have their texts in the table
+/// `texts`, and get them back here.
 fn read_key(
     row: Result<Row<'_>, redb::StorageError>,
     texts: Option<&Texts>,
@@ -423,9 +423,9 @@ pub(super) fn commit(
     Ok(growth)
 }
 
-/// Replaces the versions of these keys. If a key has several concurrent values (*siblings*), the
-/// texts of the long ones go to a table of their own, so that a change of the key does not write
-/// them all again. Returns the bytes by which both tables have grown.
+/// Replaces the versions of these keys. If a key has [siblings](crate::proto::kv::write::Version),
+/// the texts of the long ones go to a table of their own, so that a change of the key does not
+/// write them all again. Returns the bytes by which both tables have grown.
 fn write_keys(
     transaction: &WriteTransaction,
     keys: &[(Arc<str>, Vec<Version>)],
@@ -454,8 +454,8 @@ fn write_keys(
 }
 
 /// Stores the changes other than those of keys, when the journal is moved into the database: the
-/// replica's name, the entries of its version vector that have risen, and the new seals. A *seal*
-/// is a write that removes stopped replicas from the version vector.
+/// replica's name, the entries of its version vector that have risen, and the new
+/// [seals](crate::proto::kv::seal::Seals).
 fn write_bookkeeping(
     transaction: &WriteTransaction,
     changes: &Bookkeeping,
@@ -491,48 +491,18 @@ fn write_bookkeeping(
     Ok(())
 }
 
-/// Converts the database at a clean stop to a format that earlier releases read. While the peer
-/// runs, long siblings (concurrent values of one key) have their texts in a table of their own.
-/// This moves the texts back into the rows of their keys, and removes that table.
-fn join_texts(transaction: &WriteTransaction) -> Result<(), redb::Error> {
-    let mut table = transaction.open_table(VERSIONS)?;
-    let texts = transaction.open_table(SIBLINGS)?;
-
-    let mut last_key = String::new();
-    for entry in texts.iter()? {
-        // The texts of one key are adjacent, and the first of them causes all to be moved.
-        let (text_key, _) = entry?;
-        let (key, ..) = text_key.value();
-        if key == last_key {
-            continue;
-        }
-        key.clone_into(&mut last_key);
-
-        let mut versions: Vec<Version> = match table.get(key)? {
-            Some(json) => serde_json::from_slice(json.value()).map_err(std::io::Error::other)?,
-            None => Vec::new(),
-        };
-        siblings::load_texts(&texts, key, &mut versions)?;
-        write_versions(&mut table, key, &versions)?;
-    }
-
-    transaction.delete_table(texts)?;
-    Ok(())
-}
-
-/// Stores the epoch of the journal, and the format that follows from it. A clean stop passes None,
-/// which leaves the format `WITHOUT_EPOCH`.
+/// Stores the epoch of the journal, and the current format. A clean stop passes None, because the
+/// database then needs no journal.
 pub(super) fn commit_epoch(database: &Database, epoch: Option<u64>) -> Result<(), redb::Error> {
     let transaction = database.begin_write()?;
     (FORMAT.make_tables)(&transaction)?;
-    if epoch.is_none() {
-        join_texts(&transaction)?;
-    }
 
-    let format = if epoch.is_some() { FORMAT.version } else { WITHOUT_EPOCH };
     let mut meta = transaction.open_table(META)?;
-    meta.insert(VERSION_KEY, format)?;
-    meta.insert(EPOCH_KEY, epoch.unwrap_or(0))?;
+    meta.insert(VERSION_KEY, FORMAT.version)?;
+    match epoch {
+        Some(epoch) => meta.insert(EPOCH_KEY, epoch)?,
+        None => meta.remove(EPOCH_KEY)?,
+    };
     drop(meta);
 
     Ok(transaction.commit()?)

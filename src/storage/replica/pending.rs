@@ -1,7 +1,7 @@
 //! The entries of the journal, and their sum: the changes that the database still lacks.
 //!
-//! A snapshot from another replica is written in *pieces*. They take effect together when the
-//! snapshot is *adopted*, so a crash never leaves a part of it.
+//! A snapshot from another replica is written in [pieces](Entry::Piece). They take effect together
+//! when the snapshot is [adopted](Entry::Adopt), so a crash never leaves a part of it.
 
 use std::collections::VecDeque;
 use std::io;
@@ -42,10 +42,10 @@ pub(super) enum Entry {
     /// The replica has seen all writes of this version vector, at this Lamport time.
     Seen(VersionVector, u64),
     Key(KeyEntry),
-    /// Keys of a snapshot, which take effect with `Adopt`. An empty piece discards the earlier
-    /// ones.
+    /// One piece of a snapshot, which is the copy of another replica's keys. The keys of the piece
+    /// take effect with `Adopt`. An empty piece discards the earlier ones.
     Piece(Vec<KeyEntry>),
-    /// The snapshot is complete.
+    /// The snapshot is *adopted*: all its pieces have arrived, and take effect together.
     Adopt,
 }
 
@@ -94,10 +94,9 @@ impl Entry {
     /// Converts one batch of a replica's changes to entries of the journal. Expiry deadlines are
     /// moved by `shift` microseconds, from the clock of this process to the one that the files use
     /// across restarts.
-    pub fn of(changes: Vec<StoreChange>, shift: i64) -> Vec<Self> {
-        // A snapshot, the copy of another replica's keys, arrives in several batches (*pieces*),
-        // each with a marker as its first change. A piece becomes one entry, because its keys take
-        // effect only with the whole snapshot.
+    pub(crate) fn of(changes: Vec<StoreChange>, shift: i64) -> Vec<Self> {
+        // Each piece of a snapshot is a batch with a marker as its first change. A piece becomes
+        // one entry, because its keys take effect only with the whole snapshot.
         if changes.first() == Some(&StoreChange::piece_mark()) {
             let keys = changes.into_iter().filter_map(|change| match change {
                 StoreChange::Versions(key, versions) => Some(KeyEntry::new(key, versions, shift)),
@@ -129,7 +128,7 @@ impl Entry {
     }
 
     /// Leaves out the texts that are stored already.
-    pub fn shorten(&mut self, stored: &mut StoredTexts) {
+    pub(crate) fn shorten(&mut self, stored: &mut StoredTexts) {
         match self {
             Self::Key(KeyEntry { key, versions, .. }) => stored.shorten(key, versions),
             // The snapshot may replace any key, and a later change of that key makes its piece
@@ -140,7 +139,7 @@ impl Entry {
     }
 
     /// Number of keys that this entry changes at once. The keys of a piece change only later.
-    pub fn keys(&self) -> usize {
+    pub(crate) fn keys(&self) -> usize {
         usize::from(matches!(self, Self::Key(_)))
     }
 }
@@ -171,27 +170,27 @@ fn bytes_of(key: &str, versions: &[Version]) -> u64 {
 }
 
 impl Keys {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.written.is_empty() && self.deleted.is_empty()
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.written.len() + self.deleted.len()
     }
 
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    pub fn has(&self, key: &str) -> bool {
+    pub(crate) fn has(&self, key: &str) -> bool {
         self.written.contains_key(key) || self.deleted.contains(key)
     }
 
-    pub fn deleted(&self) -> usize {
+    pub(crate) fn deleted(&self) -> usize {
         self.deleted.len()
     }
 
-    pub fn written(&self) -> impl Iterator<Item = (&Arc<str>, &Vec<Version>)> {
+    pub(crate) fn written(&self) -> impl Iterator<Item = (&Arc<str>, &Vec<Version>)> {
         self.written.iter()
     }
 
@@ -215,12 +214,12 @@ impl Keys {
     }
 
     /// Removes a deleted key.
-    pub fn pop_deleted(&mut self) -> Option<(Arc<str>, Vec<Version>)> {
+    pub(crate) fn pop_deleted(&mut self) -> Option<(Arc<str>, Vec<Version>)> {
         self.deleted.pop_first().map(|key| (key, Vec::new()))
     }
 
     /// Removes a key. The deleted ones come first, because they make room.
-    pub fn pop(&mut self) -> Option<(Arc<str>, Vec<Version>)> {
+    pub(crate) fn pop(&mut self) -> Option<(Arc<str>, Vec<Version>)> {
         if let Some(deleted) = self.pop_deleted() {
             return Some(deleted);
         }
@@ -231,7 +230,7 @@ impl Keys {
     }
 
     /// Removes up to `count` keys, and no further one once they have `bytes`.
-    pub fn take(&mut self, count: usize, bytes: u64) -> Vec<(Arc<str>, Vec<Version>)> {
+    pub(crate) fn take(&mut self, count: usize, bytes: u64) -> Vec<(Arc<str>, Vec<Version>)> {
         let bytes_before = self.bytes;
         let mut taken = Vec::new();
         while taken.len() < count && bytes_before - self.bytes < bytes {
@@ -285,7 +284,7 @@ impl Pending {
     /// # Errors
     ///
     /// If a record cannot be decoded.
-    pub fn of(journal: &mut Journal, replay: Replay) -> io::Result<Self> {
+    pub(crate) fn of(journal: &mut Journal, replay: Replay) -> io::Result<Self> {
         let mut pending = Self::default();
         for place in &replay.records {
             pending.add(decode(place.within(&replay.content))?, *place);
@@ -297,12 +296,12 @@ impl Pending {
     }
 
     /// Whether the journal has pieces that are needed later.
-    pub fn has_pieces(&self) -> bool {
+    pub(crate) fn has_pieces(&self) -> bool {
         !self.pieces.is_empty()
     }
 
     /// Whether a snapshot has pieces, and is not complete.
-    pub fn is_in_snapshot(&self) -> bool {
+    pub(crate) fn is_in_snapshot(&self) -> bool {
         self.pieces.back().is_some_and(|piece| piece.snapshot == self.adopted)
     }
 
@@ -312,17 +311,17 @@ impl Pending {
     }
 
     /// Whether any key can be written to the database now.
-    pub fn has_keys(&self) -> bool {
+    pub(crate) fn has_keys(&self) -> bool {
         !self.keys.is_empty() || self.has_adopted_pieces()
     }
 
     /// Approximate bytes by which the database will grow at most.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.keys.bytes + self.pieces.iter().map(|piece| piece.bytes).sum::<u64>()
     }
 
     /// Discards the pieces of a snapshot that is not complete.
-    pub fn abandon_snapshot(&mut self) {
+    pub(crate) fn abandon_snapshot(&mut self) {
         self.pieces.retain(|piece| piece.snapshot < self.adopted);
     }
 
@@ -331,7 +330,7 @@ impl Pending {
     ///
     /// A snapshot, the copy of another replica's keys, is spread over many `Piece` entries. They
     /// take effect only once `Adopt` follows.
-    pub fn add(&mut self, entries: Vec<Entry>, record: Span) {
+    pub(crate) fn add(&mut self, entries: Vec<Entry>, record: Span) {
         for (index, entry) in entries.into_iter().enumerate() {
             let bookkeeping = &mut self.bookkeeping;
             match entry {
@@ -383,13 +382,12 @@ impl Pending {
     /// Reads the next part of a complete snapshot from the journal, and adds its keys to those that
     /// wait for the database. Returns false if there is no such part.
     ///
-    /// A snapshot is the copy of another replica's keys. It is as large as the store, so its parts
-    /// (*pieces*) are loaded one at a time. It is *adopted* once all have arrived.
+    /// A snapshot is as large as the store, so its [pieces](Entry::Piece) are loaded one at a time.
     ///
     /// # Errors
     ///
     /// If its record cannot be read.
-    pub fn load_piece(&mut self, journal: &mut Journal) -> io::Result<bool> {
+    pub(crate) fn load_piece(&mut self, journal: &mut Journal) -> io::Result<bool> {
         if !self.has_adopted_pieces() {
             return Ok(false);
         }

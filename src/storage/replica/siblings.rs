@@ -1,9 +1,7 @@
 //! Stores the text of a long sibling once, however often its key changes.
 //!
 //! A change of a key has all its versions. With 100 siblings, the 101st would write them all again.
-//! So their texts are *apart*: in the database they have a table of their own, and in the journal a
-//! version has its text only the first time. Elsewhere such a version has an empty text, which no
-//! value can have.
+//! So their texts are kept [apart](StoredTexts).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -40,13 +38,17 @@ fn is_apart(version: &Version, count: usize) -> bool {
 }
 
 /// The versions whose texts the journal or the database has apart already, by key.
+///
+/// Texts that are *apart* have a table of their own in the database, and in the journal a version
+/// has its text only the first time. Elsewhere such a version has an empty text, which no value can
+/// have.
 #[derive(Debug, Default)]
 pub(super) struct StoredTexts(HashMap<Arc<str>, Vec<Dot>>);
 
 impl StoredTexts {
     /// Removes the texts that are stored already from the next change of a key. Also notes which
     /// texts are apart after that change.
-    pub fn shorten(&mut self, key: &Arc<str>, versions: &mut [Version]) {
+    pub(crate) fn shorten(&mut self, key: &Arc<str>, versions: &mut [Version]) {
         let stored = self.0.remove(key).unwrap_or_default();
         let count = versions.len();
 
@@ -100,8 +102,9 @@ pub(super) struct Shortened {
 }
 
 /// Updates the table of texts for the new `versions` of a key, and returns the versions without the
-/// texts that it holds. If a key has several concurrent values (*siblings*), the long ones have
-/// their texts *apart* in that table. So each is written only once, however often its key changes.
+/// texts that it holds. If a key has [siblings](crate::proto::kv::write::Version), the long ones
+/// have their texts [apart](StoredTexts) in that table. So each is written only once, however often
+/// its key changes.
 pub(super) fn store_texts(
     table: &mut Table<'_, TextKey, &'static [u8]>,
     key: &str,

@@ -284,13 +284,12 @@ fn a_deadline_is_the_same_after_a_crash_and_after_a_stop() {
 }
 
 #[test]
-fn a_clean_stop_leaves_the_format_of_the_previous_release() {
+fn a_clean_stop_leaves_a_database_that_needs_no_journal() {
     let dir = tempfile::tempdir().unwrap();
     let mut running = Running::start(dir.path());
     running.put("k", one());
-    assert_eq!(format_of(crashed(dir.path()).path()), Some(6));
     drop(running);
-    assert_eq!(format_of(dir.path()), Some(4));
+    assert_eq!(format_of(dir.path()), Some(6));
     assert_eq!(fs::read(dir.path().join(JOURNAL)).unwrap(), b"");
     fs::remove_file(dir.path().join(JOURNAL)).unwrap();
     let open = OpenReplica::open(dir.path()).unwrap();
@@ -304,7 +303,7 @@ fn a_clean_stop_leaves_the_format_of_the_previous_release() {
 
 #[test]
 #[ignore = "deep suite"]
-fn siblings_have_their_texts_after_each_crash_and_in_the_format_of_a_clean_stop() {
+fn siblings_have_their_texts_after_each_crash_and_after_a_clean_stop() {
     let dir = tempfile::tempdir().unwrap();
     let mut running = Running::start(dir.path());
     let whole = |store: &StoreState| store.snapshot(&VersionVector::new());
@@ -330,12 +329,8 @@ fn siblings_have_their_texts_after_each_crash_and_in_the_format_of_a_clean_stop(
     }
     let Running { store, writer, .. } = running;
     assert!(writer.finish() && store.get("a").len() > 20);
-    assert_eq!(format_of(dir.path()), Some(4));
-    let (database, _) = open(dir.path(), FILE).unwrap();
-    let table = redb::ReadableDatabase::begin_read(&database).unwrap();
-    let table = table.open_table(redb::TableDefinition::<&str, &[u8]>::new("versions")).unwrap();
-    let stored = redb::ReadableTable::get(&table, "a").unwrap().unwrap();
-    assert!(stored.value() == serde_json::to_vec(store.get("a")).unwrap());
+    let again = OpenReplica::open(dir.path()).unwrap();
+    assert!(whole(again.store()) == whole(&store));
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! The thread that writes a replica: changes go to the journal at once, and to the database later.
 //!
-//! Clients wait only for the journal. A *checkpoint* moves the changes from there to the database.
-//! It is written in *slices* with the next changes in between, and the file is compacted by a
-//! further thread. Only the last slice is durable, so the database on disk is always the state of
-//! one checkpoint.
+//! Clients wait only for the journal. A [checkpoint](ReplicaWriter::checkpoint_step) is written in
+//! [slices](ReplicaWriter::write_slice) with the next changes in between, and the file is compacted
+//! by a further thread. Only the last slice is durable, so the database on disk is always the state
+//! of one checkpoint.
 //!
 //! A full volume does not stop the writer. The journal keeps what the database has no room for, and
 //! the machine refuses further values until deletes or the operator have made room.
@@ -67,7 +67,8 @@ const SPARSE: u64 = 4;
 /// second or two. Larger files are compacted at the next start.
 const MAX_MOVED_WHILE_RUNNING: u64 = 64 << 20;
 
-/// Whether a file of `length` bytes with `content` bytes of live data is worth compacting.
+/// Whether a file of `length` bytes with `content` bytes of live data is *sparse*: it is mostly
+/// free space, and worth compacting.
 fn is_sparse(content: u64, length: u64) -> bool {
     let frees_enough = length.saturating_sub(content) >= MIN_FREED;
     let is_mostly_free = content.saturating_mul(SPARSE) <= length;
@@ -134,7 +135,8 @@ struct Compacted {
     result: Result<(), redb::Error>,
 }
 
-/// The circumstances of the last checkpoint that had no room.
+/// The circumstances of the last checkpoint that had no room. The writer is *stuck* after it, and
+/// reports no room until a checkpoint succeeds.
 #[derive(Debug)]
 struct Stuck {
     since: Instant,
@@ -150,9 +152,9 @@ struct Stuck {
 /// one step of a checkpoint or a compaction if one is due, and then appends the waiting batches to
 /// the journal.
 ///
-/// If a checkpoint has no room, the writer is *stuck*. It falls back to the last checkpoint and the
-/// journal, and reports that no room is left. It tries again after deletes, or when the volume has
-/// more room.
+/// If a checkpoint has no room, the writer is [stuck](Stuck). It falls back to the last checkpoint
+/// and the journal, and reports that no room is left. It tries again after deletes, or when the
+/// volume has more room.
 #[derive(Debug)]
 pub(super) struct ReplicaWriter {
     /// Empty while `compaction` has it.
@@ -192,7 +194,7 @@ pub(super) struct ReplicaWriter {
 impl ReplicaWriter {
     /// A writer for the files that a start has read. `pending` has the changes of the journal that
     /// the database lacks, and `content` is the bytes of the versions in the database.
-    pub fn new(
+    pub(crate) fn new(
         database: OpenDatabase,
         file: PathBuf,
         journal: Journal,
@@ -208,9 +210,9 @@ impl ReplicaWriter {
             if pending.is_in_snapshot() { vec![Entry::Piece(Vec::new())] } else { Vec::new() };
         pending.abandon_snapshot();
 
-        // Plan a compaction if space is short, or the file is *sparse*: mostly free space. While
-        // the peer runs, a sparse file is compacted only up to a limit on its live bytes. At a
-        // start there is no such limit.
+        // Plan a compaction if space is short, or the file is sparse. While the peer runs, a sparse
+        // file is compacted only up to a limit on its live bytes. At a start there is no such
+        // limit.
         let next_compaction = if volume.is_nearly_full() {
             Some(Compact::Always)
         } else if is_sparse(content, fs::metadata(&file)?.len()) {
@@ -243,12 +245,12 @@ impl ReplicaWriter {
         })
     }
 
-    pub fn file(&self) -> &Path {
+    pub(crate) fn file(&self) -> &Path {
         &self.file
     }
 
     /// The room for further changes. A stuck writer has none.
-    pub fn room(&self) -> DiskRoom {
+    pub(crate) fn room(&self) -> DiskRoom {
         let promised = if self.stuck.is_some() { u64::MAX } else { self.pending.bytes() };
         self.volume.room(promised, self.file_length() + self.journal.length())
     }
@@ -266,7 +268,7 @@ impl ReplicaWriter {
     /// Applies the journal of the last run and begins a new epoch. On a full volume both may have
     /// to wait. But a database of a format without a journal cannot continue from one, so there a
     /// full volume is an error.
-    pub fn prepare(&mut self, has_journal: bool) -> Result<(), redb::Error> {
+    pub(crate) fn prepare(&mut self, has_journal: bool) -> Result<(), redb::Error> {
         match self.checkpoint() {
             Err(error) if has_journal => {
                 self.recover_if_full(Err(error))?;
@@ -287,7 +289,7 @@ impl ReplicaWriter {
     /// closes the files. `report` gets the room that is left, and the number of a batch that has
     /// become durable. Returns whether the database has all changes in the end, and so needs no
     /// journal.
-    pub fn run(
+    pub(crate) fn run(
         &mut self,
         batches: &Receiver<Vec<Batch<StoreChange>>>,
         mut report: impl FnMut(DiskRoom, Option<u64>),
@@ -396,7 +398,7 @@ impl ReplicaWriter {
 
         // On a full volume the database may still have free pages, so a whole checkpoint can
         // replace the record. That is impossible while a snapshot of another replica arrives: its
-        // parts (*pieces*) are kept only in the journal until it is complete.
+        // pieces are kept only in the journal until it is complete.
         let needs_journal = has_piece || self.pending.is_in_snapshot();
         if is_journal_full && !needs_journal {
             while self.pending.load_piece(&mut self.journal)? {}
@@ -524,8 +526,8 @@ impl ReplicaWriter {
         Ok(())
     }
 
-    /// Begins or continues a checkpoint, which moves the journal's changes into the database in
-    /// *slices* of some keys each. A step writes more keys than the `new_keys` that have just been
+    /// Begins or continues a *checkpoint*, which moves the journal's changes into the database in
+    /// [slices](Self::write_slice). A step writes more keys than the `new_keys` that have just been
     /// added, so that the checkpoint ends under any load.
     fn checkpoint_step(&mut self, new_keys: usize) -> Result<(), redb::Error> {
         self.make_room();
@@ -568,8 +570,8 @@ impl ReplicaWriter {
     /// bytes. The slice that leaves nothing pending ends the checkpoint. Only that last slice is
     /// durable, so the database on disk is always the state of one checkpoint.
     fn write_slice(&mut self, max_keys: usize, max_bytes: u64) -> Result<(), redb::Error> {
-        // A snapshot of another replica is as large as the store. So its parts (*pieces*) are read
-        // from the journal one at a time, when a slice has room.
+        // A snapshot of another replica is as large as the store. So its pieces are read from the
+        // journal one at a time, when a slice has room.
         let has_room = self.pending.keys.len() < max_keys && self.pending.keys.bytes() < max_bytes;
         if has_room {
             self.pending.load_piece(&mut self.journal)?;
@@ -657,8 +659,7 @@ impl ReplicaWriter {
 
     /// Recovers if `result` shows that a write to the database found the volume full. The database
     /// falls back to its last checkpoint, and the later changes stay in the journal. The writer is
-    /// then *stuck*: it reports no room until a checkpoint succeeds. Any other result is returned
-    /// as it is.
+    /// then [stuck](Stuck). Any other result is returned as it is.
     fn recover_if_full(&mut self, result: Result<(), redb::Error>) -> Result<(), redb::Error> {
         if !had_no_room(&result) {
             return result;

@@ -19,11 +19,10 @@ async fn linked_peers(count: usize) -> (Vec<Peer>, Vec<Seed>) {
     }
     // A link's first answer to a ping arrives behind the other side's first signal.
     let measured = |machine: &PeerMachine| {
-        let flows = machine.links().filter_map(|(_, conn, _)| machine.rumors().flow(conn));
-        flows.filter(|flow| flow.round_trip.is_some()).count()
+        machine.links().filter_map(|(peer, ..)| machine.round_trip_to(peer)).count()
     };
     for peer in &peers {
-        let links = async || peer.handle().look(measured).await.unwrap();
+        let links = async || peer.handle().look_inside(measured).await.unwrap();
         until_async("all are linked", links, |links| *links == count - 1).await;
     }
     (peers, seeds)
@@ -38,7 +37,7 @@ async fn block(peer: &Peer) -> mpsc::Sender<()> {
         blocks.send(()).unwrap();
         tokio::task::block_in_place(|| released.recv())
     };
-    tokio::spawn(async move { handle.look(wait).await });
+    tokio::spawn(async move { handle.look_inside(wait).await });
     is_blocked.await.unwrap();
     guard
 }
@@ -66,9 +65,9 @@ async fn a_publisher_is_busy_until_its_only_neighbour_takes_its_messages() {
     let received = read(peers[1].messages().await.unwrap(), 30);
     let (publisher, blocked) = (peers[0].publisher(), block(&peers[1]).await);
     for number in 0..15 {
-        publisher.publish(vec![number; MIB]).await.unwrap();
+        peers[0].publish(vec![number; MIB]).await.unwrap();
     }
-    assert_eq!(publisher.publish(vec![99; MIB]).await, Err(PublishError::Busy));
+    assert_eq!(peers[0].publish(vec![99; MIB]).await, Err(PublishError::Busy));
     (15..25).for_each(|number| publisher.post(vec![number; MIB]).unwrap());
     drop(blocked);
     for number in 25..30 {
@@ -83,7 +82,7 @@ async fn a_publisher_is_busy_until_its_only_neighbour_takes_its_messages() {
 async fn posts_are_refused_once_too_many_wait() {
     let (peers, _seeds) = linked_peers(2).await;
     let (publisher, _blocked) = (peers[0].publisher(), block(&peers[1]).await);
-    while publisher.publish(vec![0; MIB]).await.is_ok() {}
+    while peers[0].publish(vec![0; MIB]).await.is_ok() {}
     let posted = (0..100).take_while(|_| publisher.post(vec![0; MIB]).is_ok()).count();
     assert_eq!(posted, 31);
 }
@@ -101,7 +100,7 @@ async fn a_slow_member_blocks_no_publisher_and_reports_missed_messages() {
     drop(blocked);
     let delivered = read(late, 24).await.unwrap().len();
     assert!((15..24).contains(&delivered), "{delivered} were delivered");
-    let missed = peers[2].handle().look(|machine| machine.rumors().missed()).await;
+    let missed = peers[2].handle().look_inside(|machine| machine.rumors().missed()).await;
     assert_eq!(missed, Ok(24 - delivered as u64));
 }
 

@@ -35,7 +35,7 @@ fn methods() -> Vec<Method> {
         peer.operate(rumormill::OperatorCommand::Admit(other)).await.unwrap(),
         peer.members().await.unwrap().next().await.unwrap(),
         peer.member_events().await.unwrap(),
-        peer.events().await.unwrap(),
+        peer.member_events().await.unwrap(),
         peer.tag_changes().await.unwrap(),
         peer.messages().await.unwrap(),
         peer.messages_of("t").await.unwrap().next_many(&mut Vec::new(), 0).await,
@@ -73,7 +73,9 @@ fn methods() -> Vec<Method> {
         peer.store().delete("absent", None).await.unwrap_err(),
         peer.store().delete_if(Condition::default(), "absent", None).await.unwrap_err(),
         peer.store().relay("r", None, VersionVector::new()).await,
-        peer.set_seeds(peer.look(|it| it.network().seeds().to_vec()).await.unwrap()).await.unwrap(),
+        peer.set_seeds(peer.look_inside(|it| it.network().seeds().to_vec()).await.unwrap())
+            .await
+            .unwrap(),
     ];
     all.into()
 }

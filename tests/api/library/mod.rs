@@ -17,13 +17,13 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use rumormill::net::secure::{KnownSeeds, NetworkKey, NetworkKeys, Secret, Security};
-use rumormill::node::Port;
-use rumormill::proto::kv::write::Edit;
-use rumormill::proto::membership::change::{BootstrapStage, ChangeKind};
-use rumormill::proto::membership::registry::Status;
-use rumormill::proto::peer::PeerMachine;
-use rumormill::storage::OpenReplica;
+use rumormill::Port;
+use rumormill::internals::net::secure::{KnownSeeds, NetworkKey, NetworkKeys, Secret, Security};
+use rumormill::internals::proto::kv::write::Edit;
+use rumormill::internals::proto::membership::change::{BootstrapStage, ChangeKind};
+use rumormill::internals::proto::membership::registry::Status;
+use rumormill::internals::proto::peer::PeerMachine;
+use rumormill::internals::storage::OpenReplica;
 use rumormill::testing::TestNetwork;
 use rumormill::{
     Addr, ClaimError, ClaimRequest, InvalidConfig, Membership, Network, Peer, PeerConfig, Received,
@@ -269,7 +269,7 @@ async fn a_late_or_restarted_replica_catches_up_and_keeps_acknowledged_writes() 
     };
     let third = late(SocketAddr::from(ANY)).await;
     let keys = async |peer: &Peer| {
-        peer.handle().look(|machine| machine.replica().store().keys().count()).await.unwrap()
+        peer.handle().look_inside(|machine| machine.replica().store().keys().count()).await.unwrap()
     };
     until_async("all keys at a new replica", async || keys(&third).await, |count| *count == 2_000)
         .await;
@@ -320,7 +320,7 @@ async fn a_new_replica_serves_no_request_before_it_has_caught_up() {
         assert_eq!(first_answer(newcomer, "k19999").await, Ok(json!(19_999)));
         newcomer.handle().ready().await.unwrap();
         let handle = newcomer.handle();
-        let keys = handle.look(|peer| peer.replica().store().keys().count()).await;
+        let keys = handle.look_inside(|peer| peer.replica().store().keys().count()).await;
         assert_eq!(keys.unwrap() as u64, KEYS);
     }
 }
@@ -584,7 +584,8 @@ async fn four_rivals_in_a_loop_get_the_name_equally_often() {
         });
     }
     for seed in &seeds {
-        let waiters = || async { seed.handle().look(|seed| seed.claim_counts().1).await.unwrap() };
+        let waiters =
+            || async { seed.handle().look_inside(|seed| seed.claim_counts().1).await.unwrap() };
         until_async("all rivals wait", waiters, |waiters| *waiters == 4).await;
     }
     drop(gate);
@@ -615,7 +616,7 @@ async fn a_ready_peer_knows_all_members_and_their_tags() {
         };
         let began = Instant::now();
         let count = loop {
-            if let Some(count) = peer.handle().look(tagged).await.unwrap() {
+            if let Some(count) = peer.handle().look_inside(tagged).await.unwrap() {
                 break count;
             }
             assert!(began.elapsed() < TIMEOUT);

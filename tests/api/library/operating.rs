@@ -87,7 +87,10 @@ async fn a_replaced_seed_raises_no_warning_and_a_restart_with_the_old_settings_d
         let _ = network.seed(index).seed().await;
     }
     sleep(TIMEOUT * 4).await;
-    assert_eq!(new.look(|seed| seed.network().seeds().to_vec()).await.unwrap(), list);
+    assert_eq!(
+        new.handle().look_inside(|seed| seed.network().seeds().to_vec()).await.unwrap(),
+        list
+    );
 
     // Changed settings are a later decision.
     let shorter = &list[1..];
@@ -95,7 +98,10 @@ async fn a_replaced_seed_raises_no_warning_and_a_restart_with_the_old_settings_d
     network.crash(list[1]);
     start(network.seed(2).seeds(shorter)).await;
     sleep(TIMEOUT * 4).await;
-    assert_eq!(new.look(|seed| seed.network().seeds().to_vec()).await.unwrap(), shorter);
+    assert_eq!(
+        new.handle().look_inside(|seed| seed.network().seeds().to_vec()).await.unwrap(),
+        shorter
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -58,7 +58,7 @@ async fn a_peer_with_another_key_than_its_contact_is_not_ready_and_says_why() {
     };
     tokio::join!(
         stays_unready(&peers[0], "no key in common"),
-        stays_unready(&peers[1], "network's keys()")
+        stays_unready(&peers[1], "keys() in the library")
     );
     contact.leave().await;
     // Time for the contact's death, and for a network of one.

@@ -41,6 +41,7 @@ async fn a_mistake_in_a_setup_names_its_fix() {
         assert!(error.contains(says), "{error}");
     }
     assert!(any().keys(keys).seed().await.unwrap_err().to_string().contains("needs a data_dir"));
+    assert!(any().seed().await.unwrap_err().to_string().contains("ephemeral()"));
 }
 
 #[tokio::test]

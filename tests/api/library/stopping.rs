@@ -8,8 +8,8 @@ async fn an_ended_node_can_still_be_queried_and_stopped() {
     let (mut seed, mut peer) = (seeds.remove(0), start_peer(&network).await);
     // A panic in the task of a node ends it, as a failed disk would.
     let end = || std::panic::resume_unwind(Box::new(()));
-    assert!(peer.handle().look::<()>(move |_| end()).await.is_err());
-    assert!(seed.handle().look::<()>(move |_| end()).await.is_err());
+    assert!(peer.handle().look_inside::<()>(move |_| end()).await.is_err());
+    assert!(seed.handle().look_inside::<()>(move |_| end()).await.is_err());
     let failure = peer.ended().await.unwrap_err();
     assert_eq!(peer.ended().await, Err(failure));
     peer.leave().await;

@@ -77,7 +77,7 @@ async fn new_messages_leave_out_those_that_a_newcomer_fetches() {
 #[tokio::test]
 async fn events_and_tag_changes_end_with_a_member_and_show_the_peers_own_removal() {
     use rumormill::MemberEvent::{Joined, Left};
-    use rumormill::proto::machine::operator::OperatorCommand::{Admit, Remove};
+    use rumormill::internals::proto::machine::operator::OperatorCommand::{Admit, Remove};
 
     let (network, _seeds) = super::start_seeds(1).await;
     let (peer, other) = (super::start_peer(&network).await, super::start_peer(&network).await);

@@ -106,7 +106,9 @@ async fn a_crashed_peer_returns_with_its_data_or_without() {
     let peer = ready_peer(&network, 1).await;
     network.isolate(peer.address());
     peer.store().delete("k7", None).await.unwrap();
-    let keys = async |peer: &Peer| peer.look(|it| it.replica().store().keys().count()).await;
+    let keys = async |peer: &Peer| {
+        peer.handle().look_inside(|it| it.replica().store().keys().count()).await
+    };
 
     network.crash(peer.address());
     let restarted = network.peer(1).peer().await.unwrap();

@@ -201,7 +201,7 @@ fn the_end_of_a_proxy_frees_the_name_only_after_the_command() {
     let mut first = fleet.sandbox.start(&line);
     let runs = process_in(&fleet, "pid");
     sockets.try_iter().for_each(|socket| _ = socket.shutdown(Shutdown::Both));
-    assert_eq!(peer.ask("PUT /claims/job?wait=1m", &serde_json::Value::Null).0, 200);
+    assert_eq!(peer.ask("PUT /claims/job?wait=1m&ttl=10m", &serde_json::Value::Null).0, 200);
     assert!(!runs());
     assert_eq!(first.end().0, Some(1));
 }

@@ -81,7 +81,7 @@ fn a_client_from_another_peer_is_told_of_its_gap_wherever_its_connection_breaks(
     let paths = ["/kvs?watch=true", "/gossip?watch=true", "/events", MEMBERS];
     let ids = paths.map(|path| {
         let mut stream = other.follow(path, None);
-        other.publish("t", path);
+        other.ask("POST /gossip", &json!({ "payload": path }));
         stream.any_event();
         stream.last_id
     });
@@ -93,7 +93,7 @@ fn a_client_from_another_peer_is_told_of_its_gap_wherever_its_connection_breaks(
             let client = Breaking::after(count, &peer, path, id);
             let end = format!("end-{count}-{}", path.len());
             put(&peer, "a", &end);
-            peer.publish("t", &end);
+            peer.ask("POST /gossip", &json!({ "payload": end }));
             peer.ask("PATCH /tags", &json!({ "a": end }));
             let events = client.resume_until(&end);
             assert_eq!(events[0].0, "missed", "{path} after {count}");
@@ -179,18 +179,19 @@ fn a_copy_that_has_waited_in_a_connection_is_no_new_message_after_a_restart() {
 fn a_restart_logs_only_the_messages_that_are_new_to_the_member() {
     let fleet = Fleet::new();
     let (publisher, mut peer) = (fleet.start(""), fleet.start("--log-file own.log"));
+    let publish = |text: &str| publisher.ask("POST /gossip", &json!({ "payload": text }));
     for (round, signal) in ["TERM", "KILL", "TERM"].into_iter().enumerate() {
-        publisher.publish("t", &format!("heard-{round}"));
+        publish(&format!("heard-{round}"));
         fleet.until_file("own.log", |log| log.contains(&format!("heard-{round}")));
         // After a crash, the messages of the last 500 ms may be logged again.
         std::thread::sleep(std::time::Duration::from_secs(u64::from(signal == "KILL") * 2));
         peer.process.signal(signal);
         peer.process.0.wait().unwrap();
-        publisher.publish("t", &format!("absent-{round}"));
+        publish(&format!("absent-{round}"));
         peer = fleet.start_at(peer.addr, "--log-file own.log");
         until("it has all", || peer.get("/gossip")["messages"].get(2 * round + 1).cloned());
     }
-    publisher.publish("t", "last");
+    publish("last");
     let log = fleet.until_file("own.log", |log| log.contains("last"));
     assert_eq!(log.matches("gossip received").count(), 7, "{log}");
 }

@@ -192,15 +192,15 @@ fn a_rolling_deploy_skips_a_version_that_was_rolled_back_and_keeps_its_server() 
     let mut hosts = Hosts::new();
     hosts.write_deploy("sleep 600 & echo $! > server; echo $version >> deployed");
     let put = |version| blocks("A deploy")[2].replace("v1.4.2", version);
-    let claim = |method| format!("curl -s -X {method} 127.0.0.1:8000/claims/deploy");
-    hosts.until(BALANCER, &claim("PUT"), "token");
+    let claim = "curl -s -X PUT '127.0.0.1:8000/claims/deploy?ttl=10m'";
+    hosts.until(BALANCER, claim, "token");
     hosts.run(WEB, &put("bad")).unwrap();
     hosts.start(WEB, &blocks("One machine at a time")[0]);
     hosts.until(WEB, "curl -s 127.0.0.1:8000/metrics", "rumormill_claims_waiting 1");
     hosts.run(WEB, &put("good")).unwrap();
-    hosts.run(BALANCER, &claim("DELETE")).unwrap();
+    hosts.run(BALANCER, "curl -s -X DELETE '127.0.0.1:8000/claims/deploy?force=true'").unwrap();
     assert_eq!(hosts.until(WEB, "cat deployed", "good"), "good\n");
-    hosts.until(BALANCER, &claim("PUT"), "token");
+    hosts.until(BALANCER, claim, "token");
     assert!(
         hosts.run(WEB, "grep -v ') Z ' /proc/$(cat server)/stat && kill $(cat server)").is_some()
     );

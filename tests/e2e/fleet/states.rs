@@ -64,8 +64,8 @@ fn a_key_is_not_absent_for_a_peer_that_has_not_heard_from_the_others() {
     let line = format!("exec {PEER} 127.0.0.1 {} c --http {addr}", addr.port());
     let new = Member { addr, process: fleet.sandbox.start(&line) };
     let _handler = fleet.handler(&new, "log", "on key v -- sh -c 'echo $RUMORMILL_EVENT >> runs'");
-    until("it serves its empty store", || {
-        (new.ask("GET /kvs/v", &json!(null)).0 == 404).then_some(())
+    until("it takes writes", || {
+        (new.ask("PUT /kvs/other", &json!({ "value": 1 })).0 == 201).then_some(())
     });
     std::thread::sleep(std::time::Duration::from_millis(300));
     others.iter().for_each(|other| other.signal("CONT"));
@@ -89,7 +89,7 @@ fn a_quiet_period_gathers_changes() {
 fn a_tag_with_a_time_to_live_ends_and_is_not_stored() {
     let fleet = Fleet::new();
     let (other, peer) = (fleet.start(""), fleet.start(""));
-    assert_eq!(fleet.attach(&peer, "tag set health=ok role=web").0, 0);
+    assert_eq!(fleet.attach(&peer, "tag set role=web").0, 0);
     assert_eq!(fleet.attach(&peer, "tag set health=ok --ttl 1h").0, 0);
     assert_eq!(peer.ask("PATCH /tags?ttl=200ms", &json!({ "a": "b" })).1["tags"]["a"], "b");
     assert_eq!(peer.ask("PATCH /tags?ttl=0s", &json!({ "a": "b" })).0, 400);
@@ -128,7 +128,7 @@ fn a_write_or_message_that_no_other_peer_has_is_named_and_fails_with_wait() {
 fn only_a_held_name_gives_the_conflict_exit_code() {
     let fleet = Fleet::new();
     let (peer, words) = (fleet.start(""), "lock job --conflict-exit-code 75 -- true");
-    assert_eq!(peer.ask("PUT /claims/job?wait=1m", &json!(null)).0, 200);
+    assert_eq!(peer.ask("PUT /claims/job?wait=1m&ttl=10m", &json!(null)).0, 200);
     assert_eq!(fleet.attach(&peer, words).0, 75);
     let without_peer = format!("{PEER} --attach {} {words}", free_address());
     assert_eq!(fleet.sandbox.sh(&without_peer).status().unwrap().code(), Some(1));

@@ -199,9 +199,8 @@ fn a_replica_that_has_never_been_synced_sends_synced_only_once_it_is() {
     }
     let new = cluster.network.start_peer(&["--http", "127.0.0.1:0"]);
     let new = cluster.network.http_of(new);
-    until("it serves", || (ask_json(new, "GET /kvs/own", "").0 == 404).then_some(()));
+    until("it serves", || (ask_json(new, "PUT /kvs/own", r#"{"value":1}"#).0 == 201).then_some(()));
     let mut stream = Stream::open(new, "/kvs?watch=true&initial=true", None);
-    put(new, "own", 1);
     let (kind, change) = stream.event();
     assert_eq!((kind.as_str(), &change["key"], stream.last_id.as_str()), ("", &json!("own"), "0"));
 

@@ -98,12 +98,6 @@ fn a_client_that_returns_loses_nothing_to_another_topic() {
     let mut resumed = peer.follow(&wider, Some(&last_id));
     assert_eq!(resumed.event().0, "missed");
     expect(&mut resumed, 0..4);
-
-    // The ids of earlier releases lack the last parts.
-    let parts: Vec<&str> = last_id.split('-').collect();
-    for count in [5, 7] {
-        expect(&mut peer.follow(ALERTS, Some(&parts[..count].join("-"))), 0..4);
-    }
 }
 
 #[test]
@@ -112,9 +106,9 @@ fn a_client_whose_messages_were_not_kept_gets_a_gap_and_then_those_of_the_list()
     let fleet = Fleet::new();
     let peer = fleet.start(QUIET);
 
-    // An id of an earlier release does not show which topics its client has followed.
+    // The peer keeps only the messages of the topic that the client has followed.
     let other = follow(&peer, ALERTS);
-    let (last_id, _) = other.last_id.rsplit_once('-').unwrap();
+    let last_id = other.last_id.as_str();
     publish(&peer, "t", LONG_MESSAGES, LONG);
     assert!(metric(peer.addr, "subscriber_memory_bytes") < LONG);
 

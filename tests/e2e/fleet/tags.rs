@@ -31,6 +31,23 @@ fn changed_tags_outlast_a_kill_until_their_option_changes() {
 }
 
 #[test]
+fn a_tag_with_a_ttl_covers_a_lasting_one_also_across_a_restart() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("--tag state=up");
+    assert_eq!(fleet.attach(&peer, "tag set state=drained health=ok --ttl 1h").0, 0);
+    let addr = peer.addr;
+    drop(peer);
+
+    let peer = fleet.start_at(addr, "--tag state=up");
+    assert_eq!(peer.get("/tags")["tags"], json!({ "state": "drained" }));
+    assert_eq!(fleet.attach(&peer, "tag set state=drained --ttl 2s").0, 0);
+    drop(peer);
+
+    let peer = fleet.start_at(addr, "--tag state=up");
+    until("the lasting tag", || (peer.get("/tags")["tags"]["state"] == "up").then_some(()));
+}
+
+#[test]
 fn tags_that_cannot_be_stored_are_refused() {
     let fleet = Fleet::new();
     let peer = fleet.start("--tag state=up");

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rumormill::proto::base::sorted::{SortedMap, SortedSet};
+use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
 
 /// The greatest length of a line in bytes, including the newline.
 const LINE_LIMIT: usize = 8_000;

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use rumormill::proto::base::sorted::{SortedMap, SortedSet};
+use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
 
 use super::log::{Line, Log, PAGE};
 use super::{Running, Sandbox};

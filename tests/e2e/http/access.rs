@@ -186,7 +186,7 @@ fn a_page_of_another_site_can_neither_read_nor_write() {
             ("GET", "/health", "", 200),
             ("POST", "/gossip", r#"{"payload": "x"}"#, 202),
             ("PUT", "/view", "", 409),
-            ("DELETE", "/kvs/k", "", 404),
+            ("DELETE", "/claims/job?token=1", "", 412),
             ("OPTIONS", "/kvs/k", "", 405),
         ] {
             let expected = if passes { done } else { 403 };

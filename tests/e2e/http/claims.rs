@@ -4,19 +4,23 @@ use super::*;
 
 /// Claims the name `job`. Returns the status, and the holder if it is refused.
 fn claim(peer: &Node, query: &str) -> (u16, Value) {
-    let (status, mut body) = ask(peer, "PUT", &format!("/claims/job{query}"), &Value::Null);
+    let path = format!("/claims/job?ttl=10m{}", query.replace('?', "&"));
+    let (status, mut body) = ask(peer, "PUT", &path, &Value::Null);
     (status, body["holder"].take())
 }
 
+/// Takes the name from its holder.
 fn release(peer: &Node) -> u16 {
-    raw(peer, "DELETE", "/claims/job", b"").0
+    raw(peer, "DELETE", "/claims/job?force=true", b"").0
 }
 
 /// Sends a claim that waits, without reading its answer.
 fn start_waiting(peer: &Node) -> TcpStream {
     let mut stream = TcpStream::connect(peer.http).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    stream.write_all(b"PUT /claims/job?wait=1h HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+    stream
+        .write_all(b"PUT /claims/job?wait=1h&ttl=10m HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        .unwrap();
     stream
 }
 
@@ -132,9 +136,15 @@ fn a_token_releases_and_renews_only_its_own_grant() {
     assert_eq!(take(peer, &format!("?ttl=10m&token={second}")), second);
     assert_eq!(status(peer, "DELETE", &format!("?token={second}")), 200);
     assert_eq!(claim(other, "").0, 200);
-    for query in
-        ["ttl=11m", "ttl=0s", "token=1", "ttl=1s&token=x", "hold=x", "hold=connection&ttl=1s"]
-    {
+    for query in [
+        "wait=1s",
+        "ttl=11m",
+        "ttl=0s",
+        "token=1",
+        "ttl=1s&token=x",
+        "hold=x",
+        "hold=connection&ttl=1s",
+    ] {
         assert_eq!(status(peer, "PUT", &format!("?{query}")), 400, "{query}");
     }
 }
@@ -151,7 +161,7 @@ fn a_renewed_time_to_live_outlasts_its_peer() {
                 .then_some((token, renewed))
         });
         network.processes.signal(peer.addr, end);
-        assert!(take(other, "?wait=1m") > token);
+        assert!(take(other, "?wait=1m&ttl=1m") > token);
         assert!(renewed.elapsed() >= SECOND * 2, "{end}: {:?}", renewed.elapsed());
     }
 }
@@ -163,12 +173,12 @@ fn a_request_that_timed_out_leaves_no_claim() {
     let waiting = || raw(peer, "GET", "/metrics", b"").2.contains("rumormill_claims_waiting 1");
     network.processes.signal(network.seed.addr, "STOP");
     let mut stream = TcpStream::connect(peer.http).unwrap();
-    stream.write_all(b"PUT /claims/job HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+    stream.write_all(b"PUT /claims/job?ttl=1m HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
     stream.shutdown(std::net::Shutdown::Write).unwrap();
     assert_eq!(status_of(&mut stream), "400");
     until(|| !waiting());
     network.processes.signal(network.seed.addr, "CONT");
-    take(peer, "?wait=1m");
+    take(peer, "?wait=1m&ttl=1m");
 }
 
 #[test]
@@ -188,7 +198,7 @@ fn a_connection_holds_a_name_until_it_closes() {
     assert!(stream.lost() > SECOND * 30);
     assert_eq!(claim(other, "?wait=100ms").0, 409);
     drop(stream);
-    take(other, "?wait=1m");
+    take(other, "?wait=1m&ttl=1m");
     let log = network.processes.sandbox.log();
     assert!(log.contains(&format!("claim granted name=job token={}", grant["token"])), "{log}");
 }
@@ -209,12 +219,13 @@ fn a_watch_shows_each_holder() {
         (Stream::open(other, "GET", "watch=true"), json!({"holder": null, "token": null}));
     assert_eq!((watch.next().1, status(other, "GET", "")), (free.clone(), 404));
     for holder in [peer, other] {
-        let token = take(holder, "?wait=1m");
+        let token = take(holder, "?wait=1m&ttl=1m");
         assert_eq!(watch.next().1, json!({"holder": holder.addr, "token": token}));
         for node in [holder, &network.seed] {
             assert!(raw(node, "GET", "/metrics", b"").2.contains("rumormill_claims_held 1"));
         }
-        assert_eq!((release(holder), watch.next().1), (200, free.clone()));
+        let released = status(holder, "DELETE", &format!("?token={token}"));
+        assert_eq!((released, watch.next().1), (200, free.clone()));
     }
     let log = network.processes.sandbox.log();
     assert_eq!(log.matches("claim released name=job").count(), 2, "{log}");
@@ -224,9 +235,9 @@ fn a_watch_shows_each_holder() {
 fn a_name_may_have_slashes() {
     let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
-    assert_eq!(raw(peer, "PUT", "/claims/jobs/eu/1?wait=1m", b"").0, 200);
+    assert_eq!(raw(peer, "PUT", "/claims/jobs/eu/1?wait=1m&ttl=1m", b"").0, 200);
     assert_eq!(get(peer, "/claims").1["claims"][0]["name"], "jobs/eu/1");
-    assert_eq!(raw(peer, "DELETE", "/claims/jobs%2Feu%2F1", b"").0, 200);
+    assert_eq!(raw(peer, "DELETE", "/claims/jobs%2Feu%2F1?force=true", b"").0, 200);
 }
 
 #[test]

@@ -248,8 +248,8 @@ fn an_empty_or_null_optional_field_counts_as_left_out() {
         let done = accepted("POST", "/kvs", json!({"writes": writes, "causal-metadata": unset}));
         assert_eq!(done["results"], json!(["deleted", "created"]));
         accepted("DELETE", "/kvs/other", json!({"causal-metadata": unset}));
-        accepted("PUT", "/claims/job?wait=1m", json!({"causal-metadata": unset}));
-        accepted("DELETE", "/claims/job", json!({"causal-metadata": unset}));
+        accepted("PUT", "/claims/job?wait=1m&ttl=10m", json!({"causal-metadata": unset}));
+        accepted("DELETE", "/claims/job?force=true", json!({"causal-metadata": unset}));
         accepted("POST", "/queries/q", json!({"payload": unset}));
     }
     assert_eq!(

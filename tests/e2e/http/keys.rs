@@ -4,9 +4,9 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use rumormill::proto::base::time::Time;
-use rumormill::proto::kv::request::StoreChange;
-use rumormill::storage::OpenReplica;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::kv::request::StoreChange;
+use rumormill::internals::storage::OpenReplica;
 use serde_json::{Value, json};
 
 use super::{Node, Nodes, ask, error, get, raw, raw_with, told, until};

@@ -1,9 +1,6 @@
 //! `peer --attach ADDR lock`: a command under a lock.
 
-use std::net::TcpListener;
 use std::process::Output;
-use std::sync::mpsc;
-use std::thread;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -122,7 +119,7 @@ fn ends_before_the_next_holder(strike: impl FnOnce(&Nodes, &Running, Pid)) -> Op
     let [child, command, guard] = pids[..] else { panic!("{lines:?}") };
     assert!(runs(child) && runs(command));
     strike(&network, &running, guard);
-    assert_eq!(raw(&network.peers[1], "PUT", "/claims/job?wait=1m", b"").0, 200);
+    assert_eq!(raw(&network.peers[1], "PUT", "/claims/job?wait=1m&ttl=10m", b"").0, 200);
     // The connection closes a moment before the last process that had it is gone.
     let is_ending =
         |pid| fs::read_dir(format!("/proc/{pid}/fd")).map_or(true, |open| open.count() == 0);
@@ -133,7 +130,7 @@ fn ends_before_the_next_holder(strike: impl FnOnce(&Nodes, &Running, Pid)) -> Op
 #[test]
 fn the_command_and_its_children_end_first_when_the_name_is_lost() {
     let revoke = |network: &Nodes, _: &Running, _| {
-        assert_eq!(raw(&network.peers[0], "DELETE", "/claims/job", b"").0, 200);
+        assert_eq!(raw(&network.peers[0], "DELETE", "/claims/job?force=true", b"").0, 200);
     };
     assert_eq!(ends_before_the_next_holder(revoke), Some(1));
 }
@@ -173,54 +170,5 @@ fn at_least_outlasts_a_crash_of_the_peer() {
     let options = ["--wait", "1m", "--lease", "500ms", "--at-least", "1m"];
     let script = format!("kill -9 {}; sleep 60", network.peers[0].pid);
     assert_eq!(lock(&network.peers[0], &options, &script).status().unwrap().code(), Some(1));
-    assert_eq!(raw(&network.peers[1], "PUT", "/claims/job?wait=2s", b"").0, 409);
-}
-
-/// Serves one connection as a peer that grants token 7, and refuses each release with 400 and this `error`.
-fn refuse_releases(mut stream: &TcpStream, error: &str, releases: &mpsc::Sender<String>) {
-    let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
-    while let Some(request) = lines.next() {
-        // No request has a body, so it ends with an empty line.
-        lines.find(String::is_empty);
-        let with_body = |status: &str, body: Value| {
-            let length = body.to_string().len();
-            format!("HTTP/1.1 {status}\r\nContent-Length: {length}\r\n\r\n{body}")
-        };
-        let answer = match request.split(' ').collect::<Vec<_>>()[..] {
-            ["PUT", ..] => {
-                let grant = json!({ "token": 7, "left_ms": 600_000, "held_ms": 0 });
-                format!(
-                    "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\ndata: {grant}\n\n"
-                )
-            }
-            ["DELETE", path, _] => {
-                releases.send(path.to_owned()).unwrap();
-                with_body("400 Bad Request", json!({ "error": error }))
-            }
-            _ => with_body("200 OK", json!({ "token": 7 })),
-        };
-        stream.write_all(answer.as_bytes()).unwrap();
-    }
-}
-
-#[test]
-fn a_release_is_repeated_without_finished_only_if_the_peer_does_not_know_it() {
-    let both = ["/claims/job?token=7&finished=true", "/claims/job?token=7"];
-    for (error, expected) in [
-        ("unknown query parameter \"finished\"", &both[..]),
-        ("the request is malformed", &both[..1]),
-    ] {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (peer, (sender, releases)) = (listener.local_addr().unwrap(), mpsc::channel());
-        thread::spawn(move || {
-            for stream in listener.incoming() {
-                let sender = sender.clone();
-                thread::spawn(move || refuse_releases(&stream.unwrap(), error, &sender));
-            }
-        });
-        let mut command = clean_command(PEER);
-        command.args(["--attach", &peer.to_string(), "lock", "job", "--", "true"]);
-        assert_eq!(code_and_text(command.output().unwrap()), (Some(0), String::new()));
-        assert_eq!(releases.try_iter().collect::<Vec<_>>(), expected, "{error}");
-    }
+    assert_eq!(raw(&network.peers[1], "PUT", "/claims/job?wait=2s&ttl=1s", b"").0, 409);
 }

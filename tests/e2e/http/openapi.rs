@@ -5,8 +5,8 @@ use std::fs;
 use std::sync::LazyLock;
 
 use rumormill::http::description;
-use rumormill::proto::base::sorted::SortedSet;
-use rumormill::proto::message::Role;
+use rumormill::internals::proto::base::sorted::SortedSet;
+use rumormill::internals::proto::message::Role;
 use serde_json::{Value, json};
 
 use super::{Node, Nodes, ask, get, raw};

@@ -37,6 +37,10 @@ fn a_claim_with_metadata_in_its_body_is_served_while_other_requests_are_refused(
         let (status, answer) = ask_json(addr, &format!("{line}token={}", grant["token"]), &body);
         assert_eq!(status, 200, "{line}: {answer}");
     }
-    assert_eq!(ask_json(addr, "PUT /claims/job", &format!("{body:5000}")).0, 503, "a long body");
+    assert_eq!(
+        ask_json(addr, "PUT /claims/job?ttl=1m", &format!("{body:5000}")).0,
+        503,
+        "a long body"
+    );
     assert!(is_busy());
 }

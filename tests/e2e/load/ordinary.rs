@@ -85,7 +85,7 @@ fn ordinary_clients_are_neither_refused_nor_cut_off() {
     (0..20).for_each(|key| put(peer, &format!("large/{key}"), "x".repeat(500_000)));
     let grant = claim(peer, "&ttl=10m");
     let crowds = [
-        Crowd::start(peer, 700, Waits, chunked("PUT /claims/job?wait=1h")),
+        Crowd::start(peer, 700, Waits, chunked("PUT /claims/job?wait=1h&ttl=1m")),
         Crowd::start(peer, 2_000, Listens, get("/gossip?watch=true&topic=quiet")),
         Crowd::start(peer, 500, Listens, get("/kvs?watch=true&prefix=quiet")),
         Crowd::start(peer, 200, Pauses, get("/kvs?watch=true&prefix=burst/")),
@@ -105,7 +105,7 @@ fn ordinary_clients_are_neither_refused_nor_cut_off() {
     let renewal = format!("PUT /claims/job?ttl=10m&token={}", grant["token"]);
     assert_eq!(ask_json(peer, &renewal, "").0, 200);
     assert_eq!(
-        ask_json(peer, "PUT /claims/deaf", "").0,
+        ask_json(peer, "PUT /claims/deaf?ttl=1m", "").0,
         409,
         "its holder lives, and only reads nothing"
     );
@@ -222,7 +222,7 @@ fn the_budget_shows_the_memory_that_each_kind_of_client_takes() {
     let mut cluster = Cluster::on_loopback();
     let half_a_body = request("PUT /kvs/k", &"1".repeat(200_000))[..100_000].to_vec();
     for (name, manner, request) in [
-        ("waiters with a chunked body", Waits, chunked("PUT /claims/job?wait=1h")),
+        ("waiters with a chunked body", Waits, chunked("PUT /claims/job?wait=1h&ttl=1m")),
         ("followers of a quiet topic", Listens, get("/gossip?watch=true&topic=quiet")),
         (
             "watchers with a long cookie",

@@ -3,8 +3,8 @@
 use std::io::Write;
 use std::process::{Output, Stdio};
 
-use rumormill::maelstrom::{DEFAULT_BATCH, Node, Options, Out};
-use rumormill::proto::base::time::Time;
+use rumormill::internals::maelstrom::{DEFAULT_BATCH, Node, Options, Out};
+use rumormill::internals::proto::base::time::Time;
 use serde_json::{Value, json};
 
 use crate::harness::Running;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Net};
+use rumormill::internals::proto::machine::network::{DEFAULT_NETWORK, Network as Net};
 use rumormill::{ClaimRequest, Peer, PeerConfig, bind};
 use tokio::time::sleep;
 

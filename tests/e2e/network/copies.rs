@@ -43,7 +43,8 @@ fn a_write_waits_for_its_copies_or_says_that_it_is_here_only() {
     for _ in 0..2 {
         assert_eq!(ask_json(one, "DELETE /kvs/c?copies=2&timeout=100ms", "").0, 504);
     }
-    assert_eq!(network.stop(peers[0], "TERM").0, Some(0));
+    network.signal(peers[0], "TERM");
+    assert_eq!(network.end(peers[0]).0, Some(1));
     let count = network.wait_for("the warning", |log| {
         Some(log.events("writes may be lost").next()?.number("count"))
     });

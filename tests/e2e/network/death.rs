@@ -9,7 +9,7 @@ use crate::harness::log::{Log, between};
 use crate::support::ports::Reserved;
 use crate::support::wait::NEVER;
 
-use rumormill::proto::base::sorted::SortedSet;
+use rumormill::internals::proto::base::sorted::SortedSet;
 
 /// Allowance in microseconds for the difference between a machine's clock and the system's. A machine
 /// follows the system's clock only in steps of 10 ms.

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use rumormill::proto::base::signature::Signer;
-use rumormill::proto::gossip;
-use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
-use rumormill::proto::message::{Broadcast, Gossip, Message, Purpose};
+use rumormill::internals::proto::base::signature::Signer;
+use rumormill::internals::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
+use rumormill::internals::proto::message::id::{message_id, statement};
+use rumormill::internals::proto::message::{Broadcast, Gossip, Message, Purpose};
 use rumormill::{Addr, Delivery, Messages, Peer, PeerConfig, Port, Received};
 
 use crate::harness::{Network, fresh_key};
@@ -59,7 +59,7 @@ fn flood_of(stub: &Stub, name: &Name, start: u64) -> Vec<Message> {
             payload: Bytes::from_static(b"a message of forty bytes, as any may be."),
             signature: None,
         };
-        let statement = gossip::statement(&name.name, &gossip::message_id(&gossip));
+        let statement = statement(&name.name, &message_id(&gossip));
         gossip.signature = Some(Box::new(signer.sign(&statement)));
         Message::Broadcast(Broadcast::Gossip(gossip))
     };

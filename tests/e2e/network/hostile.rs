@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use rumormill::net::codec::{self, VersionRange};
-use rumormill::net::secure::Dialling;
-use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
-use rumormill::proto::message::{Purpose, Role};
+use rumormill::internals::net::codec::{self, VersionRange};
+use rumormill::internals::net::secure::Dialling;
+use rumormill::internals::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
+use rumormill::internals::proto::message::{Purpose, Role};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -72,7 +72,7 @@ fn kinds(name: &Name, key: &str) -> Vec<(Vec<u8>, bool, After)> {
     let (right, wrong) = (opening(key), opening(&fresh_key()));
     let mut plain = Vec::new();
     let hello = name.hello(Role::Peer, ([127, 0, 0, 1], 9).into(), 7, Purpose::Link);
-    codec::encode_hello(&hello, VersionRange::ours(), &mut plain).unwrap();
+    codec::encode_greeting(&hello, VersionRange::ours(), &mut plain).unwrap();
     vec![
         ([0x5a; 2_000].to_vec(), false, After::End),
         ([&[0xff; 4], &right[..]].concat(), false, After::End),

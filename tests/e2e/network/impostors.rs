@@ -3,12 +3,14 @@
 
 use std::net::SocketAddr;
 
-use rumormill::net::codec::{self, HIGHEST};
-use rumormill::net::handshake;
-use rumormill::net::secure::Security;
-use rumormill::proto::machine::OpenError;
-use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
-use rumormill::proto::message::{Broadcast, Gossip, Message, Purpose, Refused, Role, ToSeed};
+use rumormill::internals::net::codec::{self, HIGHEST};
+use rumormill::internals::net::handshake::over_tcp;
+use rumormill::internals::net::secure::Security;
+use rumormill::internals::proto::machine::OpenError;
+use rumormill::internals::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
+use rumormill::internals::proto::message::{
+    Broadcast, Gossip, Message, Purpose, Refused, Role, ToSeed,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::harness::{Network, fresh_key};
@@ -36,9 +38,9 @@ impl Liar {
         to: SocketAddr,
         as_whom: (SocketAddr, u64),
         purpose: Purpose,
-    ) -> Result<handshake::Opened, OpenError> {
+    ) -> Result<over_tcp::Opened, OpenError> {
         let hello = self.name.hello(Role::Peer, as_whom.0.into(), as_whom.1, purpose);
-        handshake::open(to.into(), &hello, TIMEOUT, Some(&self.security))
+        over_tcp::open(to.into(), &hello, TIMEOUT, Some(&self.security))
             .await
             .map(|(opened, _)| opened)
     }
@@ -51,9 +53,10 @@ impl Liar {
     }
 
     /// Sends messages over a connection. Returns when the other side has closed it.
-    async fn say(&self, mut opened: handshake::Opened, lies: impl IntoIterator<Item = Message>) {
+    async fn say(&self, mut opened: over_tcp::Opened, lies: impl IntoIterator<Item = Message>) {
         let (mut plain, mut sealed) = (Vec::new(), Vec::new());
-        lies.into_iter().for_each(|lie| codec::encode(&lie, HIGHEST, &mut plain).unwrap());
+        lies.into_iter()
+            .for_each(|lie| codec::encode_envelope(&lie.into(), HIGHEST, &mut plain).unwrap());
         let (session, _) = opened.session.as_deref_mut().unwrap();
         session.sealer.seal(&plain, &mut sealed).unwrap();
         opened.stream.write_all(&sealed).await.unwrap();
@@ -129,7 +132,7 @@ fn an_impostor_cannot_register_the_address_of_a_member() {
             let mut opened = liar.call(seed, claimed, Purpose::Membership).await.unwrap();
             let (mut plain, mut sealed) = (Vec::new(), Vec::new());
             let register = ToSeed::Register { request: 1, incarnation };
-            codec::encode(&Message::ToSeed(register), HIGHEST, &mut plain).unwrap();
+            codec::encode_envelope(&register.into(), HIGHEST, &mut plain).unwrap();
             let (session, _) = opened.session.as_deref_mut().unwrap();
             session.sealer.seal(&plain, &mut sealed).unwrap();
             opened.stream.write_all(&sealed).await.unwrap();

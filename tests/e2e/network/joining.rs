@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use crate::harness::Network;
 use crate::harness::log::Log;
 
-use rumormill::proto::base::sorted::SortedSet;
+use rumormill::internals::proto::base::sorted::SortedSet;
 
 /// Checks that every seed has logged the registration of each of these peers once, with a quorum.
 pub fn assert_each_committed_once(log: &Log, seeds: &[SocketAddr], peers: &[SocketAddr]) {

@@ -6,7 +6,7 @@ use crate::harness::Network;
 use crate::harness::log::Log;
 use crate::support::wait::NEVER;
 
-use rumormill::proto::base::sorted::SortedMap;
+use rumormill::internals::proto::base::sorted::SortedMap;
 
 /// The other peers publish messages while one leaves. The messages show that enough time has passed
 /// for all of them.

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::sorted::SortedMap;
-use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
-use rumormill::proto::membership::registry::{Record, Status};
-use rumormill::proto::message::{
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::base::sorted::SortedMap;
+use rumormill::internals::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
+use rumormill::internals::proto::membership::registry::{Record, Status};
+use rumormill::internals::proto::message::{
     Answer, Hello, Message, Purpose, Refusal, Refused, Role, ToPeer, ToSeed, Welcome,
 };
 use serde_json::Value;

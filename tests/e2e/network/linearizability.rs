@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::sorted::SortedMap;
-use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Net};
-use rumormill::proto::message::{Message, ToSeed};
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::base::sorted::SortedMap;
+use rumormill::internals::proto::machine::network::{DEFAULT_NETWORK, Network as Net};
+use rumormill::internals::proto::message::{Message, ToSeed};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester};
 use tokio::time::{sleep, timeout};
 

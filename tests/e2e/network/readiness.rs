@@ -52,7 +52,7 @@ fn the_client_repeats_a_refused_write_at_another_peer_but_not_one_that_has_begun
     let (mut network, peers) = Network::with_peers(2, &["--http", "127.0.0.1:0"]);
     let http = [0, 1].map(|place| network.http_of(peers[place]));
     http.into_iter().for_each(wait_until_ready);
-    let _disk = StalledDisk::of(network.pid(peers[0]), "store");
+    let disk = StalledDisk::of(network.pid(peers[0]), "store");
     let put = |key| run(async { Client::new(http.map(|at| at.to_string())).put(key, 1).await });
     assert!(matches!(put("begun"), Err(ClientError::Unanswered { .. })));
     put("refused").unwrap();
@@ -62,6 +62,8 @@ fn the_client_repeats_a_refused_write_at_another_peer_but_not_one_that_has_begun
     );
     network.signal(peers[0], "TERM");
     network.wait_for("a warning", |log| log.events("stop incomplete").next().map(drop));
+    drop(disk);
+    assert_eq!(network.end(peers[0]).0, Some(1));
 }
 
 #[test]
@@ -74,13 +76,13 @@ fn seeds_whose_disks_stall_are_no_quorum() {
         seeds.iter().chain([&peer]).map(|it| network.http_of(*it)).collect();
     http.iter().copied().for_each(wait_until_ready);
     let disks = [0, 1].map(|seed| StalledDisk::of(network.pid(seeds[seed]), "registry"));
-    assert_eq!(ask_json(http[3], "PUT /claims/job", "").0, 503);
+    assert_eq!(ask_json(http[3], "PUT /claims/job?ttl=10m", "").0, 503);
     http[..2].iter().for_each(|seed| wait_until_unready(*seed, "the disk does not answer", "disk"));
     wait_until_unready(http[2], "no quorum of seeds has a disk that answers", "quorum");
     assert!(http[..3].iter().all(|seed| metric(*seed, "quorum") == 0));
     drop(disks);
     http.iter().copied().for_each(wait_until_ready);
-    assert_eq!(ask_json(http[3], "PUT /claims/job?wait=1m", "").0, 200);
+    assert_eq!(ask_json(http[3], "PUT /claims/job?wait=1m&ttl=10m", "").0, 200);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
+use rumormill::internals::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
 use serde_json::Value;
 
 use crate::harness::{CONFIG, Network, ask};

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rumormill::net::secure::Security;
-use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
+use rumormill::internals::net::secure::Security;
+use rumormill::internals::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
 
 use crate::harness::{Network, fresh_key};
 use crate::support::cpu::heavy_load;

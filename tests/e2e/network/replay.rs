@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
-use rumormill::proto::base::signature::Signer;
-use rumormill::proto::gossip;
-use rumormill::proto::machine::OpenError;
-use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
-use rumormill::proto::message::{Broadcast, Gossip, Message, Purpose, Refused};
+use rumormill::internals::proto::base::signature::Signer;
+use rumormill::internals::proto::machine::OpenError;
+use rumormill::internals::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
+use rumormill::internals::proto::message::id::{message_id, statement};
+use rumormill::internals::proto::message::{Broadcast, Gossip, Message, Purpose, Refused};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -113,7 +113,7 @@ async fn attack(network: &mut Network, key: &str, peer: SocketAddr) {
         payload: "said once".into(),
         signature: None,
     };
-    let statement = gossip::statement(&name.name, &gossip::message_id(&message));
+    let statement = statement(&name.name, &message_id(&message));
     message.signature = Some(Box::new(member.security.as_ref().unwrap().sign(&statement)));
     line.say(&Message::Broadcast(Broadcast::Gossip(message))).await.unwrap();
     let heard = |log: &crate::harness::log::Log| {

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use rumormill::node::{self, Peer};
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::sorted::{SortedMap, SortedSet};
-use rumormill::proto::machine::config::PeerConfig;
-use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Net};
-use rumormill::proto::membership::registry::{Record, Status};
+use rumormill::Peer;
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
+use rumormill::internals::proto::machine::config::PeerConfig;
+use rumormill::internals::proto::machine::network::{DEFAULT_NETWORK, Network as Net};
+use rumormill::internals::proto::membership::registry::{Record, Status};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
@@ -136,7 +136,7 @@ impl Storm {
 async fn join_and_leave(net: Net, number: u64, storm: Arc<Storm>) -> Option<Peer> {
     let mut rng = SmallRng::seed_from_u64(number);
     loop {
-        let listener = node::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let listener = rumormill::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let mut config = PeerConfig::new(listener.local_addr().unwrap().into(), net.clone());
         config.broadcast.gossip_count = 0;
         let peer = Peer::start(listener, config).unwrap();

@@ -104,7 +104,8 @@ fn a_stop_counts_the_messages_that_its_only_neighbour_cannot_check() {
         (log.of_node(publisher, "neighbour up").count() >= 2).then_some(())
     });
     (0..600).for_each(|number| publish(publisher, &number.to_string()));
-    assert_eq!(network.stop(publisher, "TERM").0, Some(0));
+    network.signal(publisher, "TERM");
+    assert_eq!(network.end(publisher).0, Some(1));
     let count = network.wait_for("the warning", |log| {
         Some(log.events("gossip may be lost").next()?.number("count"))
     });

@@ -3,10 +3,10 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
-use rumormill::net::codec::{self, VersionRange};
-use rumormill::proto::base::sorted::SortedMap;
-use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
-use rumormill::proto::message::{Purpose, Role};
+use rumormill::internals::net::codec::{self, VersionRange};
+use rumormill::internals::proto::base::sorted::SortedMap;
+use rumormill::internals::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
+use rumormill::internals::proto::message::{Purpose, Role};
 
 use crate::harness::Network;
 use crate::support::cpu::heavy_load;
@@ -23,7 +23,7 @@ const GROWTH: u64 = 8 << 20;
 fn openings(name: &Name, from: SocketAddr) -> Vec<(&'static str, Vec<u8>)> {
     let hello = |name: &Name, purpose| {
         let mut bytes = Vec::new();
-        codec::encode_hello(
+        codec::encode_greeting(
             &name.hello(Role::Peer, from.into(), 7, purpose),
             VersionRange::ours(),
             &mut bytes,
@@ -165,7 +165,7 @@ fn the_reason_for_a_closed_connection_is_logged_at_once() {
         let own = SocketAddr::from(([127, 0, 0, 1], port));
         let mut hello = Vec::new();
         let says = name.hello(Role::Peer, own.into(), 7, Purpose::Membership);
-        codec::encode_hello(&says, VersionRange::ours(), &mut hello).unwrap();
+        codec::encode_greeting(&says, VersionRange::ours(), &mut hello).unwrap();
         let mut stream = TcpStream::connect(network.seeds()[0]).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.write_all(&hello).unwrap();

@@ -12,14 +12,14 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use rumormill::net::codec::LOWEST;
-use rumormill::node::{EventLog, Peer, Port, Seed, bind};
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::sorted::{SortedMap, SortedSet};
-use rumormill::proto::machine::config::{PeerConfig, SeedConfig};
-use rumormill::proto::machine::event::Event;
-use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
-use rumormill::proto::membership::registry::{Record, Status};
+use rumormill::internals::net::codec::LOWEST;
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
+use rumormill::internals::proto::machine::config::{PeerConfig, SeedConfig};
+use rumormill::internals::proto::machine::event::Event;
+use rumormill::internals::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
+use rumormill::internals::proto::membership::registry::{Record, Status};
+use rumormill::{EventLog, Peer, Port, Seed, bind};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
@@ -34,7 +34,7 @@ use crate::support::wait::{TIMEOUT, poll};
 /// The version range of a process, for test builds only.
 const PLANTED: &str = "RUMORMILL_PLANTED_VERSIONS";
 /// A version above the real ones, which only processes of these tests speak.
-const LATER: u64 = 17;
+const LATER: u64 = 18;
 /// Number of peers in the upgraded network, which also has three seeds.
 const PEERS: usize = 4;
 /// The pause between two new peers, and between two requests of clients, which makes a light load.
@@ -265,7 +265,7 @@ fn check_log(network: &mut Network, everybody: &SortedSet<SocketAddr>) -> Sorted
 
 fn upgrade(seeds_first: bool) {
     let mut network = network();
-    build(&mut network, "9-9");
+    build(&mut network, "16-16");
     network.start_three_seeds();
     let reserved: Vec<Reserved> = (0..PEERS).map(|_| Reserved::on(network.host)).collect();
     let (seeds, peers) = (network.seeds(), reserved.iter().map(|peer| peer.addr));
@@ -276,7 +276,7 @@ fn upgrade(seeds_first: bool) {
 
     let (runtime, clients) = (Runtime::new().unwrap(), Clients::start(&peers));
     let joining = runtime.spawn(newcomers(name(&network), clients.stop.clone()));
-    build(&mut network, "9-17");
+    build(&mut network, "16-18");
     let order = if seeds_first { [&seeds, &peers] } else { [&peers, &seeds] };
     for process in order.into_iter().flatten().copied() {
         clients.avoid(process);
@@ -318,11 +318,11 @@ fn a_peer_without_a_common_version_is_refused_and_not_voted_dead() {
     network.env.push(("RUMORMILL_PING_INTERVAL", "300ms".to_owned()));
     // The seeds support both versions. Two peers support only the older one, and one peer only the
     // later one.
-    build(&mut network, "9-17");
+    build(&mut network, "16-18");
     network.start_three_seeds();
-    build(&mut network, "17-17");
+    build(&mut network, "18-18");
     let later = network.start_peer(&[]);
-    build(&mut network, "9-9");
+    build(&mut network, "16-16");
     let others = network.start_peers(2, &[]);
     let all = [&[later][..], &others].concat();
     network.wait_for_members(&all);
@@ -336,7 +336,7 @@ fn a_peer_without_a_common_version_is_refused_and_not_voted_dead() {
         others.iter().all(|other| refusals(log, later, *other) >= 3).then_some(())
     });
     let said = network.log.of_node(later, "link refused").next().unwrap().value("reason");
-    assert_eq!(said, "no protocol version in common: it speaks 9, this process 17");
+    assert_eq!(said, "no protocol version in common: it speaks 16, this process 18");
 
     // The seeds restart without the later version, and probe each member.
     let seeds = network.seeds();
@@ -348,14 +348,17 @@ fn a_peer_without_a_common_version_is_refused_and_not_voted_dead() {
         let looked = seeds.iter().all(|seed| refusals(log, later, *seed) >= 1);
         (looked && log.of_node(later, "seed refused the link").count() >= 3).then_some(())
     });
-    build(&mut network, "17-17");
+    build(&mut network, "18-18");
     let newcomer = network.start_peer(&[]);
     let told = network.wait_for("a newcomer that is told why", |log| {
         let line = log.of_node(newcomer, "seed refused the link").next()?;
         Some((line.level.clone(), line.value("reason").to_owned()))
     });
-    let words = "no protocol version in common: upgrade the older program";
-    assert_eq!(told, ("WARN".to_owned(), words.to_owned()));
+    let (level, words) = told;
+    assert_eq!(level, "WARN");
+    assert!(
+        words.starts_with("no protocol version in common: ") && words.contains("to 0.1.8 first")
+    );
 
     let about = |log: &Log, event| {
         let lines = log.events(event).filter(|line| all.contains(&line.peer()));
@@ -457,8 +460,8 @@ fn a_peer_of_the_oldest_supported_version_is_registered_and_understood() {
     let mut call = old.call(at);
     call.write_all(old.says("ToSeed::Register")).unwrap();
     old.answer();
-    let granted = hear_until(&mut call, &[7, 0]).expect("an answer");
-    assert_eq!(granted, [7, 0, 1, 1], "request 1, by one vote");
+    let granted = hear_until(&mut call, &[0, 7, 0]).expect("an answer");
+    assert_eq!(granted, [0, 7, 0, 1, 1], "request 1, by one vote");
 
     // The seed understands each message: it answers the next one, or closes the connection because
     // peers may not send this one.
@@ -467,7 +470,7 @@ fn a_peer_of_the_oldest_supported_version_is_registered_and_understood() {
         let mut call = old.call(at);
         call.write_all(&[said, old.says("Ping")].concat()).unwrap();
         let is_for_seeds = name.starts_with("ToSeed") || ["Ping", "Pong"].contains(name);
-        assert_eq!(hear_until(&mut call, &[1, 1]).is_some(), is_for_seeds, "{name}");
+        assert_eq!(hear_until(&mut call, &[0, 1, 1]).is_some(), is_for_seeds, "{name}");
     }
     let lines = events.from(first);
     let closed = lines.iter().filter_map(|(_, line)| match &line.event {

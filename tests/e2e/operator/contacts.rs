@@ -142,7 +142,7 @@ fn pods_behind_a_headless_service_keep_their_data_while_all_are_replaced() {
 }
 
 #[test]
-fn empty_pods_get_ready_after_their_name_has_lost_its_dead_addresses() {
+fn empty_pods_wait_until_their_name_leads_to_running_peers() {
     require!(Namespaces, Mounts);
     let machines = Machines::new(4);
     let places = [0, 1, 2, 3];
@@ -152,11 +152,13 @@ fn empty_pods_get_ready_after_their_name_has_lost_its_dead_addresses() {
         machines.wait_for_reason(place, "peers:6000 may have the data");
     }
 
-    // This Service publishes only the pods that are ready.
+    // The name has no address for more than two suspect timeouts, as when its name server fails.
     machines.publish(&[]);
+    std::thread::sleep(std::time::Duration::from_secs(7));
     for place in places {
-        machines.wait_until_ready(place);
+        machines.wait_for_reason(place, "peers:6000 may have the data");
     }
+
     machines.publish(&places);
     machines.wait_for_network(&places);
 }

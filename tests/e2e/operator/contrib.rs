@@ -15,7 +15,7 @@ use crate::support::reference::check;
 use crate::support::require::require;
 use crate::support::wait::{TIMEOUT, until};
 
-use rumormill::proto::base::sorted::SortedSet;
+use rumormill::internals::proto::base::sorted::SortedSet;
 
 /// The text of all files below a directory.
 fn texts(dir: &Path) -> String {
@@ -42,8 +42,9 @@ fn each_option_in_contrib_exists() {
     let help = String::from_utf8([help(SEED), help(PEER)].concat()).unwrap();
     let named = words(&contrib(), "RUMORMILL_", |c| c.is_ascii_uppercase() || c == '_');
     assert!(named.len() > 5, "{named:?}");
-    for option in named {
-        assert!(help.contains(&format!("{option}=")), "{option}");
+    // `lock` sets the variables of a claim for its command. They are no options.
+    for option in named.into_iter().filter(|name| !name.starts_with("RUMORMILL_CLAIM_")) {
+        assert!(["=", "]"].iter().any(|end| help.contains(&format!("{option}{end}"))), "{option}");
     }
 }
 

@@ -11,6 +11,7 @@ mod diagnostics;
 mod disks;
 mod follow;
 mod hangup;
+mod leaks;
 mod names;
 mod own_address;
 mod restarts;

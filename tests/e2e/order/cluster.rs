@@ -197,7 +197,8 @@ pub fn wait_for_value(peers: &[SocketAddr], key: &str, value: impl Into<Value>) 
 
 /// Waits for the name `job`, and returns the grant. `options` are further query parameters, each after a `&`.
 pub fn claim(peer: SocketAddr, options: &str) -> Value {
-    let claim = format!("PUT /claims/job?wait={NEVER}{options}");
+    let ttl = if options.contains("ttl=") { "" } else { "&ttl=1m" };
+    let claim = format!("PUT /claims/job?wait={NEVER}{ttl}{options}");
     let (status, grant) = request(peer, &claim, &Value::Null);
     assert_eq!(status, 200, "{grant}");
     grant

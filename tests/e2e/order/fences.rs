@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use serde_json::{Value, json};
 
 use super::cluster::{Cluster, KEY, claim, get, put, release, request, wait_for_value};
-use crate::harness::{CONFIG, Network};
+use crate::harness::{CONFIG, Network, Piped};
 use crate::support::http::send;
 use crate::support::process::PEER;
 use crate::support::wait::{NEVER, TIMEOUT, until};
@@ -29,13 +29,13 @@ fn a_former_holder_can_neither_write_nor_read_with_its_token() {
         ("POST /kvs", batch),
         ("GET /kvs/count", Value::Null),
         ("GET /kvs", Value::Null),
+        ("GET /kvs/export?framed=true", Value::Null),
     ] {
-        let (status, answer) = request(peers[0], &format!("{line}?{former}"), &body);
+        let separator = if line.contains('?') { '&' } else { '?' };
+        let (status, answer) = request(peers[0], &format!("{line}{separator}{former}"), &body);
         assert_eq!((status, &answer["claim"]), (412, &json!("lost")), "{line}");
     }
-    for line in ["GET /kvs?watch=true&", "GET /kvs/export?framed=true&", "POST /kvs/import?"] {
-        assert_eq!(request(peers[1], &format!("{line}{holder}"), &Value::Null).0, 400, "{line}");
-    }
+    assert_eq!(request(peers[1], &format!("GET /kvs?watch=true&{holder}"), &Value::Null).0, 400);
     assert_eq!(request(peers[1], "GET /kvs/count?claim=job", &Value::Null).0, 400);
     assert_eq!(get(peers[0], "count"), 5);
 }
@@ -44,9 +44,9 @@ fn a_former_holder_can_neither_write_nor_read_with_its_token() {
 fn the_commands_under_a_fenced_lock_fail_once_it_is_lost() {
     let mut cluster = Cluster::on_loopback();
     let peer = cluster.start_processes(0..1)[0];
-    let script = "$ATTACH put count 1; $ATTACH get count; env | grep ^RUMORMILL_CLAIM > variables";
-    assert_eq!(cluster.lock(peer, &["--fenced"], script).1, "created\n1\n");
-    for words in ["put count 2", "get count", "delete count", "keys"] {
+    let script = "$ATTACH put count 1; $ATTACH get count; $ATTACH export > copy; $ATTACH import copy > /dev/null; env | grep ^RUMORMILL_CLAIM > variables";
+    assert_eq!(cluster.lock(peer, &[], script).1, "created\n1\n");
+    for words in ["put count 2", "get count", "delete count", "keys", "import copy", "export"] {
         let line = format!(
             "set -a; . ./variables; exec {} --attach {peer} {words}",
             crate::support::process::PEER
@@ -54,7 +54,7 @@ fn the_commands_under_a_fenced_lock_fail_once_it_is_lost() {
         let late = crate::harness::output(&mut cluster.network.sandbox.sh(&line));
         let error = String::from_utf8_lossy(&late.stderr);
         assert!(
-            late.status.code() == Some(1) && error.contains("the grant is over"),
+            late.status.code() == Some(1) && error.contains("stop the work"),
             "{words}: {error}"
         );
     }
@@ -66,7 +66,7 @@ fn a_command_inside_two_locks_fails_once_the_outer_one_is_lost() {
     let mut cluster = Cluster::on_loopback();
     let peer = cluster.start_processes(0..1)[0];
     let outer = claim(peer, "");
-    // These are the variables of `lock job --fenced`. That would also end its command at the loss.
+    // These are the variables of `lock job`. That would also end its command at the loss.
     let under_job = |script: &str| {
         let mut inner = cluster.attach(peer, &["lock", "in, ner", "--", "sh", "-ec", script]);
         inner.env("RUMORMILL_CLAIM_FENCE", "job");
@@ -88,7 +88,7 @@ fn a_kept_child_writes_under_its_own_locks_unless_the_outer_one_was_lost() {
     let peer = cluster.start_processes(0..1)[0];
     let deploy = |then: &str| {
         let script = format!("env | grep ^RUMORMILL_CLAIM > variables; {then}");
-        cluster.lock(peer, &["--fenced", "--keep-children"], &script).0
+        cluster.lock(peer, &["--keep-children"], &script).0
     };
     let work = |script: &str| {
         let attach = format!("{PEER} --attach {peer}");
@@ -99,9 +99,12 @@ fn a_kept_child_writes_under_its_own_locks_unless_the_outer_one_was_lost() {
     assert_eq!(deploy("true"), 0);
     let [output, error] = work("$ATTACH lock step -- $ATTACH put count 1");
     assert_eq!(output, "created\n", "{error}");
+    let [output, error] = work("$ATTACH put count 2");
+    assert_eq!(output, "replaced\n", "{error}");
     let [output, error] = work("RUMORMILL_CLAIM_OUTER='[[' $ATTACH lock step -- echo ran");
     assert!(output.is_empty() && error.contains("RUMORMILL_CLAIM_OUTER is"), "{error}");
-    assert_eq!(deploy("$ATTACH release job; sleep 600"), 1);
+    assert_eq!(deploy("$ATTACH release job --force; sleep 600"), 1);
+    assert_eq!(work("$ATTACH put count 3")[0], "");
     let [output, error] = work("$ATTACH lock step -- echo ran");
     assert!(
         output.is_empty() && error.contains("lock \"job\"") && error.contains("unset"),
@@ -114,7 +117,7 @@ fn an_inner_lock_at_another_peer_is_served_while_the_outer_one_is_held() {
     let mut cluster = Cluster::on_loopback();
     let peers = cluster.start_processes(0..2);
     let outer = claim(peers[0], "");
-    let take_away = format!("{PEER} --attach {} release job", peers[0]);
+    let take_away = format!("{PEER} --attach {} release job --force", peers[0]);
     let script = format!("$ATTACH put count 1; {take_away}; $ATTACH put count 2");
     let mut inner = cluster.attach(peers[1], &["lock", "inner", "--", "sh", "-ec", &script]);
     inner
@@ -130,7 +133,9 @@ fn a_lock_that_an_operator_releases_is_lost() {
     let peer = cluster.start_processes(0..1)[0];
     claim(peer, "");
     assert!(
-        crate::harness::output(&mut cluster.attach(peer, &["release", "job"])).status.success()
+        crate::harness::output(&mut cluster.attach(peer, &["release", "job", "--force"]))
+            .status
+            .success()
     );
     assert_eq!(claim(peer, "")["last_holder"], "lost");
     cluster.network.wait_for("the loss", |log| log.events("claim lost").next().map(drop));
@@ -145,7 +150,7 @@ fn the_console_releases_a_lock_that_its_claim_has_taken() {
         {PEER} 127.0.0.1 0 {CONFIG} --key-file {KEY} --console --gossip-count 0 2> own.log"
     );
     let scripts = [
-        "$ATTACH claim job && $ATTACH release job",
+        "$ATTACH release job $($ATTACH claim job --ttl 1m | cut -d= -f2)",
         r"printf 'claim job\nrelease job\n' | $ATTACH",
         &own_console,
     ];
@@ -169,39 +174,38 @@ fn the_console_releases_a_lock_that_its_claim_has_taken() {
 }
 
 #[test]
-fn a_claim_of_the_console_makes_no_other_end_of_a_lock_a_release() {
+fn a_prompt_holds_its_lock_while_it_is_open() {
     let mut cluster = Cluster::on_loopback();
     let peer = cluster.start_processes(0..1)[0];
-    let succeeds =
-        |word| crate::harness::output(&mut cluster.attach(peer, &[word, "job"])).status.success();
+    let mut prompt = Piped::console(&mut cluster.attach(peer, &[]));
+    assert!(prompt.ask("claim job").starts_with("claimed token="));
 
-    assert!(succeeds("claim"));
-    assert_eq!(request(peer, "DELETE /claims/job?force=true", &Value::Null).0, 200);
-    assert_eq!(claim(peer, "")["last_holder"], "lost");
-
-    // The holder is now an HTTP client, whatever the console has claimed before or since.
-    assert!(!succeeds("claim"));
-    assert!(succeeds("release"));
-    assert_eq!(claim(peer, "")["last_holder"], "lost");
-
-    for line in [
-        "PUT /claims/job?console=true&ttl=1s",
-        "DELETE /claims/job?console=true&token=1",
-        "DELETE /claims/job?console=true&force=true",
-    ] {
-        let (status, answer) = request(peer, line, &Value::Null);
-        assert!(status == 400 && answer["error"].to_string().contains("leave out"), "{answer}");
-    }
+    // This wait is longer than the prompt's time to live.
+    assert_eq!(request(peer, "PUT /claims/job?ttl=1m&wait=7s", &Value::Null).0, 409);
+    prompt.end_input();
+    assert_eq!(claim(peer, "")["last_holder"], "released");
 }
 
 #[test]
-fn a_holder_that_releases_without_its_token_has_not_lost_the_lock() {
+fn no_claim_lasts_unwatched_and_no_release_frees_the_lock_of_another() {
     let mut cluster = Cluster::on_loopback();
     let peer = cluster.start_processes(0..1)[0];
-    claim(peer, "");
-    let answer = send(peer, "DELETE /claims/job", &["Host: localhost"], b"", TIMEOUT).unwrap();
-    assert_eq!(answer.status, 200);
-    assert_eq!(claim(peer, "")["last_holder"], "released");
+    let holder = claim(peer, "");
+
+    for (line, step) in [
+        ("PUT /claims/other", "add ttl="),
+        ("DELETE /claims/job", "needs token="),
+        ("DELETE /claims/job?console=true", "unknown"),
+    ] {
+        let (status, answer) = request(peer, line, &Value::Null);
+        assert!(status == 400 && answer["error"].to_string().contains(step), "{line}: {answer}");
+    }
+    for (words, step) in [(["claim", "other"], "lock NAME --"), (["release", "job"], "--force")] {
+        let refused = crate::harness::output(&mut cluster.attach(peer, &words));
+        let error = String::from_utf8_lossy(&refused.stderr);
+        assert!(refused.status.code() == Some(2) && error.contains(step), "{error}");
+    }
+    release(peer, &holder);
 }
 
 #[test]
@@ -209,7 +213,7 @@ fn a_fenced_command_that_has_lost_its_token_writes_nothing() {
     let mut cluster = Cluster::on_loopback();
     let peer = cluster.start_processes(0..1)[0];
     let script = "$ATTACH put count 1; unset RUMORMILL_CLAIM_TOKEN; $ATTACH put count 2 2>&1";
-    let said = cluster.lock(peer, &["--fenced"], script).1;
+    let said = cluster.lock(peer, &[], script).1;
     assert!(said.contains("pass RUMORMILL_CLAIM_TOKEN on"), "{said}");
     assert_eq!(get(peer, "count"), 1);
 }
@@ -250,8 +254,6 @@ fn a_refusal_names_the_variable_of_a_lock_that_has_caused_it() {
         }
     }
 
-    let error = error_of("import /dev/null", &held, "");
-    assert!(error.contains("RUMORMILL_CLAIM_FENCE is \"job\""), "{error}");
     assert_eq!(get(peer, "count"), Value::Null);
 }
 
@@ -273,7 +275,7 @@ fn metadata_carries_the_writes_of_a_holder_between_peers_that_are_cut_off() {
         put(peers[0], "count", 0);
         wait_for_value(&peers, "count", 0);
         let (take, mut first, mut second) =
-            (format!("PUT /claims/job?wait={NEVER}"), String::new(), String::new());
+            (format!("PUT /claims/job?wait={NEVER}&ttl=1m"), String::new(), String::new());
         cluster.cut(2, 0..2, true);
         // The lock is at one peer, and the write at another.
         let token = in_session(peers[0], &take, "", &mut first).1["token"].take();
@@ -300,14 +302,15 @@ fn metadata_carries_the_writes_of_a_holder_between_peers_that_are_cut_off() {
 fn the_metadata_of_a_grant_requires_the_last_holders_writes_at_each_size() {
     let mut cluster = Cluster::on_loopback();
     let peer = cluster.start_processes(0..1)[0];
-    // A peer that reaches nobody has none of the writes.
+    // A peer of another network has none of the writes.
     let mut apart = Network::of_seeds(1);
     let behind = apart.start_peer(&["--http", "127.0.0.1:0", "--causal-wait", "0s"]);
     let behind = apart.http_of(behind);
+    apart.start_seed(apart.seeds()[0]);
     until("it serves", || {
         (in_session(behind, "GET /kvs/k", "", &mut String::new()).0 == 404).then_some(())
     });
-    let take = format!("PUT /claims/job?wait={NEVER}");
+    let take = format!("PUT /claims/job?wait={NEVER}&ttl=1m");
     // This client reads values until its metadata is full. No later holder writes one of them.
     let mut busy_client = String::new();
     for batch in 0..2 {

@@ -47,13 +47,13 @@ fn grants_are_marked_until_the_write_of_a_cut_holder_arrives() {
         // A holder that has written nothing passes the missing write on.
         let (code, printed, errors) = cluster.lock(third, &[], PRINT_GRANT);
         assert_eq!((code, printed.as_str()), (0, "released true\n"), "{errors}");
-        assert!(errors.contains("--require-data"), "{errors}");
+        assert!(errors.contains("the store refuses the command"), "{errors}");
         let script = format!("{PRINT_GRANT}; $ATTACH get counter");
         let (code, printed, errors) =
             cluster.lock(third, &["--require-data", "--data-wait", "2s"], &script);
         assert_eq!((code, printed.as_str()), (1, ""), "{errors}");
         assert!(
-            errors.contains("the command was not run") && errors.contains("no answer from"),
+            errors.contains("the command was not run") && errors.contains("give-up job"),
             "{errors}"
         );
         assert_eq!(incomplete_grants(third), 1, "the refused claim has had no grant");
@@ -72,7 +72,8 @@ fn a_waiter_that_lacks_writes_says_so_and_lets_a_rival_pass() {
         let grant = claim(holder, "");
         put(holder, "counter", 1);
         release(holder, &grant);
-        let (status, refusal) = request(behind, "PUT /claims/job?data-wait=100ms", &Value::Null);
+        let (status, refusal) =
+            request(behind, "PUT /claims/job?data-wait=100ms&ttl=1m", &Value::Null);
         let missing = json!({ "writes": 1, "writers": [holder], "silent": [] });
         assert_eq!((status, &refusal["missing"]), (503, &missing), "{refusal}");
         thread::scope(|scope| {
@@ -81,7 +82,7 @@ fn a_waiter_that_lacks_writes_says_so_and_lets_a_rival_pass() {
                 (request(behind, "GET /claims/job", &Value::Null).1["missing"] == missing)
                     .then_some(())
             });
-            let (status, grant) = request(rival, "PUT /claims/job", &Value::Null);
+            let (status, grant) = request(rival, "PUT /claims/job?ttl=1m", &Value::Null);
             assert_eq!((status, get(rival, "counter")), (200, 1.into()), "{grant}");
             release(rival, &grant);
             let (code, printed, errors) = cluster.lock(behind, &["--unordered"], PRINT_GRANT);
@@ -155,12 +156,12 @@ fn the_store_of_a_claim_refuses_requests_once_the_claim_is_dropped_or_lost() {
 fn the_grant_after_a_killed_holder_says_lost() {
     let mut cluster = Cluster::on_loopback();
     let [first, second, next] = cluster.start_processes(0..3)[..] else { unreachable!() };
-    let grant = claim(first, "&lease=2s");
+    let grant = claim(first, "&ttl=10s");
     assert_eq!(grant["last_holder"], Value::Null, "the name is new");
     assert_eq!(request(first, "PUT /kvs/counter?copies=2", &json!({ "value": 1 })).0, 201);
     cluster.network.kill(first);
 
-    let grant = claim(second, "&lease=2s");
+    let grant = claim(second, "&ttl=10s");
     assert_eq!(grant["last_holder"], "lost");
     // On a busy machine a member may answer too late, and the grant is then marked.
     assert!(grant["incomplete"] == true || get(second, "counter") == 1, "{grant}");

@@ -15,7 +15,8 @@ fn restored_after_writes_under(cluster: &mut Cluster, names: &[&str]) -> SocketA
     cluster.delivery_wait = "500ms";
     let peer = cluster.start_processes(0..1)[0];
     for name in names {
-        let (_, grant) = request(peer, &format!("PUT /claims/{name}?wait={NEVER}"), &Value::Null);
+        let (_, grant) =
+            request(peer, &format!("PUT /claims/{name}?wait={NEVER}&ttl=1m"), &Value::Null);
         put(peer, name, 1);
         request(peer, &format!("DELETE /claims/{name}?token={}", grant["token"]), &Value::Null);
     }
@@ -62,14 +63,16 @@ fn a_restore_by_the_manual_leaves_no_lock_stuck() {
     let peer = restored_after_writes_under(&mut cluster, &["job", "one", "two", "three"]);
     let read_under = |name: &str, first: &str| {
         let script = format!("{first}$ATTACH get {name}");
-        let words = ["lock", name, "--wait", NEVER, "--fenced", "--", "sh", "-ec", &script];
+        let words = ["lock", name, "--wait", NEVER, "--", "sh", "-ec", &script];
         let output = output(&mut cluster.attach(peer, &words));
         [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap())
     };
     assert_eq!(read_under("job", "exit; ")[0], "", "a command without a request gives nothing up");
     let [printed, errors] = read_under("job", "");
     assert!(
-        printed.is_empty() && errors.contains("give-up --all") && !errors.contains("try again"),
+        printed.is_empty()
+            && errors.contains(&format!("peer --attach {peer} give-up job"))
+            && !errors.contains("try again"),
         "{errors}"
     );
     assert!(!errors.contains("writer again"), "the writer runs: {errors}");
@@ -80,11 +83,35 @@ fn a_restore_by_the_manual_leaves_no_lock_stuck() {
     assert_eq!(cluster.attach(peer, &["give-up"]).output().unwrap().status.code(), Some(2));
     assert_eq!(read_under("one", "")[0], "", "only one lock was named");
 
+    assert_eq!(output(&mut cluster.attach(peer, &["give-up", "one"])).stdout, b"given up\n");
+    assert_eq!(read_under("one", ""), ["1\n", ""]);
+    assert_eq!(read_under("two", "")[0], "", "only one lock was named");
+
     assert!(output(&mut cluster.attach(peer, &["give-up", "--all"])).status.success());
     for name in ["job", "one", "two", "three"] {
         assert_eq!(read_under(name, ""), ["1\n", ""], "{name}");
     }
     assert_eq!(output(&mut cluster.attach(peer, &["keys"])).stdout, b"job\none\nthree\ntwo\n");
+}
+
+#[test]
+fn a_client_that_never_uses_the_store_gives_nothing_up() {
+    let mut cluster = Cluster::on_loopback();
+    let peer = restored_after_writes_under(&mut cluster, &["job"]);
+    for _ in 0..2 {
+        let grant = claim(peer, "");
+        assert_eq!(grant["incomplete"], true);
+        release(peer, &grant);
+    }
+    assert_eq!(cluster.lock(peer, &[], "echo ran").1, "ran\n");
+    for words in ["put job 2", "import store.jsonl"] {
+        let (code, _, errors) = cluster.lock(peer, &[], &format!("$ATTACH {words} 2> refusal"));
+        let refusal = fs::read_to_string(cluster.network.path("refusal")).unwrap();
+        assert!(code == 1 && refusal.contains("give-up job"), "{errors} {refusal}");
+    }
+
+    let mistyped = output(&mut cluster.attach(peer, &["give-up", "jbo"]));
+    assert_eq!(mistyped.stdout, b"no write of that lock is missing\n");
 }
 
 #[test]

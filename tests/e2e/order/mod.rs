@@ -3,6 +3,7 @@
 pub mod cluster;
 mod conflicts;
 mod counters;
+mod defaults;
 mod fences;
 mod last_holders;
 mod lost_writes;

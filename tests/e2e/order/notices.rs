@@ -93,7 +93,11 @@ fn unordered_tags_and_messages_pass_an_upload() {
             let mut command = cluster.attach(sender, words);
             assert!(output(&mut command).status.success(), "{words:?}");
         };
-        (0..200).for_each(|key| put(sender, &format!("key-{key}"), "x".repeat(100_000)));
+        // With two copies the writes would get the pace of the link, and leave no backlog.
+        let body = json!({ "value": "x".repeat(100_000) });
+        for key in 0..200 {
+            assert_eq!(request(sender, &format!("PUT /kvs/key-{key}?copies=1"), &body).0, 201);
+        }
         on_sender(&["tag", "set", "report=ready"]);
         on_sender(&["publish", "report"]);
         on_sender(&["tag", "set", "state=drained", "--unordered"]);

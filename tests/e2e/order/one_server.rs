@@ -130,7 +130,8 @@ fn the_next_holder_waits_for_a_write_that_was_on_its_way_to_the_disk() {
     let disk = StalledDisk::of(cluster.network.pid(writer), "store");
     let write = begin_write(writer);
     release(writer, &grant);
-    let (status, refusal) = request(next, "PUT /claims/job?wait=30s&data-wait=100ms", &Value::Null);
+    let (status, refusal) =
+        request(next, "PUT /claims/job?wait=30s&data-wait=100ms&ttl=1m", &Value::Null);
     assert_eq!((status, &refusal["missing"]["writers"]), (503, &json!([writer])), "{refusal}");
     drop(disk);
     write.join().unwrap();
@@ -146,7 +147,7 @@ fn one_hung_disk_does_not_mark_the_grants_after_a_lost_holder() {
     let [hung, dying, next] = cluster.start_processes(0..3)[..] else { unreachable!() };
     let disk = StalledDisk::of(cluster.network.pid(hung), "store");
     let write = begin_write(hung);
-    claim(dying, "&lease=2s");
+    claim(dying, "&ttl=2s");
     cluster.network.kill(dying);
     // On a busy machine a member may answer too late, and that grant is marked.
     until("a grant without the mark", || {

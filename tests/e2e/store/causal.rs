@@ -17,7 +17,7 @@
 //! The second and third rule include the session guarantees (a client reads its own writes and
 //! never reads backwards), since a client's earlier operations are part of the past.
 
-use rumormill::proto::base::sorted::{SortedMap, SortedSet};
+use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
 
 /// An operation of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -97,7 +97,7 @@ async fn the_client_reports_an_unreachable_server() {
     let mut store = client(&[free]).retry_for(Duration::from_millis(100));
     let error = store.get("k").await.unwrap_err().to_string();
     assert_eq!(error, format!("no answer from {free}: connection refused"));
-    assert!(client(&[]).patience(Duration::from_millis(100)).put("k", 1).await.is_err());
+    assert!(client(&[]).retry_for(Duration::from_millis(100)).put("k", 1).await.is_err());
 }
 
 #[tokio::test]

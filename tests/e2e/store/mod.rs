@@ -10,6 +10,7 @@ mod console;
 pub mod disk;
 mod history;
 mod metadata;
+mod released_data;
 mod replicas;
 mod sizes;
 mod terminal;

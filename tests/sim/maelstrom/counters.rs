@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use rand::RngExt;
-use rumormill::maelstrom::{DEFAULT_BATCH, Options, Workload};
+use rumormill::internals::maelstrom::{DEFAULT_BATCH, Options, Workload};
 use serde_json::{Value, json};
 
 use super::network::{Network, ms};

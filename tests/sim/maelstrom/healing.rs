@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::RngExt;
-use rumormill::maelstrom::{DEFAULT_BATCH, Options, Workload};
+use rumormill::internals::maelstrom::{DEFAULT_BATCH, Options, Workload};
 use serde_json::json;
 
 use super::network::{Network, large, ms};
@@ -45,19 +45,20 @@ fn healing(workload: Workload, batch: Duration, many: usize, number: u64) -> Dur
     network.now.since(healed)
 }
 
-/// Over links without offers, a node publishes 5,000 messages in a second.
+/// 80,000 messages are more than a peer keeps of one publisher, so it is busy until the first have
+/// left. Without links it keeps only what fits.
 #[test]
 fn a_burst_of_additions_is_queued_and_sent_later() {
-    for has_links in [true, false] {
+    for (has_links, count) in [(true, 80_000), (false, 8_000)] {
         let mut network = Network::new(3, DEFAULT_BATCH, 1);
         network.run_for(ms(if has_links { 2_000 } else { 0 }));
-        let messages: Vec<u64> = (0..8_000).collect();
+        let messages: Vec<usize> = (0..count).collect();
         let reply = network.ask(0, json!({"type": "gossip_sync", "messages": messages}));
-        assert_eq!(reply["new_count"], json!(8_000));
+        assert_eq!(reply["new_count"], json!(count));
         assert_eq!(network.nodes[0].has_unsaid(), has_links);
-        network.run_for(ms(5_000));
+        network.run_for(ms(if has_links { 20_000 } else { 5_000 }));
         assert!(!network.nodes[0].has_unsaid());
-        assert_eq!(network.nodes.iter().map(|node| node.known()).collect::<Vec<_>>(), [8_000; 3]);
+        assert_eq!(network.nodes.iter().map(|node| node.known()).collect::<Vec<_>>(), [count; 3]);
     }
 }
 

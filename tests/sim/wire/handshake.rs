@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::machine::commands::AboutSeeds;
-use rumormill::proto::machine::interface::{Input, OpenFailure};
-use rumormill::proto::machine::{Conn, OpenError};
-use rumormill::proto::message::{Answer, Greeting, Purpose, Refusal, Refused, Response};
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::machine::commands::AboutSeeds;
+use rumormill::internals::proto::machine::interface::{Input, OpenFailure};
+use rumormill::internals::proto::machine::{Conn, OpenError};
+use rumormill::internals::proto::message::{Answer, Hello, Purpose, Refusal, Refused, Response};
 
 use super::super::conditions::{Vacancy, has_node};
 use super::super::dns::Resolved;
@@ -34,12 +34,11 @@ impl World {
         id: NodeId,
         conn: Conn,
         dialled: Addr,
-        mut hello: Greeting,
+        mut hello: Hello,
         within: Duration,
         patience: Duration,
     ) {
-        hello.base.identity = self.identity(id);
-        let hello = self.hello_on_wire(id, hello);
+        hello.identity = self.identity(id);
         let resolved = self.resolve(id, dialled);
         let link = self.add_link(id, conn, dialled, resolved.map_or(dialled, |found| found.addr));
 
@@ -50,7 +49,7 @@ impl World {
         };
         self.schedule(self.now + within, Action::GiveUp { link, is_for_near });
         if let Some(watch) = &mut self.watch {
-            watch.count_dial(hello.base.role, hello.purpose, is_for_near);
+            watch.count_dial(hello.role, hello.purpose, is_for_near);
         }
 
         match resolved {
@@ -90,7 +89,7 @@ impl World {
 
     /// Schedules the arrival of a new link's hello at the called host, unless the dial is lost. The
     /// caller learns of such a loss only by its timeout.
-    fn send_hello(&mut self, link: usize, to: Resolved, hello: Greeting, patience: Duration) {
+    fn send_hello(&mut self, link: usize, to: Resolved, hello: Hello, patience: Duration) {
         let caller = self.links[link].ends[CALLER].node;
         let called = self.places.get(&to.addr).copied();
         if called.is_some_and(|called| !self.has_round_trip(caller, called))
@@ -135,7 +134,7 @@ impl World {
 
     /// Handles a hello that reaches the called address, as the host does before it calls the
     /// machine.
-    pub fn knock(&mut self, link: usize, hello: Greeting) {
+    pub fn knock(&mut self, link: usize, hello: Hello) {
         let End { node: caller, phase, .. } = self.links[link].ends[CALLER];
         if phase != Phase::Calling {
             return;
@@ -201,7 +200,6 @@ impl World {
         }
 
         // A welcome opens this end. After a refusal the host closes it.
-        let answer = self.answer_on_wire(side, answer);
         if matches!(answer, Response::Base(Answer::Welcome(_))) {
             self.set_phase(side, Phase::Open);
         } else {
@@ -307,11 +305,7 @@ impl World {
 
     /// Fails the dial of a host name that has led to no address, unless it has ended.
     pub fn fail_lookup(&mut self, link: usize) {
-        if self.dns.is_down {
-            self.fail_if_calling(link, OpenError::Unresolved);
-        } else {
-            self.fail_if_calling(link, OpenFailure::NoSuchName);
-        }
+        self.fail_if_calling(link, OpenError::Unresolved);
     }
 
     /// Handles the timeout of a dial that has no answer yet. A dial with patience gets that further

@@ -14,13 +14,13 @@ mod handshake;
 use std::time::Duration;
 
 use rand::RngExt;
-use rumormill::net::codec::{self, Naming, Numbering};
-use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::bound::Bound;
-use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::Conn;
-use rumormill::proto::machine::interface::Input;
-use rumormill::proto::message::{Council, Envelope, Message};
+use rumormill::internals::net::codec::{self, Naming, Numbering};
+use rumormill::internals::proto::base::address::Addr;
+use rumormill::internals::proto::base::bound::Bound;
+use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::machine::Conn;
+use rumormill::internals::proto::machine::interface::Input;
+use rumormill::internals::proto::message::{Council, Envelope, Message};
 
 use super::bandwidth::frame_size;
 use super::conditions::{Delay, HELD_BACK, SMALL_PACKET, Traffic, has_node};
@@ -206,7 +206,7 @@ impl World {
     fn shortened_form(&mut self, from: Side, message: &Envelope) -> Option<Envelope> {
         let counts_bytes = self.watch.as_ref().is_some_and(|watch| watch.sent.is_some());
         let sizes_matter = counts_bytes || self.bandwidth.is_some();
-        if !sizes_matter || !Numbering::applies_to(message) || self.has_old_end(from) {
+        if !sizes_matter || !Numbering::applies_to(message) {
             return None;
         }
 

@@ -41,7 +41,7 @@ impl Locker for Client {
     }
 
     async fn take(&mut self) -> String {
-        ask(self, "PUT", "/claims/job?wait=30s", "").await["token"].to_string()
+        ask(self, "PUT", "/claims/job?wait=30s&ttl=5s", "").await["token"].to_string()
     }
 
     async fn release(&mut self, token: String) {

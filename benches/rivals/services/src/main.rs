@@ -49,7 +49,7 @@ enum Row {
 
 const LOCKS: &[(Kind, &str)] = &[(Kind::Lock, "a second")];
 const PUTS: &[(Kind, &str)] =
-    &[(Kind::Put(1), "a second, one disk"), (Kind::Put(2), "a second, two disks")];
+    &[(Kind::Put(Some(1)), "a second, one disk"), (Kind::Put(Some(2)), "a second, two disks")];
 
 const BURST: &str = "messages of a burst that a slow subscriber gets whole";
 

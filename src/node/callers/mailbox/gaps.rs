@@ -19,7 +19,7 @@ pub(super) struct Gaps(VecDeque<Gap>);
 
 impl Gaps {
     /// Adds a gap of `count` messages before the delivery at a position.
-    pub fn add(&mut self, count: u64, before: u64) {
+    pub(crate) fn add(&mut self, count: u64, before: u64) {
         let total = self.total().saturating_add(count);
 
         // The two oldest gaps become one, at the earlier place. A subscriber may then learn of a
@@ -33,18 +33,18 @@ impl Gaps {
     }
 
     /// Number of the messages of all gaps.
-    pub fn total(&self) -> u64 {
+    pub(crate) fn total(&self) -> u64 {
         self.0.back().map_or(0, |gap| gap.total)
     }
 
     /// Number of the messages of the gaps before the delivery at a position.
-    pub fn total_before(&self, position: u64) -> u64 {
+    pub(crate) fn total_before(&self, position: u64) -> u64 {
         let count = self.0.partition_point(|gap| gap.before <= position);
         self.0.range(..count).next_back().map_or(0, |gap| gap.total)
     }
 
     /// The position after the first gap that a subscriber with this total does not know yet.
-    pub fn next_after(&self, total: u64) -> Option<u64> {
+    pub(crate) fn next_after(&self, total: u64) -> Option<u64> {
         let known = self.0.partition_point(|gap| gap.total <= total);
         self.0.get(known).map(|gap| gap.before)
     }

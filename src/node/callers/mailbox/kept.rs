@@ -101,7 +101,7 @@ pub struct KeptMessage {
 
 impl KeptMessage {
     /// The payload with its topic in front.
-    pub fn whole_payload(&self) -> &[u8] {
+    pub(crate) fn whole_payload(&self) -> &[u8] {
         match &self.body {
             Body::Copied(bytes) if self.common.facts.is_signed => &bytes[..bytes.len() - SIGNATURE],
             Body::Copied(bytes) => bytes,
@@ -110,23 +110,23 @@ impl KeptMessage {
     }
 
     /// Why it is incomplete, if it is.
-    pub fn mark(&self) -> Option<Incomplete> {
+    pub(crate) fn mark(&self) -> Option<Incomplete> {
         self.common.facts.mark
     }
 
     /// Whether this is the delivery for a subscriber that wants the messages from `began` on. A
     /// message may be delivered twice, for subscribers that began at different times.
-    pub fn is_for(&self, began: Time) -> bool {
+    pub(crate) fn is_for(&self, began: Time) -> bool {
         self.common.facts.audience.has(began)
     }
 
     /// The time of its publication, counted back from the arrival by its age.
-    pub fn published_by_age(&self) -> Time {
+    pub(crate) fn published_by_age(&self) -> Time {
         self.arrived.saturating_sub(Duration::from_millis(self.age.into()))
     }
 
     /// The message as a program gets it, with the topic in front of the payload.
-    pub fn to_delivery(&self) -> Delivery {
+    pub(crate) fn to_delivery(&self) -> Delivery {
         let Facts { origin, life, from, is_signed, .. } = self.common.facts;
         let payload = match &self.body {
             Body::Copied(_) => Bytes::copy_from_slice(self.whole_payload()),
@@ -147,7 +147,7 @@ impl KeptMessage {
             payload,
             signature: signature.map(Box::new),
         };
-        Delivery { id: self.id, gossip, from }
+        Delivery { id: self.id, gossip, from, incomplete: self.mark() }
     }
 
     /// The bytes that it takes, without the part that it shares with other messages.
@@ -163,7 +163,7 @@ impl KeptMessage {
 /// The facts that only HTTP streams read.
 #[cfg_attr(not(feature = "http"), allow(dead_code))]
 impl KeptMessage {
-    pub fn origin(&self) -> Addr {
+    pub(crate) fn origin(&self) -> Addr {
         self.common.facts.origin
     }
 
@@ -173,7 +173,7 @@ impl KeptMessage {
     }
 
     /// The time of its publication by the origin's clock. It is the same at every peer.
-    pub fn published(&self) -> Time {
+    pub(crate) fn published(&self) -> Time {
         published(self.common.facts.life, self.offset)
     }
 }
@@ -193,21 +193,21 @@ pub(super) struct Packer {
 }
 
 impl Packer {
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.packed_bytes.load(Ordering::Relaxed)
     }
 
-    pub fn forget_publishers(&mut self) {
+    pub(crate) fn forget_publishers(&mut self) {
         self.last.clear();
     }
 
-    pub fn pack(&mut self, delivered: &Delivered) -> Arc<KeptMessage> {
-        let Delivery { id, gossip, from } = &delivered.message;
+    pub(crate) fn pack(&mut self, delivered: &Delivered) -> Arc<KeptMessage> {
+        let Delivery { id, gossip, from, incomplete } = &delivered.message;
         let common = self.common_part(Facts {
             origin: gossip.origin,
             life: gossip.life,
             from: *from,
-            mark: delivered.mark,
+            mark: *incomplete,
             audience: delivered.audience,
             is_signed: gossip.signature.is_some(),
         });

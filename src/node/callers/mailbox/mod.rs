@@ -1,20 +1,19 @@
-//! The *mailbox* keeps each delivered message until its subscribers have read it. HTTP streams and
-//! the library's subscriptions both read here (docs/design/subscribers.md).
+//! The [mailbox](Mailbox), from which HTTP streams and the library's subscriptions both read
+//! (docs/design/subscribers.md).
 //!
-//! A subscriber's filter consists of *selectors*, such as the topic `alerts` or the prefix `room/`.
-//! Each selector that has a subscriber has one queue, and a delivery is appended to the queues that
-//! match it. So a message that nobody wants is not kept, and a thousand subscribers of one topic
-//! share one entry. A subscriber reads on its own thread, under a lock, and not through the inbox
-//! of the machine.
+//! A subscriber's filter consists of [selectors](selector::Selector). Each selector that has a
+//! subscriber has one queue, and a delivery is appended to the queues that match it. So a message
+//! that nobody wants is not kept, and a thousand subscribers of one topic share one entry. A
+//! subscriber reads on its own thread, under a lock, and not through the inbox of the machine.
 //!
-//! An HTTP client can *resume*. Its subscriber therefore stays for a while after its stream has
+//! An HTTP client can resume. Its subscriber therefore stays for a while after its stream has
 //! ended. The messages that it has read stay too, because they may have been lost in its
 //! connection.
 //!
 //! After each turn the host brings the mailbox back within its limit. The subscriber that is
 //! furthest behind then skips its oldest messages, and gets their number instead. A subscriber that
-//! is only a little behind is *spared*, and its messages do not count against the limit. So no
-//! number of stalled or absent subscribers costs it a message.
+//! is only a little behind is [spared](reader::Reader::is_spared), and its messages do not count
+//! against the limit. So no number of stalled or absent subscribers costs it a message.
 
 // | module | job |
 // | --- | --- |
@@ -47,16 +46,18 @@ use std::time::Duration;
 
 use self::gaps::Gaps;
 #[cfg(feature = "http")]
-pub use self::kept::KeptMessage;
+pub(crate) use self::kept::KeptMessage;
 use self::newest::Newest;
-pub use self::queue::Positioned;
+pub(crate) use self::queue::Positioned;
 use self::queues::Queues;
 use self::reader::Reader;
-pub use self::reader::{Mail, Portion};
+pub(crate) use self::reader::{Mail, Portion};
 #[cfg(feature = "http")]
-pub use self::resuming::{Listed, Resumed, Resumption};
+pub(crate) use self::resuming::Listed;
+#[cfg(feature = "http")]
+pub(crate) use self::resuming::{Resumed, Resumption};
 use self::selector::QueueId;
-pub use self::selector::Selector;
+pub(crate) use self::selector::Selector;
 use crate::proto::base::mutex::lock;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
@@ -80,7 +81,7 @@ const MAX_ABSENCE: Duration = Duration::from_secs(60);
 /// Maximum bytes of the absent subscribers themselves, without their messages.
 const MAX_ABSENT_BYTES: usize = 16 << 20;
 /// Approximate bytes that each selector of a subscriber takes beside its text.
-pub const SELECTOR_BYTES: usize = 512;
+pub(crate) const SELECTOR_BYTES: usize = 512;
 /// Least time for which a message stays after it was read, if there is room. It covers an absence,
 /// and as much time in the client's connection before that.
 const READ_TIME: Duration = MAX_ABSENCE.saturating_mul(2);
@@ -88,7 +89,7 @@ const READ_TIME: Duration = MAX_ABSENCE.saturating_mul(2);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The number of a subscriber in this run of the peer. The first one has 1.
-pub type SubscriberId = u64;
+pub(crate) type SubscriberId = u64;
 
 /// The peer's own clock and the wall clock at one moment.
 #[derive(Clone, Copy, Default)]
@@ -101,7 +102,7 @@ pub struct Clocks {
 #[cfg(feature = "http")]
 impl Clocks {
     /// Converts a time of the peer's own clock.
-    pub fn by_wall(self, time: Time) -> Time {
+    pub(crate) fn by_wall(self, time: Time) -> Time {
         time.shifted(self.wall.micros().wrapping_sub(self.now.micros()).cast_signed())
     }
 }
@@ -276,7 +277,8 @@ impl State {
     }
 }
 
-/// The host's side of the mailbox. Dropping it ends all subscriptions, once they are read.
+/// The host's side of the *mailbox*, which keeps each delivered message until its subscribers have
+/// read it. Dropping it ends all subscriptions, once they are read.
 #[derive(Default)]
 pub struct Mailbox {
     state: Arc<Mutex<State>>,
@@ -297,7 +299,7 @@ pub struct Mailbox {
 
 impl Mailbox {
     /// Whether there may be a subscriber. Without one, a delivery does not even take the lock.
-    pub fn is_used(&self) -> bool {
+    pub(crate) fn is_used(&self) -> bool {
         Arc::strong_count(&self.state) > 1 || self.next_sweep.is_some()
     }
 
@@ -343,7 +345,7 @@ impl Mailbox {
 
     /// Notifies each subscriber that this many messages have not reached the peer. Their topics are
     /// unknown.
-    pub fn add_unfetched(&mut self, count: u64) {
+    pub(crate) fn add_unfetched(&mut self, count: u64) {
         let mut state = lock(&self.state);
         state.gaps.add(count, self.deliveries);
         self.to_wake.extend(state.readers.values_mut().filter_map(|reader| reader.waker.take()));
@@ -356,7 +358,7 @@ impl Mailbox {
 
     /// Keeps the limits, and wakes the subscribers that have got mail. Returns whether a warning is
     /// due, because the limits have cost a subscriber messages. That is at most once a minute.
-    pub fn end_turn(&mut self, clocks: Clocks) -> bool {
+    pub(crate) fn end_turn(&mut self, clocks: Clocks) -> bool {
         let mut is_warning_due = false;
         if self.is_used() {
             let now = clocks.now;
@@ -415,7 +417,7 @@ pub struct Subscriber {
 impl Subscriber {
     /// Polls until there is something to [read](Self::read). False once the peer has stopped and
     /// all is read.
-    pub fn poll_mail(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+    pub(crate) fn poll_mail(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         // Without this, a subscriber with a long backlog would keep other tasks from running.
         let budget = ready!(tokio::task::coop::poll_proceed(cx));
 

@@ -28,7 +28,7 @@ pub(super) struct Newest {
 
 impl Newest {
     /// Counts the delivery at a position, which this many `queues` keep.
-    pub fn add(&mut self, position: u64, payload_bytes: usize, queues: usize) {
+    pub(crate) fn add(&mut self, position: u64, payload_bytes: usize, queues: usize) {
         let bytes = OVERHEAD_BYTES + payload_bytes + queues.saturating_sub(1) * ENTRY_BYTES;
         self.bytes += bytes;
         match self.blocks.back_mut() {
@@ -45,7 +45,7 @@ impl Newest {
     }
 
     /// The position of the oldest of them.
-    pub fn start(&self) -> u64 {
+    pub(crate) fn start(&self) -> u64 {
         self.blocks.front().map_or(0, |oldest| oldest.start)
     }
 }

@@ -34,7 +34,7 @@ pub(super) struct Stretch {
 
 /// The messages of one selector, in the order of their delivery.
 ///
-/// The front has messages that all subscribers have *read*. They stay only for subscribers that can
+/// The front has messages that all subscribers have read. They stay only for subscribers that can
 /// resume. The others follow, and are never dropped: a subscriber that has to give way is moved
 /// past them first.
 pub(super) struct Queue {
@@ -64,7 +64,7 @@ pub(super) struct Queue {
 
 impl Queue {
     /// An empty queue. `opened` is the position of the next delivery.
-    pub fn new(selector: Selector, opened: u64) -> Self {
+    pub(crate) fn new(selector: Selector, opened: u64) -> Self {
         Self {
             selector,
             entries: VecDeque::new(),
@@ -80,30 +80,30 @@ impl Queue {
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    pub fn read_bytes(&self) -> u64 {
+    pub(crate) fn read_bytes(&self) -> u64 {
         self.read_bytes
     }
 
-    pub fn has_subscribers(&self) -> bool {
+    pub(crate) fn has_subscribers(&self) -> bool {
         !self.idle.is_empty() || !self.readers_at.is_empty()
     }
 
     /// The messages from a position on.
-    pub fn from(&self, position: u64) -> impl Iterator<Item = &Positioned> {
+    pub(crate) fn from(&self, position: u64) -> impl Iterator<Item = &Positioned> {
         self.entries.range(self.index_of(position)..).map(|entry| &entry.item)
     }
 
     /// Bytes of the messages from a position on.
-    pub fn bytes_from(&self, position: u64) -> u64 {
+    pub(crate) fn bytes_from(&self, position: u64) -> u64 {
         self.bytes_added - self.bytes_before(self.index_of(position))
     }
 
     /// The fewest messages from `position` on that take at least `bytes`. None if there are none.
-    pub fn stretch_of(&self, position: u64, bytes: u64) -> Option<Stretch> {
+    pub(crate) fn stretch_of(&self, position: u64, bytes: u64) -> Option<Stretch> {
         let first = self.index_of(position);
         let bytes_at_end = self.bytes_before(first) + bytes;
         let end = self.entries.partition_point(|entry| entry.bytes_before < bytes_at_end);
@@ -122,7 +122,7 @@ impl Queue {
     }
 
     /// Appends a new delivery. Returns the subscribers that were idle, and now read on there.
-    pub fn push(&mut self, item: Positioned) -> SortedSet<SubscriberId> {
+    pub(crate) fn push(&mut self, item: Positioned) -> SortedSet<SubscriberId> {
         if !self.idle.is_empty() {
             *self.readers_at.entry(item.position).or_default() += self.idle.len();
         }
@@ -139,7 +139,7 @@ impl Queue {
     /// Adds the earlier deliveries that were found from a position on, in any order. The queue may
     /// have some of them already.
     #[cfg_attr(not(feature = "http"), allow(dead_code))]
-    pub fn fill(&mut self, from: u64, mut items: Vec<Positioned>) {
+    pub(crate) fn fill(&mut self, from: u64, mut items: Vec<Positioned>) {
         self.filled_from = self.filled_from.min(from);
         if items.is_empty() {
             return;
@@ -155,12 +155,12 @@ impl Queue {
     }
 
     /// Keeps the messages from a position on for one more subscriber.
-    pub fn hold(&mut self, position: u64) {
+    pub(crate) fn hold(&mut self, position: u64) {
         *self.readers_at.entry(position).or_default() += 1;
     }
 
     /// Undoes one [`Queue::hold`].
-    pub fn release(&mut self, position: u64) {
+    pub(crate) fn release(&mut self, position: u64) {
         match self.readers_at.get_mut(&position) {
             Some(count) if *count > 1 => *count -= 1,
             _ => _ = self.readers_at.remove(&position),
@@ -173,7 +173,7 @@ impl Queue {
     }
 
     /// Measures the read messages after a change. They are dropped if no subscriber can resume.
-    pub fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         let read = self.first_unread().map_or(self.len(), |position| self.index_of(position));
         self.read_bytes = self.bytes_before(read) - self.bytes_before(0);
         if self.resumable == 0 {
@@ -182,7 +182,7 @@ impl Queue {
     }
 
     /// Drops the oldest read messages, until the others take at most `most_bytes`.
-    pub fn limit_read(&mut self, most_bytes: u64) {
+    pub(crate) fn limit_read(&mut self, most_bytes: u64) {
         while self.read_bytes > most_bytes
             && let Some(oldest) = self.entries.pop_front()
         {
@@ -202,7 +202,7 @@ impl Queue {
     ///
     /// Nothing is dropped while a subscriber is behind. Such a client is slow, so messages may wait
     /// in its connection for long.
-    pub fn expire_read(&mut self, end: u64) {
+    pub(crate) fn expire_read(&mut self, end: u64) {
         if let Some(first_unread) = self.first_unread() {
             self.read_earlier = first_unread;
             return;

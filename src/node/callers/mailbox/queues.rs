@@ -24,21 +24,21 @@ pub(super) struct Queues {
 
 impl Queues {
     /// Bytes of all kept messages. A message counts once, however many queues have it.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.packer.bytes() + self.entries * ENTRY_BYTES
     }
 
-    pub fn read_bytes(&self) -> u64 {
+    pub(crate) fn read_bytes(&self) -> u64 {
         self.read_bytes
     }
 
-    pub fn get(&self, id: QueueId) -> Option<&Queue> {
+    pub(crate) fn get(&self, id: QueueId) -> Option<&Queue> {
         self.queues.get(&id).map(Box::as_ref)
     }
 
     /// The queue of a selector. A new one begins at `end`, the position of the next delivery. The
     /// caller has to add a subscriber to it.
-    pub fn open(&mut self, selector: Selector, end: u64) -> QueueId {
+    pub(crate) fn open(&mut self, selector: Selector, end: u64) -> QueueId {
         self.ids_used += 1;
         let id = self.index.get_or_insert(&selector, self.ids_used);
         self.queues.entry(id).or_insert_with(|| Box::new(Queue::new(selector, end)));
@@ -47,7 +47,7 @@ impl Queues {
 
     /// Changes a queue, and keeps the sums up to date. A queue that is left without a subscriber is
     /// removed.
-    pub fn change(&mut self, id: QueueId, change: &mut dyn FnMut(&mut Queue)) {
+    pub(crate) fn change(&mut self, id: QueueId, change: &mut dyn FnMut(&mut Queue)) {
         let Some(queue) = self.queues.get_mut(&id) else { return };
         self.entries -= queue.len();
         self.read_bytes -= queue.read_bytes();
@@ -76,7 +76,7 @@ impl Queues {
 
     /// Appends a delivery to each queue that wants it. `now_behind` is called for each subscriber
     /// that had read all messages of such a queue. Returns the number of those queues.
-    pub fn push(
+    pub(crate) fn push(
         &mut self,
         position: u64,
         delivered: &Delivered,
@@ -98,7 +98,7 @@ impl Queues {
 
     /// Drops read messages if they take more than `most_bytes`. The queues with the most give way,
     /// so a busy topic does not displace a quiet one.
-    pub fn limit_read(&mut self, most_bytes: u64) {
+    pub(crate) fn limit_read(&mut self, most_bytes: u64) {
         if self.read_bytes <= most_bytes {
             return;
         }
@@ -112,7 +112,7 @@ impl Queues {
     }
 
     /// Drops the messages that were read before the last call.
-    pub fn expire_read(&mut self, end: u64) {
+    pub(crate) fn expire_read(&mut self, end: u64) {
         self.change_all(&mut |queue| queue.expire_read(end));
     }
 }
@@ -122,7 +122,7 @@ impl Queues {
 impl Queues {
     /// Adds the deliveries from a position on that were found for a queue. The caller has to add
     /// a subscriber at that position next.
-    pub fn fill(&mut self, id: QueueId, from: u64, found: Vec<Positioned>) {
+    pub(crate) fn fill(&mut self, id: QueueId, from: u64, found: Vec<Positioned>) {
         let Some(queue) = self.queues.get_mut(&id) else { return };
         self.entries -= queue.len();
         queue.fill(from, found);
@@ -130,7 +130,7 @@ impl Queues {
     }
 
     /// An index of only these queues.
-    pub fn index_of(&self, ids: &[QueueId]) -> SelectorIndex {
+    pub(crate) fn index_of(&self, ids: &[QueueId]) -> SelectorIndex {
         let mut index = SelectorIndex::default();
         for id in ids {
             if let Some(queue) = self.get(*id) {
@@ -141,7 +141,11 @@ impl Queues {
     }
 
     /// The copy of an earlier delivery that some queue has, or else a new one.
-    pub fn find_or_pack(&mut self, position: u64, delivered: &Delivered) -> Arc<KeptMessage> {
+    pub(crate) fn find_or_pack(
+        &mut self,
+        position: u64,
+        delivered: &Delivered,
+    ) -> Arc<KeptMessage> {
         let matching = self.index.matching(&delivered.message.gossip.payload);
         let queues = matching.filter_map(|id| self.queues.get(&id));
         let mut candidates = queues.filter_map(|queue| queue.from(position).next());

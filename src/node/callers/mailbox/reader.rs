@@ -63,7 +63,7 @@ pub(super) struct Reader {
 
 impl Reader {
     /// Adds a subscriber to these queues, which begins at the position `from`.
-    pub fn new(
+    pub(crate) fn new(
         id: SubscriberId,
         queues: Vec<QueueId>,
         from: u64,
@@ -91,7 +91,7 @@ impl Reader {
     }
 
     /// Removes the subscriber from its queues.
-    pub fn leave(&self, all: &mut Queues) {
+    pub(crate) fn leave(&self, all: &mut Queues) {
         let held: SortedMap<QueueId, u64> =
             self.unread.values().map(|unread| (unread.queue, unread.next)).collect();
 
@@ -119,21 +119,21 @@ impl Reader {
     }
 
     /// Notes that a queue keeps its messages from a position on for this subscriber.
-    pub fn note_unread(&mut self, queue: QueueId, next: u64) {
+    pub(crate) fn note_unread(&mut self, queue: QueueId, next: u64) {
         self.unread.insert(next, Unread { queue, next, skipped: 0 });
     }
 
-    pub fn has_mail(&self, gaps: &Gaps) -> bool {
+    pub(crate) fn has_mail(&self, gaps: &Gaps) -> bool {
         !self.unread.is_empty() || self.unfetched < gaps.total()
     }
 
     /// The position of its first unread or skipped message. None if it has read all.
-    pub fn position(&self) -> Option<u64> {
+    pub(crate) fn position(&self) -> Option<u64> {
         self.unread.first_key_value().map(|(position, _)| *position)
     }
 
     /// Takes the next gap, or else the messages up to the next gap.
-    pub fn read(&mut self, portion: Portion, all: &mut Queues, gaps: &Gaps) -> Mail {
+    pub(crate) fn read(&mut self, portion: Portion, all: &mut Queues, gaps: &Gaps) -> Mail {
         let position = self.position().unwrap_or(u64::MAX);
         let unfetched = gaps.total_before(position).saturating_sub(self.unfetched);
         if unfetched > 0 {
@@ -158,8 +158,8 @@ impl Reader {
         Mail::Messages(batch.messages)
     }
 
-    /// Adds a *run* to a batch: the next messages of one queue, up to a message of another queue or
-    /// the position `gap`. Returns whether it has added any.
+    /// Adds the next messages of one queue to a batch, up to a message of another queue or the
+    /// position `gap`. Returns whether it has added any.
     fn read_run(&mut self, batch: &mut Batch, gap: u64, all: &mut Queues) -> bool {
         let Some(first) = self.unread.values().next().copied() else { return false };
         let Some(queue) = all.get(first.queue) else { return false };
@@ -187,12 +187,12 @@ impl Reader {
         true
     }
 
-    /// Whether it must not get a gap, even if the mailbox is full. The newest deliveries begin at
-    /// the position `newest`.
+    /// Whether this reader is *spared*: it must not get a gap, even if the mailbox is full. The
+    /// newest deliveries begin at the position `newest`.
     ///
     /// Any number of clients may open streams, so those are spared only within the same newest
     /// messages. The program decides how many subscriptions it has, so each has a share of its own.
-    pub fn is_spared(&self, all: &Queues, newest: u64) -> bool {
+    pub(crate) fn is_spared(&self, all: &Queues, newest: u64) -> bool {
         if self.position().is_none_or(|position| position >= newest) {
             return true;
         }
@@ -205,14 +205,14 @@ impl Reader {
     }
 
     /// The measure by which the reader that is furthest behind is chosen.
-    pub fn lag(&self, all: &Queues) -> u64 {
+    pub(crate) fn lag(&self, all: &Queues) -> u64 {
         let bytes = self.bytes_behind(all);
         let is_too_slow = bytes > PROMISED_BYTES || self.has_gap();
         if is_too_slow { bytes * TOO_SLOW_WEIGHT } else { bytes }
     }
 
     /// Bytes of its unread messages in each queue in which it is behind.
-    pub fn backlogs(&self, all: &Queues) -> impl Iterator<Item = (QueueId, u64)> {
+    pub(crate) fn backlogs(&self, all: &Queues) -> impl Iterator<Item = (QueueId, u64)> {
         self.unread.values().map(|unread| (unread.queue, unread.bytes(all)))
     }
 
@@ -223,7 +223,7 @@ impl Reader {
 
     /// Leaves out the oldest part of its unread messages, to make room. It keeps those of the
     /// queues in which it is less behind than on average, so a flood does not cost it a quiet topic.
-    pub fn skip_oldest(&mut self, all: &mut Queues) {
+    pub(crate) fn skip_oldest(&mut self, all: &mut Queues) {
         let average = self.bytes_behind(all) / self.unread.len().max(1) as u64;
 
         for unread in self.unread.values_mut() {

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::message::topic::{TopicFilter, split_topic};
 
-/// A set of messages, by their topics.
+/// A *selector*: a set of messages by their topics, such as the topic `alerts` or the prefix
+/// `room/`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Selector {
     #[cfg_attr(not(feature = "http"), allow(dead_code))]
@@ -61,7 +62,7 @@ pub(super) struct SelectorIndex {
 
 impl SelectorIndex {
     /// The queue of a selector. A selector without one gets `new`.
-    pub fn get_or_insert(&mut self, selector: &Selector, new: QueueId) -> QueueId {
+    pub(crate) fn get_or_insert(&mut self, selector: &Selector, new: QueueId) -> QueueId {
         *match selector {
             Selector::All => self.all.get_or_insert(new),
             Selector::WithoutTopic => self.without_topic.get_or_insert(new),
@@ -70,7 +71,7 @@ impl SelectorIndex {
         }
     }
 
-    pub fn remove(&mut self, selector: &Selector) {
+    pub(crate) fn remove(&mut self, selector: &Selector) {
         match selector {
             Selector::All => self.all = None,
             Selector::WithoutTopic => self.without_topic = None,
@@ -80,7 +81,7 @@ impl SelectorIndex {
     }
 
     /// The queues that want a message. `whole_payload` has its topic in front, if it has one.
-    pub fn matching<'a>(&'a self, whole_payload: &'a [u8]) -> impl Iterator<Item = QueueId> {
+    pub(crate) fn matching<'a>(&'a self, whole_payload: &'a [u8]) -> impl Iterator<Item = QueueId> {
         let topic = split_topic(whole_payload).map(|(topic, _)| topic);
         let exact = match topic {
             Some(topic) => self.topics.get(topic).copied(),

@@ -28,10 +28,9 @@ fn delivered(position: u64, payload: Bytes) -> Delivered {
         signature: Some(Box::new(Signature::from_bytes(&[7; SIGNATURE]))),
     };
     Delivered {
-        message: Delivery { id: MessageId([1; 32]), gossip, from: None },
+        message: Delivery { id: MessageId([1; 32]), gossip, from: None, incomplete: None },
         at: Time::from_millis(2_002),
         arrived: Time::from_millis(2_000),
-        mark: None,
         audience: Audience::All,
     }
 }
@@ -152,12 +151,12 @@ fn a_kept_message_gives_the_delivery_back() {
             let mut sent = delivered(3, vec![9; bytes].into());
             sent.message.gossip.signature.take_if(|_| !is_signed);
             sent.message.from = is_signed.then(|| ([127, 0, 0, 2], 7).into());
-            sent.mark = is_signed.then_some(Incomplete::Writes);
+            sent.message.incomplete = is_signed.then_some(Incomplete::Writes);
             host.mailbox.add(&sent);
 
             let Mail::Messages(items) = subscriber.read(PORTION).mail else { panic!("a gap") };
             let kept = &items[0].message;
-            assert_eq!((kept.to_delivery(), kept.mark()), (sent.message, sent.mark));
+            assert_eq!(kept.to_delivery(), sent.message);
             assert_eq!(kept.published_by_age(), Time::from_millis(2_002 - 9));
         }
     }

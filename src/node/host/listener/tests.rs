@@ -1,7 +1,7 @@
 //! Limits of connections, over real sockets.
 
 use super::*;
-use crate::net::handshake::{Opened, open};
+use crate::net::handshake::over_tcp::{Opened, open};
 use crate::node::Seed;
 use crate::proto::machine::OpenError;
 use crate::proto::machine::config::SeedConfig;

@@ -32,15 +32,15 @@ pub(super) struct Span {
 }
 
 impl<T> Column<T> {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self { chunks: Vec::new() }
     }
 
-    pub fn first(&self) -> Option<Position> {
+    pub(crate) fn first(&self) -> Option<Position> {
         if self.chunks.is_empty() { None } else { Some(Position::default()) }
     }
 
-    pub fn last(&self) -> Option<Position> {
+    pub(crate) fn last(&self) -> Option<Position> {
         let chunk = self.chunks.len().checked_sub(1)?;
         Some(Position { chunk, index: self.chunks[chunk].len() - 1 })
     }
@@ -55,7 +55,7 @@ impl<T> Column<T> {
 
     /// The position of the first item at or behind `at`. Unlike all other methods it takes a
     /// position at which an item was just removed, and [`Position::next`].
-    pub fn occupied(&self, mut at: Position) -> Option<Position> {
+    pub(crate) fn occupied(&self, mut at: Position) -> Option<Position> {
         while at.index >= self.chunks.get(at.chunk)?.len() {
             at = Position { chunk: at.chunk + 1, index: 0 };
         }
@@ -63,7 +63,7 @@ impl<T> Column<T> {
     }
 
     /// Inserts an item before the one at `at`, and returns its position.
-    pub fn insert(&mut self, mut at: Position, item: T) -> Position {
+    pub(crate) fn insert(&mut self, mut at: Position, item: T) -> Position {
         if self.chunks.is_empty() {
             // Most columns never get a second chunk.
             self.chunks.reserve_exact(1);
@@ -84,7 +84,7 @@ impl<T> Column<T> {
         at
     }
 
-    pub fn remove(&mut self, at: Position) -> T {
+    pub(crate) fn remove(&mut self, at: Position) -> T {
         let chunk = &mut self.chunks[at.chunk];
         let item = chunk.remove(at.index);
 
@@ -97,12 +97,12 @@ impl<T> Column<T> {
         item
     }
 
-    pub fn iter(&self) -> Iter<'_, T> {
+    pub(crate) fn iter(&self) -> Iter<'_, T> {
         Iter { front: [].iter(), middle: self.chunks.iter(), back: [].iter() }
     }
 
     /// The items of a span. There are none if it ends before its start.
-    pub fn between(&self, Span { start, end }: Span) -> Iter<'_, T> {
+    pub(crate) fn between(&self, Span { start, end }: Span) -> Iter<'_, T> {
         let mut items = Iter { front: [].iter(), middle: [].iter(), back: [].iter() };
         if start >= end {
             return items;
@@ -118,17 +118,17 @@ impl<T> Column<T> {
         items
     }
 
-    pub fn iter_mut(&mut self) -> IterMut<'_, T> {
+    pub(crate) fn iter_mut(&mut self) -> IterMut<'_, T> {
         IterMut { front: [].iter_mut(), rest: self.chunks.iter_mut() }
     }
 
-    pub fn into_iter(self) -> IntoIter<T> {
+    pub(crate) fn into_iter(self) -> IntoIter<T> {
         let left = self.chunks.iter().map(Vec::len).sum();
         IntoIter { left, front: Vec::new().into_iter(), rest: self.chunks.into_iter() }
     }
 
     /// In a sorted column, the position of `key`, or else the position at which to insert it.
-    pub fn search<Q: Ord + ?Sized>(&self, key: &Q) -> Result<Position, Position>
+    pub(crate) fn search<Q: Ord + ?Sized>(&self, key: &Q) -> Result<Position, Position>
     where
         T: Borrow<Q>,
     {
@@ -155,7 +155,7 @@ impl<T> Column<T> {
     }
 
     /// In a sorted column, the positions of the items in a range of keys, for [`Column::between`].
-    pub fn span<Q: Ord + ?Sized>(&self, start: Bound<&Q>, end: Bound<&Q>) -> Span
+    pub(crate) fn span<Q: Ord + ?Sized>(&self, start: Bound<&Q>, end: Bound<&Q>) -> Span
     where
         T: Borrow<Q>,
     {
@@ -196,7 +196,7 @@ impl<T> Column<T> {
 
 impl Position {
     /// The position behind an item.
-    pub fn next(self) -> Self {
+    pub(crate) fn next(self) -> Self {
         Self { index: self.index + 1, ..self }
     }
 }

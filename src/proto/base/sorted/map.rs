@@ -21,7 +21,7 @@ impl<V> SortedMap<std::sync::Arc<str>, V> {
     /// A prefix never sorts after its text. So the search goes backwards from the text, and skips
     /// the keys that cannot be prefixes. For `jobs/eu` and the keys `j`, `jobs/` and `jobs/asia`,
     /// it finds `jobs/asia`, continues at `jobs/`, and yields the values of `jobs/` and `j`.
-    pub fn at_prefixes_of<'a>(&'a self, text: &'a str) -> impl Iterator<Item = &'a V> {
+    pub(crate) fn at_prefixes_of<'a>(&'a self, text: &'a str) -> impl Iterator<Item = &'a V> {
         let mut upper_bound = Bound::Included(text);
         std::iter::from_fn(move || {
             loop {
@@ -95,7 +95,7 @@ impl<K, V> SortedMap<K, V> {
         Some(self.entry_at(self.keys.items.first()?))
     }
 
-    pub fn last_key_value(&self) -> Option<(&K, &V)> {
+    pub(crate) fn last_key_value(&self) -> Option<(&K, &V)> {
         Some(self.entry_at(self.keys.items.last()?))
     }
 
@@ -103,7 +103,7 @@ impl<K, V> SortedMap<K, V> {
         Some(self.remove_at(self.keys.items.first()?))
     }
 
-    pub fn pop_last(&mut self) -> Option<(K, V)> {
+    pub(crate) fn pop_last(&mut self) -> Option<(K, V)> {
         Some(self.remove_at(self.keys.items.last()?))
     }
 
@@ -137,13 +137,6 @@ impl<K, V> SortedMap<K, V> {
         K: Borrow<Q>,
     {
         Some(&self.values[self.keys.items.search(key).ok()?])
-    }
-
-    pub fn get_key_value<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(&K, &V)>
-    where
-        K: Borrow<Q>,
-    {
-        Some(self.entry_at(self.keys.items.search(key).ok()?))
     }
 
     pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>

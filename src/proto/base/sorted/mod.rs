@@ -17,4 +17,4 @@ mod tests;
 
 pub use self::map::SortedMap;
 pub use self::set::SortedSet;
-pub use self::sort::{sort, sort_by, sort_by_key};
+pub(crate) use self::sort::{sort, sort_by, sort_by_key};

@@ -47,7 +47,7 @@ impl<T> SortedSet<T> {
         Some(self.remove_at(self.items.first()?))
     }
 
-    pub fn pop_last(&mut self) -> Option<T> {
+    pub(crate) fn pop_last(&mut self) -> Option<T> {
         Some(self.remove_at(self.items.last()?))
     }
 
@@ -114,10 +114,6 @@ impl<T: Ord> SortedSet<T> {
 
     pub fn difference<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a T> {
         self.iter().filter(|item| !other.contains(*item))
-    }
-
-    pub fn is_subset(&self, other: &Self) -> bool {
-        self.difference(other).next().is_none()
     }
 }
 

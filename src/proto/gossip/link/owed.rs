@@ -24,8 +24,6 @@ use crate::proto::message::{Runs, Tag};
 
 /// Maximum number of messages in one offer. A link carries one offer in each round trip.
 pub(crate) const MAX_OFFERED: usize = 2_048;
-/// Maximum number of messages in one offer to a peer before protocol version 16.
-pub(crate) const MAX_OFFERED_EARLIER: usize = 256;
 /// Initial and maximum pause after a neighbour has deferred an offer.
 const PAUSE: Backoff =
     Backoff { first: Duration::from_millis(5), longest: Duration::from_millis(500) };
@@ -93,16 +91,16 @@ pub(crate) struct OwedRange {
 }
 
 impl OwedRange {
-    pub fn numbers(&self) -> std::ops::Range<u64> {
+    pub(crate) fn numbers(&self) -> std::ops::Range<u64> {
         self.next..self.end
     }
 
-    pub fn needs_offer(&self) -> bool {
+    pub(crate) fn needs_offer(&self) -> bool {
         self.next < self.offered_below
     }
 }
 
-/// The messages that one link owes to its neighbour.
+/// The messages that are *owed* to one neighbour: they are queued for its link.
 #[derive(Debug)]
 pub(crate) struct Owed {
     /// Log positions of the messages. Those that the neighbour is known to have no longer count.
@@ -119,7 +117,7 @@ pub(crate) struct Owed {
 }
 
 impl Owed {
-    pub fn new(list: &MessageList) -> Self {
+    pub(crate) fn new(list: &MessageList) -> Self {
         Self {
             positions: BitWindow::starting(list.first_position()),
             origins: SortedMap::new(),
@@ -133,7 +131,14 @@ impl Owed {
     /// Queues a message for the neighbour. `debt` is why it waits: any but a `Push` is normally
     /// offered before it is sent. If it is the only one of its origin, it waits until `not_before`
     /// for more.
-    pub fn add(&mut self, tag: Tag, number: u64, position: u64, debt: Debt, not_before: Time) {
+    pub(crate) fn add(
+        &mut self,
+        tag: Tag,
+        number: u64,
+        position: u64,
+        debt: Debt,
+        not_before: Time,
+    ) {
         let new = OwedRange { next: number, paused_until: not_before, ..OwedRange::default() };
         let range = self.origins.entry(tag).or_insert(new);
         range.next = range.next.min(number);
@@ -156,42 +161,42 @@ impl Owed {
         self.positions.set(position);
     }
 
-    pub fn origins(&self) -> &SortedMap<Tag, OwedRange> {
+    pub(crate) fn origins(&self) -> &SortedMap<Tag, OwedRange> {
         &self.origins
     }
 
     /// The span of owed numbers that a message must not pass. A neighbour's new messages may pass
     /// its history.
-    pub fn ahead_of(&self, tag: &Tag, number: u64) -> u64 {
+    pub(crate) fn ahead_of(&self, tag: &Tag, number: u64) -> u64 {
         let Some(range) = self.origins.get(tag) else { return 0 };
         let may_pass = self.new_since.is_some() && !range.is_due;
         if may_pass { 0 } else { range.end.min(number).saturating_sub(range.next) }
     }
 
-    pub fn forget_before(&mut self, position: u64) {
+    pub(crate) fn forget_before(&mut self, position: u64) {
         self.positions.forget_before(position);
     }
 
     /// Sets the time of an origin's next batch, unless the neighbour has deferred the last one.
-    pub fn pause(&mut self, tag: &Tag, until: Time) {
+    pub(crate) fn pause(&mut self, tag: &Tag, until: Time) {
         if let Some(range) = self.origins.get_mut(tag).filter(|range| range.deferred.is_none()) {
             range.paused_until = until;
         }
     }
 
     /// The time from which a batch may leave. None if nothing is owed.
-    pub fn ready_at(&self) -> Option<Time> {
+    pub(crate) fn ready_at(&self) -> Option<Time> {
         self.origins.values().map(|range| range.paused_until).min()
     }
 
     /// The origins in the order of their next turns.
-    pub fn in_turn(&self) -> impl Iterator<Item = (&Tag, &OwedRange)> {
+    pub(crate) fn in_turn(&self) -> impl Iterator<Item = (&Tag, &OwedRange)> {
         let later = self.origins.range((Excluded(self.last_origin), Unbounded));
         later.chain(self.origins.range((Unbounded, Included(self.last_origin))))
     }
 
     /// The origin whose turn it is. Without `may_offer`, only one whose messages need no offer.
-    pub fn next_origin(&mut self, now: Time, may_offer: bool) -> Option<(Tag, OwedRange)> {
+    pub(crate) fn next_origin(&mut self, now: Time, may_offer: bool) -> Option<(Tag, OwedRange)> {
         let (&tag, &range) = self
             .in_turn()
             .find(|(_, range)| range.paused_until <= now && (may_offer || !range.needs_offer()))?;
@@ -221,7 +226,7 @@ impl Owed {
     }
 
     /// Sets the time of an origin's next offer by the answer to the last one.
-    pub fn answered(&mut self, now: Time, answer: &Answer) {
+    pub(crate) fn answered(&mut self, now: Time, answer: &Answer) {
         let Some(range) = self.origins.get_mut(&answer.tag) else { return };
         let is_deferred = answer.wanted.is_empty() && answer.declined.is_empty();
         if !is_deferred {
@@ -243,29 +248,32 @@ impl Owed {
 
 impl Link {
     /// Whether the other side lacks an owed message.
-    pub fn owes(&self, position: u64) -> bool {
+    pub(crate) fn owes(&self, position: u64) -> bool {
         self.owed.positions.get(position) && !self.known.get(position)
     }
 
     /// Whether the other side lacks an owed message that arrived while the link was up.
-    pub fn is_due(&self, position: u64) -> bool {
+    pub(crate) fn is_due(&self, position: u64) -> bool {
         position >= self.owed.first_due && self.owes(position)
     }
 
     /// The limits of a batch over this link, which may exceed the usual window by `room`.
-    pub fn batch_size(&self, room: OfferRoom) -> BatchSize {
-        let count = if self.takes_long_offers { MAX_OFFERED } else { MAX_OFFERED_EARLIER };
+    pub(crate) fn batch_size(&self, room: OfferRoom) -> BatchSize {
         let large_bytes = WINDOW + room.bytes;
-        BatchSize { count, large_bytes, small_bytes: large_bytes + room.extra_for_small }
+        BatchSize {
+            count: MAX_OFFERED,
+            large_bytes,
+            small_bytes: large_bytes + room.extra_for_small,
+        }
     }
 
-    /// Chooses the next batch of an origin's messages that are queued (*owed*) for the neighbour.
-    /// None if nothing of the origin is owed any more.
+    /// Chooses the next batch of an origin's messages that are [owed](Owed) to the neighbour. None
+    /// if nothing of the origin is owed any more.
     ///
     /// The messages stay owed until they are sent or declined. A batch may be empty if it reports
     /// dropped messages. If the neighbour has subscribers that want only new messages, it is first
     /// sent the number at which those begin.
-    pub fn next_batch(
+    pub(crate) fn next_batch(
         &mut self,
         turn: &mut PeerTurn<'_>,
         list: &MessageList,
@@ -337,7 +345,7 @@ impl Link {
     }
 
     /// Moves on to the lowest number of an origin that is still owed.
-    pub fn skip_known(&mut self, list: &MessageList, tag: Tag) {
+    pub(crate) fn skip_known(&mut self, list: &MessageList, tag: Tag) {
         let Some(index) = list.by_tag(&tag) else { return };
         let Some(range) = self.owed.origins.get(&tag) else { return };
 

@@ -53,12 +53,12 @@ impl NewMessage<'_> {
     /// only announced.
     ///
     /// `is_eager` if the link is part of the tree, along which messages are pushed. The choice may
-    /// use up room that the link reserves for unordered or own messages.
-    pub fn choose_way(
+    /// use up room that the link reserves for unordered messages.
+    pub(crate) fn choose_way(
         &self,
         turn: &mut PeerTurn<'_>,
         uplink: &mut Uplink,
-        link: &mut Link,
+        link: &Link,
         is_eager: bool,
     ) -> Way {
         let is_own = self.from.is_none();
@@ -67,11 +67,11 @@ impl NewMessage<'_> {
         let is_unordered = self.origin.is_some_and(|origin| origin.unordered.contains(&number));
         let is_backed_up = uplink.is_backed_up(turn.now, link.conn);
 
-        // `ahead` is how many earlier messages of this origin are queued (*owed*) for the link. An
-        // ordered message must not pass them. A *bulk* message is large, or has arrived in a large
-        // batch with which it travels on. It is offered, because a needless copy would cost more.
+        // `ahead` is how many earlier messages of this origin are owed to the neighbour. An ordered
+        // message must not pass them. A message that is large, or has arrived in a large batch with
+        // which it travels on, is offered, because a needless copy would cost more.
         let ahead = self.owed_ahead(uplink, link);
-        let is_bulk = is_large || self.stays_in_batch(link);
+        let is_bulk = is_large || self.is_of_batch;
 
         // A small unordered message may pass the link's queue, within a little room that is
         // reserved for that.
@@ -80,21 +80,9 @@ impl NewMessage<'_> {
             && !is_large
             && uplink.reserve_passing(link.conn, share_of(self.bytes));
 
-        // A neighbour of an earlier release limits each origin to a lower rate, and would refuse a
-        // push beyond it. The oldest releases also take no offers. For those, a full send queue
-        // stops the pushes too, except for a budget of own messages.
-        let takes_offers = uplink.has(link.conn);
-        let is_queue_full = !takes_offers && uplink.is_congested(link.conn);
-        let would_overrun = is_eager
-            && (link.is_too_fast(turn.now, self.origin, takes_offers)
-                || (is_queue_full && link.must_withhold(is_own, self.bytes)));
-
-        let takes_push = is_eager && !would_overrun;
-        let way = if !takes_offers {
-            if takes_push { Way::Push } else { Way::Announce }
-        } else if takes_push && may_pass {
+        let way = if may_pass {
             Way::Push
-        } else if is_bulk || would_overrun || ahead == Ahead::Many {
+        } else if is_bulk || ahead == Ahead::Many {
             Way::Owe(Debt::Offer)
         } else if !is_eager {
             Way::Announce
@@ -110,7 +98,7 @@ impl NewMessage<'_> {
 
         // A link of the tree should get a push. If it was too slow for one, that is counted for
         // operators.
-        let is_held_up = way == Way::Announce || (way != Way::Push && is_backed_up);
+        let is_held_up = way != Way::Push && is_backed_up;
         if is_eager && is_held_up {
             let limit = if is_own { Limit::Own } else { Limit::Forwarded };
             turn.over_limit(limit, Some(link.peer));
@@ -119,8 +107,7 @@ impl NewMessage<'_> {
     }
 
     /// How many earlier messages of the same origin a link owes. `Many` are more than one offer
-    /// holds, if they are as long as this one. That is never so for a link without long offers,
-    /// which pushes a long queue too.
+    /// holds, if they are as long as this one.
     fn owed_ahead(&self, uplink: &Uplink, link: &Link) -> Ahead {
         let count = link.owed.ahead_of(&self.tag, self.announcement.number);
         if count == 0 {
@@ -129,11 +116,6 @@ impl NewMessage<'_> {
 
         let size = link.batch_size(uplink.offer_room(link.conn));
         let fitting = size.count.min(size.small_bytes / (GOSSIP_BYTES + self.bytes)) as u64;
-        if link.takes_long_offers && count > fitting { Ahead::Many } else { Ahead::Few }
-    }
-
-    /// Whether this message crosses a link together with the batch in which it has arrived.
-    pub fn stays_in_batch(&self, link: &Link) -> bool {
-        self.is_of_batch && link.takes_long_offers
+        if count > fitting { Ahead::Many } else { Ahead::Few }
     }
 }

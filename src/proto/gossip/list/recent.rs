@@ -35,8 +35,8 @@ impl RecentIndex {
     /// messages only for the time `history`. Adds the messages that the list has indexed since the
     /// last call, and removes those that have become older than that.
     fn follow(&mut self, now: Time, list: &MessageList) {
-        // Messages that gossip is still spreading (*fresh* ones) are not compared. Examine those
-        // that were fresh at the last call, and those that have arrived since.
+        // Fresh messages (`FRESH_AGE`) are not compared. Examine those that were fresh at the last
+        // call, and those that have arrived since.
         let were_fresh = std::mem::replace(&mut self.fresh, list.fresh.clone());
         let arrived = self.indexed.max(list.first_position())..list.indexed;
         for position in were_fresh.into_iter().chain(arrived) {

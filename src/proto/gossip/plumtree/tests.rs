@@ -7,17 +7,13 @@ use rand::rngs::SmallRng;
 use super::*;
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
-use crate::proto::base::protocol_version::{
-    Ability, ProtocolVersion, VERSION_10, VERSION_15, VERSION_16,
-};
 use crate::proto::base::runs::count_of;
 use crate::proto::base::version_vector::VersionVector;
-use crate::proto::flow::LARGE;
+use crate::proto::flow::{LARGE, LinkKind};
 use crate::proto::gossip::MAX_AGE;
 use crate::proto::gossip::anti_entropy::Repair;
 use crate::proto::gossip::authenticity::KnownMembers;
 use crate::proto::gossip::delivered::Undelivered;
-use crate::proto::gossip::link::OWN_PUSH_BUDGET;
 use crate::proto::gossip::list::MAX_MESSAGES_OF_PEER;
 use crate::proto::gossip::timers::ANNOUNCE_INTERVAL;
 use crate::proto::machine::delivery::Audience;
@@ -54,8 +50,8 @@ impl TestPeer {
     fn new() -> Self {
         let config = PeerConfig::new(addr(0), Network::without_seeds("test"));
         let mut peer = Self::started(Plumtree::new(&config));
-        peer.link_up(SLOW, addr(1), Some(VERSION_10));
-        peer.link_up(FAST, addr(3), Some(VERSION_10));
+        peer.link_up(SLOW, addr(1), LinkKind::Neighbour);
+        peer.link_up(FAST, addr(3), LinkKind::Neighbour);
         peer.plumtree.links.set_congested(&mut peer.flow.uplink, SLOW, true);
         peer
     }
@@ -65,9 +61,9 @@ impl TestPeer {
         Self { plumtree, flow: flow::Flow::default(), now: START, said: Vec::new() }
     }
 
-    fn link_up(&mut self, conn: Conn, peer: Addr, version: Option<ProtocolVersion>) {
-        self.flow.link_up(conn, version.is_some_and(|version| version.has(Ability::TakesOffers)));
-        self.plumtree.links.add(START, &self.plumtree.list, conn, peer, version);
+    fn link_up(&mut self, conn: Conn, peer: Addr, kind: LinkKind) {
+        self.flow.link_up(conn, kind);
+        self.plumtree.links.add(START, &self.plumtree.list, conn, peer, kind);
     }
 
     fn link_down(&mut self, conn: Conn) {
@@ -200,61 +196,20 @@ impl<F: Fn(&Addr, Incarnation) -> bool> KnownMembers for F {
 }
 
 #[test]
-fn a_slow_neighbour_loses_forwarded_messages_before_own_ones() {
-    let mut stage = TestPeer::new();
-    for number in 1..=100 {
-        stage.hear(number, 1_024);
-        stage.publish(1_024);
-    }
-    assert_eq!(stage.pushed(SLOW), 100, "own messages alone");
-    assert_eq!(stage.over(Limit::Forwarded), (100, Some(addr(1))));
-    assert_eq!(stage.over(Limit::Own), (0, None));
-    for _ in 0..300 {
-        stage.publish(1_024);
-    }
-    assert_eq!(stage.pushed(SLOW), OWN_PUSH_BUDGET / 1_024, "and of these only so many");
-    assert_eq!(stage.over(Limit::Own), (144, Some(addr(1))));
-    assert_eq!(stage.pushed(FAST), 400, "the other neighbour gets all that it has not sent");
-}
-
-#[test]
 fn a_publisher_reports_messages_evicted_before_a_slow_neighbour_had_them() {
     const MIB: usize = 1 << 20;
-    // Number of the first ten messages that the slow neighbour has requested. The list holds
-    // fifteen such messages of one origin.
-    for fetched in [0, 10] {
-        let mut stage = TestPeer::new();
-        for _ in 0..10 {
-            stage.publish(MIB);
-        }
-        stage.pass(ANNOUNCE_INTERVAL * 2);
-        if fetched > 0 {
-            stage.plumtree.links.set_congested(&mut stage.flow.uplink, SLOW, false);
-            let tag = crate::proto::message::id::tag(&addr(0), START.millis());
-            while stage.pushed(SLOW) < fetched {
-                let want = [(tag, vec![(1, 10)])];
-                let before = stage.pushed(SLOW);
-                assert!(
-                    stage
-                        .act(|plumtree, turn, flow| plumtree.on_want(
-                            turn,
-                            &flow.uplink,
-                            SLOW,
-                            &want
-                        ))
-                        .is_ok()
-                );
-                assert!(stage.pushed(SLOW) > before, "it may fetch what is held");
-            }
-        }
-        for _ in 0..15 {
-            stage.publish(MIB);
-        }
-        let lost = 10 - fetched as u64;
-        let from = (lost > 0).then(|| addr(1));
-        assert_eq!(stage.over(Limit::Unfetched), (lost, from), "{fetched} were fetched");
-        assert_eq!(stage.over(Limit::Messages).0, 10);
+    // The list holds fifteen such messages of one origin.
+    let mut stage = TestPeer::new();
+    stage.link_down(FAST);
+    for _ in 0..10 {
+        stage.publish(MIB);
     }
+    stage.pass(ANNOUNCE_INTERVAL * 2);
+    for _ in 0..15 {
+        stage.publish(MIB);
+    }
+    assert_eq!(stage.over(Limit::Unfetched), (10, Some(addr(1))));
+    assert_eq!(stage.over(Limit::Messages).0, 10);
 }
 
 #[test]
@@ -315,21 +270,25 @@ fn a_guest_gets_no_small_ordered_message_ahead_of_a_large_one_of_its_publisher()
     }
     stage.hear(1, 10);
     stage.act(|plumtree, turn, flow| plumtree.publish(turn, flow, "alarm".into(), None)).unwrap();
-    stage.link_up(GUEST, addr(5), None);
+    stage.link_up(GUEST, addr(5), LinkKind::Guest);
     let all: Vec<u64> = (first..first + 5).collect();
     let mut sent_at = |now| stage.sendable(now, GUEST, all.clone());
     assert_eq!(sent_at(START), [first, first + 3, first + 4]);
-    assert_eq!(sent_at(START + Duration::from_secs(10)), all);
+
+    // The neighbours come first, for as long as the large message is owed to them.
+    let later = START + Duration::from_secs(10);
+    assert_eq!(sent_at(later), [first, first + 3, first + 4]);
+    stage.link_down(SLOW);
+    stage.link_down(FAST);
+    assert_eq!(stage.sendable(later, GUEST, all.clone()), all);
 }
 
 #[test]
-fn a_comparison_repairs_a_peer_of_an_earlier_release_once_a_flood_has_ended() {
-    let (mut stage, new, earlier) = (TestPeer::new(), 5, 7);
+fn a_comparison_repairs_nothing_until_a_flood_is_long_over() {
+    let (mut stage, new) = (TestPeer::new(), 5);
     stage.link_down(SLOW);
-    for (conn, version) in [(new, VERSION_16), (earlier, VERSION_15)] {
-        stage.link_up(conn, addr(conn as u16), Some(version));
-        stage.plumtree.links.get_mut(conn).unwrap().edge.eager = false;
-    }
+    stage.link_up(new, addr(5), LinkKind::Neighbour);
+    stage.plumtree.links.get_mut(new).unwrap().edge.eager = false;
     for number in 1..=3_000 {
         stage.pass(Duration::from_millis(2));
         stage.hear(number, 7_000);
@@ -340,7 +299,6 @@ fn a_comparison_repairs_a_peer_of_an_earlier_release_once_a_flood_has_ended() {
         let now = stage.now + Duration::from_secs(after);
         stage.sendable(now, conn, vec![first]) == [first]
     };
-    assert!(!repairs(earlier, 1) && repairs(earlier, 4));
     assert!(!repairs(new, 4) && repairs(new, 40));
 }
 
@@ -354,10 +312,10 @@ fn usually_only_one_of_two_neighbours_announces_a_shared_message() {
             let config = PeerConfig::new(addr(number), Network::without_seeds("test"));
             let mut plumtree = Plumtree::new(&config);
             let mut flow = flow::Flow::default();
-            flow.link_up(1, false);
-            flow.link_up(3, false);
-            plumtree.links.add(start, &plumtree.list, 1, addr(9), Some(VERSION_10));
-            plumtree.links.add(start, &plumtree.list, 3, addr(1 - number), Some(VERSION_10));
+            flow.link_up(1, LinkKind::Neighbour);
+            flow.link_up(3, LinkKind::Neighbour);
+            plumtree.links.add(start, &plumtree.list, 1, addr(9), LinkKind::Neighbour);
+            plumtree.links.add(start, &plumtree.list, 3, addr(1 - number), LinkKind::Neighbour);
             plumtree.set_eager(
                 &mut PeerTurn { now: start, ahead: 0, effects: &mut Vec::new() },
                 &mut flow,
@@ -415,9 +373,8 @@ fn usually_only_one_of_two_neighbours_announces_a_shared_message() {
 #[test]
 fn an_answer_to_a_needless_offer_declines_the_later_messages_too() {
     let mut peer = TestPeer::new();
-    let (new, earlier) = (5, 7);
-    peer.link_up(new, addr(5), Some(VERSION_16));
-    peer.link_up(earlier, addr(7), Some(VERSION_15));
+    let new = 5;
+    peer.link_up(new, addr(5), LinkKind::Neighbour);
     for number in (1..=2_500).filter(|number| *number != 100) {
         peer.pass(Duration::from_millis(2));
         peer.hear(number, 10);
@@ -426,7 +383,6 @@ fn an_answer_to_a_needless_offer_declines_the_later_messages_too() {
     assert_eq!(declined(new, 1, 10), [(1, 99)]);
     assert_eq!(declined(new, 101, 10), [(101, 2_048)]);
     assert_eq!(declined(new, 2_001, 10), [(2_001, 500)]);
-    assert_eq!(declined(earlier, 1, 10), [(1, 10)]);
     assert_eq!(declined(new, 95, 10), [(95, 5), (101, 4)]);
 }
 
@@ -445,7 +401,7 @@ fn a_message_that_is_evicted_on_arrival_is_passed_on_with_its_own_past() {
             peer.hear(number, payload_bytes);
         }
         let onward = 5;
-        peer.link_up(onward, addr(5), Some(VERSION_16));
+        peer.link_up(onward, addr(5), LinkKind::Neighbour);
         peer.said.clear();
 
         let late = Gossip {
@@ -496,7 +452,7 @@ fn messages_that_are_held_between_two_offered_runs_take_room() {
 #[test]
 fn a_rare_offer_names_the_origin_that_is_next_among_many() {
     let (mut peer, conn, origins) = (TestPeer::new(), 5, 2 * MAX_NOTICES as u16);
-    peer.link_up(conn, addr(5), Some(VERSION_16));
+    peer.link_up(conn, addr(5), LinkKind::Neighbour);
     assert!(
         peer.act(|plumtree, turn, flow| plumtree.on_signal(turn, flow, conn, Signal::Hello))
             .is_ok()

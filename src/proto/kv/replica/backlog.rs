@@ -62,12 +62,12 @@ fn size_of(message: &ReplicaMessage) -> Option<usize> {
 }
 
 impl Backlog {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.messages.is_empty()
     }
 
-    /// Number of writes that the turn at `now` may still apply.
-    pub fn allowance(&self, now: Time) -> usize {
+    /// The *allowance* of the turn at `now`: the number of writes that it may still apply.
+    pub(crate) fn allowance(&self, now: Time) -> usize {
         let applied = self.applied_at(now);
         Bound::Applied.applied_to(applied + 1, MAX_APPLIED).saturating_sub(applied)
     }
@@ -77,13 +77,13 @@ impl Backlog {
     }
 
     /// Counts writes that were applied or buffered.
-    pub fn count(&mut self, now: Time, writes: usize) {
+    pub(crate) fn count(&mut self, now: Time, writes: usize) {
         self.applied = self.applied_at(now) + writes;
         self.last_turn = now;
     }
 
     /// Makes these writes the next ones to be handled.
-    pub fn put_back(&mut self, conn: Conn, writes: Vec<Arc<Write>>) {
+    pub(crate) fn put_back(&mut self, conn: Conn, writes: Vec<Arc<Write>>) {
         if !writes.is_empty() {
             let message = StoreSync::Writes(writes).into();
             let bytes = size_of(&message).unwrap_or(0);
@@ -94,14 +94,14 @@ impl Backlog {
 
     /// The writes of a link that has ended stay, because they may be the last ones of a leaving
     /// peer.
-    pub fn link_down(&mut self, conn: Conn) {
+    pub(crate) fn link_down(&mut self, conn: Conn) {
         self.breached.remove(&conn);
     }
 
     /// Puts a received message at the end of the backlog, so that it does not overtake waiting
     /// writes. Returns the message if it can be handled at once: the backlog is empty, or the
     /// message is of a kind that never waits.
-    pub fn defer(
+    pub(crate) fn defer(
         &mut self,
         turn: &mut PeerTurn<'_>,
         conn: Conn,
@@ -130,7 +130,7 @@ impl Backlog {
 
     /// Takes the first message, unless the turn at `now` has done its share. It has `handled`
     /// waiting messages of this many bytes so far.
-    pub fn pop(&mut self, now: Time, handled: usize) -> Option<Waiting> {
+    pub(crate) fn pop(&mut self, now: Time, handled: usize) -> Option<Waiting> {
         if handled >= MAX_HANDLED || self.allowance(now) == 0 {
             return None;
         }
@@ -138,7 +138,7 @@ impl Backlog {
     }
 
     /// Notes that a waiting message of this link was invalid.
-    pub fn mark_breached(&mut self, conn: Conn) {
+    pub(crate) fn mark_breached(&mut self, conn: Conn) {
         self.breached.insert(conn);
     }
 }

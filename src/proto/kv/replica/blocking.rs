@@ -1,58 +1,48 @@
-//! The requests of clients that cannot be served yet. `clients` blocks them and serves them.
-//!
-//! A client must never see time run backwards. So its request is *blocked* until this replica has
-//! all writes that the client's metadata names, for at most `causal_wait`. All requests are blocked
-//! while the replica is *on hold*: it has just started, and other replicas may have newer writes.
+//! The requests of clients that cannot be served yet. `clients` [blocks](Blocked) them and serves
+//! them.
 
 use super::{
     PeerTurn, ReplicaTimer, ReplicaTimers, Request, Seen, SortedMap, StoreError, StoreState,
 };
 use crate::proto::base::sorted::sort;
+use crate::proto::kv::request::ClientRequest;
 
 /// Maximum number of requests that wait for writes at the same time: as many as there may be HTTP
 /// connections.
 const MAX_BLOCKED: usize = 1_024;
 
-/// A client's request, with the writes that the client has seen.
-#[derive(Debug)]
-pub(super) struct ClientRequest {
-    /// Its answer carries this number.
-    pub token: u64,
-    pub request: Request,
-    pub seen: Option<Seen>,
-}
-
 /// The requests that wait, by their token.
+///
+/// A client must never see time run backwards. So its request is *blocked* until this replica has
+/// all writes that the client's metadata names, for at most `causal_wait`. All requests are blocked
+/// while the replica is [on hold](super::Replication::hold_requests).
 #[derive(Debug, Default)]
 pub(super) struct Blocked(SortedMap<u64, ClientRequest>);
 
 impl Blocked {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.0.len() >= MAX_BLOCKED
     }
 
-    pub fn insert(&mut self, request: ClientRequest) {
+    pub(crate) fn insert(&mut self, request: ClientRequest) {
         self.0.insert(request.token, request);
     }
 
-    /// Returns false if the request no longer waits.
-    pub fn remove(&mut self, token: u64) -> bool {
-        self.0.remove(&token).is_some()
+    pub(crate) fn get(&self, token: u64) -> Option<&ClientRequest> {
+        self.0.get(&token)
     }
 
-    /// Takes a request if `store` has all writes that it needs.
-    pub fn take_ready(&mut self, store: &StoreState, token: u64) -> Option<ClientRequest> {
-        let blocked = self.0.get(&token)?;
-        let is_ready = has_past(store, &blocked.request, blocked.seen.as_ref());
-        if is_ready { self.0.remove(&token) } else { None }
+    /// None if the request no longer waits.
+    pub(crate) fn remove(&mut self, token: u64) -> Option<ClientRequest> {
+        self.0.remove(&token)
     }
 
     /// The tokens in the order in which their requests are served.
-    pub fn in_order(&self) -> Vec<u64> {
+    pub(crate) fn in_order(&self) -> Vec<u64> {
         // Serve relayed writes first, in causal order, because other blocked requests may depend on
         // them. The sum of a version vector grows with causality.
         let mut in_order: Vec<(u64, u64)> = Vec::with_capacity(self.0.len());
@@ -68,7 +58,7 @@ impl Blocked {
     }
 
     /// Refuses all writes that wait, because this peer stops.
-    pub fn refuse_writes(&mut self, turn: &mut PeerTurn<'_>, timers: &mut ReplicaTimers) {
+    pub(crate) fn refuse_writes(&mut self, turn: &mut PeerTurn<'_>, timers: &mut ReplicaTimers) {
         self.0.retain(|token, blocked| {
             let is_write = blocked.request.writes();
             if is_write {

@@ -26,7 +26,7 @@ impl ClientView<'_> {
 
     /// Reads a key. An answer that the key is missing has new metadata too, because the client has
     /// then seen its absence.
-    pub fn read(&self, key: &str) -> Reply {
+    pub(crate) fn read(&self, key: &str) -> Reply {
         let (versions, seen) = self.versions_and_seen(key);
         if versions.is_empty() {
             return Err(StoreError::NotFound(seen));
@@ -35,7 +35,7 @@ impl ClientView<'_> {
     }
 
     /// Lists keys. Each value that expires has the time that it has left.
-    pub fn list(&self, listing: &Listing) -> Done {
+    pub(crate) fn list(&self, listing: &Listing) -> Done {
         let mut entries = self.store.list(listing);
         for version in entries.iter_mut().flat_map(|(_, versions)| versions) {
             version.value.export(self.now);
@@ -46,7 +46,7 @@ impl ClientView<'_> {
     }
 
     /// Checks one write with its condition. Returns the knowledge with which it is to be made.
-    pub fn check_one(&self, edit: &Edit, condition: &Condition) -> Checked {
+    pub(crate) fn check_one(&self, edit: &Edit, condition: &Condition) -> Checked {
         self.check_condition(&edit.key, condition)?;
 
         // A client whose condition names the ETag of the key has seen its versions, whatever its
@@ -58,7 +58,7 @@ impl ClientView<'_> {
     }
 
     /// Checks the conditions of a batch, and then its writes.
-    pub fn check_all_if(&self, edits: &[(Edit, Condition)]) -> Checked {
+    pub(crate) fn check_all_if(&self, edits: &[(Edit, Condition)]) -> Checked {
         for (edit, condition) in edits {
             self.check_condition(&edit.key, condition).map_err(|error| error.of(&edit.key))?;
         }
@@ -72,7 +72,7 @@ impl ClientView<'_> {
 
     /// Checks the writes of a batch. The client counts as having seen the current versions of the
     /// `matched` keys.
-    pub fn check_all<'e>(
+    pub(crate) fn check_all<'e>(
         &self,
         edits: impl Iterator<Item = &'e Edit> + Clone,
         matched: &[&'e str],

@@ -6,13 +6,14 @@
 
 use std::sync::Arc;
 
-use super::blocking::{ClientRequest, has_past};
+use super::blocking::has_past;
 use super::client_view::ClientView;
 use super::{
     DeferredAction, DurableQueue, KeyChange, Limit, OpenPaths, PeerTurn, ReplicaTimer, Replication,
     Request, Seen, Severity, SortedSet, StoreError, Value, VersionVector, Write,
 };
-use crate::proto::kv::request::{Done, Reply, check_write, seen_in};
+use crate::proto::kv::durability::Uncopied;
+use crate::proto::kv::request::{ClientRequest, Copies, Done, Reply, seen_in};
 use crate::proto::kv::session::WriterKnowledge;
 use crate::proto::kv::store::EditResult;
 use crate::proto::kv::write::{Edit, Edited, exported};
@@ -30,32 +31,32 @@ impl Replication {
         self.config.max_key
     }
 
-    /// Handles a request from a client that has seen `seen`. The request is served at once if this
-    /// replica has all those writes, and otherwise waits for them. Its answer carries the `token`.
+    /// Handles the request of a client. It is served at once if this replica has all writes that
+    /// the client has seen, and otherwise waits for them. The caller has checked its fences.
     pub(crate) fn on_request(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        token: u64,
-        request: Request,
-        seen: Option<Seen>,
+        client: ClientRequest,
         paths: &OpenPaths,
     ) {
+        let token = client.token;
+
         // An invalid request is refused in its turn, after the answers that wait for the disk.
-        if let Err(error) = request.check(self.config.max_key) {
+        if let Err(error) = client.request.check(self.config.max_key) {
             let refused = DeferredAction::Answer(token, Err(error));
             return self.disk.when_durable(turn, refused);
         }
         if self.disk.is_stalled() {
             return turn.stored(token, Err(StoreError::DiskStalled));
         }
-        if self.check_ready(&request, seen.as_ref()).is_err() {
-            return self.block(turn, ClientRequest { token, request, seen }, paths);
+        if self.check_ready(&client.request, client.seen.as_ref()).is_err() {
+            return self.block(turn, client, paths);
         }
 
         // A relayed write comes from a replica of another implementation. Like any write of another
         // replica, it may be the one for which blocked requests wait.
-        let is_relayed = matches!(request, Request::Relayed(..));
-        self.serve(turn, ClientRequest { token, request, seen });
+        let is_relayed = matches!(client.request, Request::Relayed(..));
+        self.serve(turn, client);
         if is_relayed {
             self.serve_blocked(turn);
         }
@@ -91,7 +92,10 @@ impl Replication {
             return;
         }
         for token in self.blocked.in_order() {
-            if let Some(ready) = self.blocked.take_ready(&self.store, token) {
+            let is_ready = self.blocked.get(token).is_some_and(|client| {
+                self.check_ready(&client.request, client.seen.as_ref()).is_ok()
+            });
+            if is_ready && let Some(ready) = self.blocked.remove(token) {
                 self.timers.cancel(&ReplicaTimer::RequestTimeout(token));
                 self.serve(turn, ready);
             }
@@ -100,7 +104,7 @@ impl Replication {
 
     /// Refuses a request that has waited for `causal_wait`, unless it was served meanwhile.
     pub(super) fn time_out_request(&mut self, turn: &mut PeerTurn<'_>, token: u64) {
-        if self.blocked.remove(token) {
+        if self.blocked.remove(token).is_some() {
             turn.timed_out("writes that a client needs");
             self.refuse_not_ready(turn, token);
         }
@@ -119,19 +123,24 @@ impl Replication {
         request: &Request,
         seen: Option<&Seen>,
     ) -> Result<(), StoreError> {
-        let is_ready = !self.is_on_hold && has_past(&self.store, request, seen);
+        let is_held = self.is_on_hold || (self.are_reads_on_hold && request.reads());
+        let is_ready = !is_held && has_past(&self.store, request, seen);
         if is_ready { Ok(()) } else { Err(self.not_ready_error()) }
     }
 
     /// Why a request cannot be served now.
     fn not_ready_error(&self) -> StoreError {
-        if self.is_on_hold { StoreError::Joining } else { StoreError::Behind }
+        if self.is_on_hold || self.are_reads_on_hold {
+            StoreError::Joining
+        } else {
+            StoreError::Behind
+        }
     }
 
     /// Whether requests fail neither with [`StoreError::Joining`] nor with
     /// [`StoreError::DiskStalled`].
     pub(crate) fn serves(&self) -> bool {
-        !self.is_on_hold && !self.disk.is_stalled()
+        !self.is_on_hold && !self.are_reads_on_hold && !self.disk.is_stalled()
     }
 
     /// Whether client requests are blocked because other replicas may have newer writes.
@@ -139,9 +148,21 @@ impl Replication {
         self.is_on_hold
     }
 
-    /// Makes requests wait from now on, because other replicas may hold newer writes.
+    /// Puts this replica *on hold*: all requests wait from now on, because it has just started, and
+    /// other replicas may have newer writes.
     pub(crate) fn hold_requests(&mut self) {
         self.is_on_hold = true;
+    }
+
+    /// Makes reads wait until [`release_reads`](Self::release_reads), whatever the other requests
+    /// do.
+    pub(crate) fn hold_reads(&mut self) {
+        self.are_reads_on_hold = true;
+    }
+
+    pub(crate) fn release_reads(&mut self, turn: &mut PeerTurn<'_>) {
+        self.are_reads_on_hold = false;
+        self.serve_blocked(turn);
     }
 
     /// Serves requests from now on.
@@ -167,13 +188,14 @@ impl Replication {
     }
 
     /// Serves a client's request, once this replica has everything that the client has seen. The
-    /// answer leaves when the disk has all changes so far.
+    /// answer leaves when the disk has all changes so far. That to a write then still waits for its
+    /// copies.
     ///
     /// A `Relayed` request is no client's, but a write that a replica of another implementation
     /// passes on. It depends on its own version vector instead of `seen`, and the caller has
     /// checked that.
     fn serve(&mut self, turn: &mut PeerTurn<'_>, ready: ClientRequest) {
-        let ClientRequest { token, request, seen } = ready;
+        let ClientRequest { token, request, seen, copies, fences } = ready;
         let seen = seen.as_ref();
 
         debug_assert!(!self.is_on_hold, "a request is served while requests are held");
@@ -191,8 +213,16 @@ impl Replication {
             self.push_own(turn, deletes);
         }
 
+        let awaits_copies = request.writes() && copies != Copies::One;
         let reply = self.perform(turn, request, seen);
-        self.answer(turn, token, reply);
+        let reply = self.prepare_answer(turn, reply);
+
+        let answer = if awaits_copies {
+            DeferredAction::AwaitCopies(Box::new(Uncopied { token, reply, copies, fences }))
+        } else {
+            DeferredAction::Answer(token, reply)
+        };
+        self.disk.when_durable(turn, answer);
     }
 
     /// Reads or writes as a client requests. The writes of a batch are all made, or none.
@@ -219,25 +249,17 @@ impl Replication {
                 self.write(turn, edits, seen, knowledge)
             }
             Request::Relayed(key, value, clock) => self.relay(turn, key, value, &clock),
+            Request::Restore { values, adds } => self.restore(turn, values, adds),
         }
     }
 
-    /// Writes values of a backup, all or none. With `adds` they become siblings, and may have the
-    /// same key. Otherwise each replaces the values of its key.
-    pub(crate) fn restore(
+    /// Serves [`Request::Restore`].
+    fn restore(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        token: u64,
         values: Vec<(Arc<str>, Value)>,
         adds: bool,
-    ) {
-        self.now = turn.now;
-        let max_key = self.config.max_key;
-        let checked = values.iter().try_for_each(|(key, value)| check_write(key, value, max_key));
-        if let Err(error) = checked.and(self.check_can_write_now()) {
-            return self.answer(turn, token, Err(error));
-        }
-
+    ) -> Reply {
         // A write replaces the versions that its client has seen. Empty metadata means none, and no
         // metadata means all. A value normally also stores which writes its writer had seen.
         // `is_restore` leaves that out, so the values take no more room than in the original store.
@@ -247,14 +269,14 @@ impl Replication {
             ..self.store.writer_knowledge(seen.as_ref(), [], [])
         };
         let edits = values.into_iter().map(|(key, value)| Edit { key, value: Some(value) });
-        let reply = self.write(turn, edits.collect(), seen.as_ref(), knowledge);
-        self.answer(turn, token, reply);
+        self.write(turn, edits.collect(), seen.as_ref(), knowledge)
     }
 
     /// Gives up the lost writes of all locks (`write_off`).
     pub(crate) fn write_off(&mut self, turn: &mut PeerTurn<'_>, token: u64) {
         let reply = self.push_write_off(turn);
-        self.answer(turn, token, reply);
+        let reply = self.prepare_answer(turn, reply);
+        self.disk.when_durable(turn, DeferredAction::Answer(token, reply));
     }
 
     fn push_write_off(&mut self, turn: &mut PeerTurn<'_>) -> Reply {
@@ -278,8 +300,9 @@ impl Replication {
         }
     }
 
-    /// Answers a client once all changes so far are on disk.
-    fn answer(&mut self, turn: &mut PeerTurn<'_>, token: u64, mut reply: Reply) {
+    /// Completes the answer to a client, which then has to wait until all changes so far are on
+    /// disk.
+    fn prepare_answer(&mut self, turn: &mut PeerTurn<'_>, mut reply: Reply) -> Reply {
         // The new metadata has to fit a header. That may take a barrier, which a peer that stops no
         // longer makes.
         if let Some(seen) = seen_in(&mut reply)
@@ -294,8 +317,7 @@ impl Replication {
         if waits_for_disk {
             self.disk.shown.add_waiting_answer(&reply, self.store.name());
         }
-
-        self.disk.when_durable(turn, DeferredAction::Answer(token, reply));
+        reply
     }
 
     /// Makes a client's new metadata fit a header. Returns false if that needs a barrier, and this
@@ -345,7 +367,7 @@ impl Replication {
         // in `beside`, so that the client learns of the conflict.
         let beside = own_versions.into_iter().filter(|(key, own)| self.store.get(key).len() > *own);
         let beside = beside.map(|(key, _)| key).collect();
-        Ok(Done { edited, beside, seen, ..Done::default() })
+        Ok(Done { edited, beside, seen, copies: 1, ..Done::default() })
     }
 
     /// Applies a write that a replica of another program relays. It is accepted even if the store

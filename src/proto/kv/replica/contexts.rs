@@ -1,5 +1,5 @@
-//! Sends this replica's context to its neighbours. A neighbour compares it with its own, and sends
-//! or offers the writes that are missing here (`repairs`).
+//! Sends this replica's context to its neighbours. A neighbour compares it with its own, and
+//! offers the writes that are missing here (`repairs`).
 //!
 //! In between, the neighbours announce their new writes to each other (`progress`).
 
@@ -53,7 +53,7 @@ impl Replication {
         self.disk.send_when_durable(turn, conn, message);
     }
 
-    /// Notes that a neighbour understands offers. It gets this replica's context, unless it has it.
+    /// Begins the offers to a new neighbour. It gets this replica's context, unless it has it.
     pub(crate) fn offer_to(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
         self.feeds.link_up(conn);
         if !self.neighbours.was_ever_asked(conn) {
@@ -61,10 +61,8 @@ impl Replication {
         }
     }
 
-    /// Notes that a neighbour understands `Progress`, and sends it the heads of a large store.
+    /// Sends a new neighbour the heads of a large store.
     pub(crate) fn report_progress_to(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        self.announcements.link_up(conn);
-
         let context = self.store.context();
         let heads = self.store.cover();
         if heads.len() < context.len() {
@@ -80,17 +78,12 @@ impl Replication {
         }
     }
 
-    /// Announces the writes since the last announcement. A neighbour that does not understand
-    /// `Progress` gets the whole context.
+    /// Announces the writes since the last announcement.
     pub(super) fn announce_progress(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) {
         let raised = self.announcements.take_raised();
         for conn in paths.all.iter().copied() {
-            if self.announcements.is_understood_by(conn) {
-                let message = Progress::Raised(raised.clone());
-                self.disk.when_durable(turn, DeferredAction::Show(conn, message.into()));
-            } else {
-                self.send_context(turn, conn, false);
-            }
+            let message = Progress::Raised(raised.clone());
+            self.disk.when_durable(turn, DeferredAction::Show(conn, message.into()));
         }
     }
 

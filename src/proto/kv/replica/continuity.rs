@@ -15,7 +15,8 @@ use crate::proto::base::replica_name::{format_name, run_of};
 /// because each start takes a new name.
 const INTERRUPTED: Incarnation = 0;
 
-/// The incarnations of some runs at this address.
+/// The incarnations of some runs at this address. A *run* lasts from one start of a peer to its
+/// end, and has a replica name of its own, `address@start`.
 #[derive(Debug, Default)]
 pub(crate) struct Runs {
     present: Incarnation,
@@ -44,24 +45,24 @@ impl Runs {
     }
 
     /// Notes an incarnation that a seed has known when this peer registered.
-    pub fn note_earlier(&mut self, earlier: Incarnation) {
+    pub(crate) fn note_earlier(&mut self, earlier: Incarnation) {
         if earlier < self.present {
             self.earlier = self.earlier.max(Some(earlier));
         }
     }
 
     /// Notes the incarnation with which this run has registered.
-    pub fn note_registration(&mut self, incarnation: Incarnation) {
+    pub(crate) fn note_registration(&mut self, incarnation: Incarnation) {
         self.registered = Some(incarnation);
     }
 
     /// Lets the disk have the name, now that this replica has the data of the network.
-    pub fn keep_name(&mut self) {
+    pub(crate) fn keep_name(&mut self) {
         self.is_name_kept = true;
     }
 
     /// Whether this replica has restarted with all writes of its address.
-    pub fn is_recovered(&self) -> bool {
+    pub(crate) fn is_recovered(&self) -> bool {
         self.earlier.is_some() && !self.is_interrupted()
     }
 

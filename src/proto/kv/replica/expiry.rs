@@ -54,6 +54,9 @@ pub(super) struct Expiries {
     /// Time at which a transfer last made progress: bytes of a fetch arrived, or a snapshot's merge
     /// took a step. The transfer may bring the deletes, so this replica's own ones wait.
     pub transfer_progress_at: Time,
+    /// Further time for which the values of other runs stay, because this peer's downtime may not
+    /// count against them (`downtime`).
+    pub doubt: Duration,
     /// Earliest time of the next deletes.
     next_step: Time,
     /// The batch with the last deletes. While the disk is busy, the next ones wait for it.
@@ -62,7 +65,7 @@ pub(super) struct Expiries {
 
 impl Expiries {
     /// Records that this replica serves from now on.
-    pub fn resume(&mut self, now: Time) {
+    pub(crate) fn resume(&mut self, now: Time) {
         self.serving_since = now;
         self.next_step = now;
     }
@@ -72,7 +75,7 @@ impl Expiries {
     ///
     /// Each replica deletes a writer's expired values after a `delay` of its own. While one with a
     /// shorter delay is doing so, this replica puts its deletes off (`deleted_elsewhere`).
-    pub fn note_deletes(&mut self, now: Time, store: &StoreState, writes: &[Arc<Write>]) {
+    pub(crate) fn note_deletes(&mut self, now: Time, store: &StoreState, writes: &[Arc<Write>]) {
         let me = store.name();
         for delete in writes.iter().filter(|write| write.value.is_none() && !write.is_seal()) {
             let Some(deleted) = delete.replaces.first() else { continue };
@@ -109,7 +112,12 @@ impl Expiries {
 
     /// The time at which this replica may delete a writer's value with this deadline.
     fn due_at(&self, store: &StoreState, deadline: Time, writer: &str) -> Time {
-        deadline.max(self.serving_since) + delay(store.name(), writer)
+        (deadline + self.doubt_of(store, writer)).max(self.serving_since)
+            + delay(store.name(), writer)
+    }
+
+    fn doubt_of(&self, store: &StoreState, writer: &str) -> Duration {
+        if writer == &**store.name() { Duration::ZERO } else { self.doubt }
     }
 
     /// The time of this replica's next delete, and the writer of that value.
@@ -120,7 +128,7 @@ impl Expiries {
 
     /// Brings the timer forward for the values of new writes. If they have replaced the next value
     /// to expire, the timer fires in vain once.
-    pub fn schedule_for(
+    pub(crate) fn schedule_for(
         &self,
         timers: &mut ReplicaTimers,
         store: &StoreState,
@@ -134,7 +142,7 @@ impl Expiries {
     }
 
     /// Sets the timer for the next value that expires.
-    pub fn schedule(&mut self, timers: &mut ReplicaTimers, store: &StoreState) {
+    pub(crate) fn schedule(&mut self, timers: &mut ReplicaTimers, store: &StoreState) {
         let deadlines = store.table.deadlines();
         self.deleted_elsewhere.retain(|writer, _| deadlines.contains_key(writer));
         match self.next(store) {
@@ -144,7 +152,7 @@ impl Expiries {
     }
 
     /// Notes that the timer has fired. Returns whether deletes may be made now.
-    pub fn begin_step(&mut self, now: Time, disk: &DurableQueue, can_write: bool) -> bool {
+    pub(crate) fn begin_step(&mut self, now: Time, disk: &DurableQueue, can_write: bool) -> bool {
         self.next_step = now + if can_write { STEP_PAUSE } else { TRY_AGAIN };
 
         // The writes of clients wait behind these deletes. So a busy disk first has to confirm the
@@ -155,14 +163,14 @@ impl Expiries {
     }
 
     /// Notes that the deletes of a step have gone to the disk, with this batch at the latest.
-    pub fn end_step(&mut self, batch: u64) {
+    pub(crate) fn end_step(&mut self, batch: u64) {
         self.batch = batch;
     }
 
     /// Deletes expired values before a request is served. A read first deletes the values of its
     /// key that are due. A request that writes values with a time to live helps with the deletes if
     /// those lag, so that writers cannot outrun them. Returns the deletes.
-    pub fn delete_before(
+    pub(crate) fn delete_before(
         &self,
         turn: &PeerTurn<'_>,
         store: &mut StoreState,
@@ -173,7 +181,7 @@ impl Expiries {
             Request::Edit(edit, _) => usize::from(expires(&edit.value)),
             Request::All(edits) => edits.iter().filter(|edit| expires(&edit.value)).count(),
             Request::AllIf(edits) => edits.iter().filter(|(edit, _)| expires(&edit.value)).count(),
-            Request::List(_) | Request::Relayed(..) => 0,
+            Request::List(_) | Request::Relayed(..) | Request::Restore { .. } => 0,
         };
 
         // Deletes in small batches would cost more, so the timer does them while it keeps up.
@@ -188,7 +196,7 @@ impl Expiries {
     ///
     /// A value is due a `delay` after its deadline. That is zero at the writer's address and
     /// differs between the other replicas, so that normally only one of them deletes.
-    pub fn delete_due(
+    pub(crate) fn delete_due(
         &self,
         turn: &PeerTurn<'_>,
         store: &mut StoreState,
@@ -202,7 +210,7 @@ impl Expiries {
             // A writer's values are in the order of their deadlines. The due ones are collected
             // first, because each delete changes that index.
             let writer = writer.clone();
-            let delay = delay(store.name(), &writer);
+            let delay = delay(store.name(), &writer) + self.doubt_of(store, &writer);
             let due =
                 deadlines.iter().take_while(|((deadline, _), _)| *deadline + delay <= turn.now);
             let due = due.take(most.saturating_sub(writes.len()));

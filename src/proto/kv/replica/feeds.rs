@@ -5,9 +5,6 @@
 //! frame of the writes beyond its context from `repairs` (docs/design/slow-links.md).
 //!
 //! A link that carries a stream gets all writes in order, without offers (`gossip::crossing`).
-//!
-//! A neighbour of an earlier release knows no offers. It gets all pushes, and a repair for its
-//! context.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -60,7 +57,7 @@ impl StreamQueue {
     }
 }
 
-/// A neighbour that understands offers.
+/// The state of the pushes and offers to one neighbour.
 #[derive(Debug, Default)]
 struct Feed {
     /// Whether a write was left out, so that later pushes could not be applied.
@@ -92,13 +89,13 @@ impl Feed {
     }
 }
 
+/// One `Feed` for each neighbour, from the start of its link to the end.
 #[derive(Debug, Default)]
 pub(crate) struct Feeds {
     links: SortedMap<Conn, Feed>,
 }
 
 impl Feeds {
-    /// Notes that a neighbour understands offers.
     pub(super) fn link_up(&mut self, conn: Conn) {
         self.links.entry(conn).or_default();
     }
@@ -107,25 +104,26 @@ impl Feeds {
         self.links.remove(&conn);
     }
 
-    pub(super) fn takes_offers(&self, conn: Conn) -> bool {
-        self.links.contains_key(&conn)
-    }
-
-    /// Notes that a link needs an offer of writes. Returns false if the neighbour knows no offers.
-    pub(super) fn owe(&mut self, conn: Conn) -> bool {
-        let Some(feed) = self.links.get_mut(&conn) else { return false };
-        feed.is_owed = true;
-        true
+    /// Notes that a link needs an offer of writes.
+    pub(crate) fn owe(&mut self, conn: Conn) {
+        if let Some(feed) = self.links.get_mut(&conn) {
+            feed.is_owed = true;
+        }
     }
 
     /// Whether a neighbour lacks earlier writes, so that no new one is pushed to it.
-    pub fn needs_offers(&self, conn: Conn) -> bool {
+    pub(crate) fn needs_offers(&self, conn: Conn) -> bool {
         self.links.get(&conn).is_some_and(|feed| feed.is_behind)
+    }
+
+    /// Whether a neighbour gets the latest writes from this peer, and not by way of other members.
+    pub(crate) fn supplies(&self, conn: Conn) -> bool {
+        self.links.get(&conn).is_some_and(|feed| !feed.is_behind || feed.is_owed || feed.is_offered)
     }
 
     /// Handles the end of a neighbour's stream. The writes that were waiting for it are offered
     /// instead.
-    pub fn end_stream(&mut self, conn: Conn) {
+    pub(crate) fn end_stream(&mut self, conn: Conn) {
         if let Some(feed) = self.links.get_mut(&conn) {
             feed.drop_queue();
         }
@@ -139,10 +137,10 @@ impl Feeds {
     }
 
     /// Passes on writes that are on the disk of their writer: as a push, in a stream, or by a later
-    /// offer. `from` is the link over which they have arrived, and does not get them. Neighbours
-    /// whose software is too old for offers are not in `links`, and only get pushes.
+    /// offer. `from` is the link over which they have arrived, and does not get them.
     ///
-    /// - A distant neighbour may want a *stream*: all writes in order. They are queued for it here.
+    /// - A distant neighbour may want a [stream](crate::proto::message::signal::Signal::Stream).
+    ///   All writes are queued for it here, in order.
     /// - A neighbour on the broadcast tree gets a push, unless it `is_behind`.
     /// - A neighbour that `is_owed` later gets an offer, which it may accept or decline.
     /// - Any other neighbour gets nothing now. Small writes reach it over its own links of the
@@ -189,10 +187,9 @@ impl Feeds {
         }
     }
 
-    /// Whether new writes may be pushed over an eager link. A neighbour that knows no offers gets
-    /// all pushes.
+    /// Whether new writes may be pushed over an eager link.
     fn takes_push(&self, uplink: &Uplink, conn: Conn) -> bool {
-        self.links.get(&conn).is_none_or(|feed| !feed.is_behind && !uplink.is_stream(conn))
+        self.links.get(&conn).is_some_and(|feed| !feed.is_behind && !uplink.is_stream(conn))
     }
 
     /// Sends the queued writes of streams, as far as their links have room.
@@ -216,15 +213,15 @@ impl Feeds {
     }
 
     /// The links that need an offer.
-    pub fn owing_links(&self) -> impl Iterator<Item = Candidate> {
+    pub(crate) fn owing_links(&self) -> impl Iterator<Item = Candidate> {
         // While writes wait for a stream, the answer to an offer would request them again.
         let owing = self.links.iter().filter(|(_, feed)| feed.is_owed && !feed.has_queue());
-        let lane = Traffic::Writes;
-        owing.map(move |(conn, feed)| Candidate { lane, conn: *conn, not_before: feed.next_offer })
+        let class = Traffic::Writes;
+        owing.map(move |(conn, feed)| Candidate { class, conn: *conn, not_before: feed.next_offer })
     }
 
     /// Offers the writes in `context` over a link.
-    pub fn make_offer(
+    pub(crate) fn make_offer(
         &mut self,
         turn: &mut PeerTurn<'_>,
         uplink: &mut Uplink,

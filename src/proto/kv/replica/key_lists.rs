@@ -25,13 +25,13 @@ struct KeyList {
 pub(super) struct KeyLists(VecDeque<KeyList>);
 
 impl KeyLists {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Begins a list of the keys in `table`, which gets the next step. Returns false if there are
     /// too many lists.
-    pub fn begin(&mut self, conn: Conn, table: Arc<Table>) -> bool {
+    pub(crate) fn begin(&mut self, conn: Conn, table: Arc<Table>) -> bool {
         let has_room = self.0.len() < MAX_KEY_LISTS;
         if has_room {
             self.0.push_front(KeyList { conn, table, cursor: Cursor::default() });
@@ -42,7 +42,7 @@ impl KeyLists {
     /// Sends the next frame of keys to one of the peers that have requested a list of all keys.
     /// Those peers take turns, and each list reads its own copy of the table. After the last frame
     /// the connection is closed.
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         turn: &mut PeerTurn<'_>,
         disk: &mut DurableQueue,

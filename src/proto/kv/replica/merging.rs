@@ -9,8 +9,9 @@ use super::{DurableQueue, PeerTurn, SortedSet, StoreChange, StoreState, WriteErr
 use crate::proto::kv::merge::Merge;
 use crate::proto::kv::table::Garbage;
 
-/// A snapshot that is being merged. Its changes go to the disk in *pieces*, one for each step,
-/// which take effect together with the last batch.
+/// A snapshot that is being merged. Its changes go to the disk in *pieces*: batches, one for each
+/// step, which take effect only together with the last batch. One batch with all changes would make
+/// every later request wait for it.
 #[derive(Debug)]
 pub(super) struct Merging {
     pub merge: Merge,
@@ -35,7 +36,7 @@ pub(super) enum Stepped {
 }
 
 impl Merging {
-    pub fn new(merge: Merge, attempt: Attempt) -> Self {
+    pub(crate) fn new(merge: Merge, attempt: Attempt) -> Self {
         Self {
             merge,
             attempt,
@@ -47,13 +48,12 @@ impl Merging {
     }
 
     /// Whether the next step may follow. It waits until the last piece is on disk.
-    pub fn is_due(&self, disk: &DurableQueue) -> bool {
+    pub(crate) fn is_due(&self, disk: &DurableQueue) -> bool {
         disk.is_durable(self.last_piece_batch.unwrap_or(0))
     }
 
-    /// Does one step. Its changes go to the disk as a *piece*: a batch that takes effect only with
-    /// the final one. One batch with all changes would make every later request wait for it.
-    pub fn step(&mut self, turn: &mut PeerTurn<'_>, disk: &mut DurableQueue) -> Stepped {
+    /// Does one step. Its changes go to the disk as one [piece](Merging).
+    pub(crate) fn step(&mut self, turn: &mut PeerTurn<'_>, disk: &mut DurableQueue) -> Stepped {
         let mut keys = Vec::new();
         let is_complete = match self.merge.step(&mut keys) {
             Ok(is_complete) => is_complete,
@@ -86,7 +86,12 @@ impl Merging {
     }
 
     /// Gives up the merge. The store stays as it was.
-    pub fn abandon(self, turn: &mut PeerTurn<'_>, disk: &mut DurableQueue, garbage: &mut Garbage) {
+    pub(crate) fn abandon(
+        self,
+        turn: &mut PeerTurn<'_>,
+        disk: &mut DurableQueue,
+        garbage: &mut Garbage,
+    ) {
         // A batch with nothing but the mark makes the disk discard the pieces so far.
         if self.last_piece_batch.is_some() {
             disk.persist(turn, vec![StoreChange::piece_mark()]);
@@ -96,7 +101,7 @@ impl Merging {
 
     /// Puts the result of the complete merge in place of the store, and persists it. Returns the
     /// last changed keys, and the number of the others.
-    pub fn finish(
+    pub(crate) fn finish(
         self,
         turn: &mut PeerTurn<'_>,
         store: &mut StoreState,

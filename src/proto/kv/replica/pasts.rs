@@ -1,7 +1,8 @@
 //! Names the writes on which the programs at this peer may depend (docs/design/order.md).
 //!
-//! A message or the release of a lock carries such a *past*, and its receiver waits for those
-//! writes. So this replica has to know which writes it has confirmed or shown to its clients.
+//! A message or the release of a lock carries such a [past](crate::proto::message::order), and its
+//! receiver waits for those writes. So this replica has to know which writes it has confirmed or
+//! shown to its clients.
 
 use std::net::SocketAddr;
 
@@ -34,8 +35,8 @@ impl Replication {
 }
 
 /// The last write under each of this peer's most recent names, just before it takes the `next`
-/// name. Each start of a peer (a *run*) has a new name, `address@start`. The messages of its
-/// programs still depend on the writes under the old ones, so `own_past` includes these.
+/// name. Each [run](super::continuity::Runs) has a new name. The messages of its programs still
+/// depend on the writes under the old ones, so `own_past` includes these.
 pub(super) fn last_own_runs(store: &StoreState, next: &str) -> VersionVector {
     let present = store.name();
     let own_addresses = [address_of(present), address_of(next)];

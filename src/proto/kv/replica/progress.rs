@@ -1,7 +1,7 @@
 //! Announces applied writes to the neighbours, so that they can request one whose push was lost.
 //!
 //! An announcement has only the entries that have changed, so its cost does not depend on the
-//! number of writers. A neighbour before protocol version 12 gets the whole context instead.
+//! number of writers.
 
 use std::sync::Arc;
 
@@ -23,26 +23,16 @@ struct Missing {
 pub(super) struct Announcements {
     /// The entries that have changed since the last announcement.
     raised: VersionVector,
-    /// It has an entry for each neighbour that understands `Progress`.
     missing: SortedMap<Conn, Missing>,
 }
 
 impl Announcements {
-    pub fn link_down(&mut self, conn: Conn) {
+    pub(crate) fn link_down(&mut self, conn: Conn) {
         self.missing.remove(&conn);
     }
 
-    /// Notes that a neighbour understands `Progress`.
-    pub fn link_up(&mut self, conn: Conn) {
-        self.missing.insert(conn, Missing::default());
-    }
-
-    pub fn is_understood_by(&self, conn: Conn) -> bool {
-        self.missing.contains_key(&conn)
-    }
-
     /// Adds applied writes to the next announcement, and schedules it.
-    pub fn add(&mut self, now: Time, timers: &mut ReplicaTimers, applied: &[Arc<Write>]) {
+    pub(crate) fn add(&mut self, now: Time, timers: &mut ReplicaTimers, applied: &[Arc<Write>]) {
         for write in applied {
             self.raised.add(&write.dot);
         }
@@ -50,13 +40,18 @@ impl Announcements {
     }
 
     /// Takes the entries that have changed since the last announcement.
-    pub fn take_raised(&mut self) -> VersionVector {
+    pub(crate) fn take_raised(&mut self) -> VersionVector {
         std::mem::take(&mut self.raised)
     }
 
     /// Notes writes that a neighbour has `announced`, of which some are missing here. If a check is
     /// pending already, they wait for the one after it, so that they get a full wait.
-    pub fn note_missing(&mut self, conn: Conn, announced: VersionVector, is_check_pending: bool) {
+    pub(crate) fn note_missing(
+        &mut self,
+        conn: Conn,
+        announced: VersionVector,
+        is_check_pending: bool,
+    ) {
         let missing = self.missing.entry(conn).or_default();
         if !is_check_pending {
             missing.due = announced;
@@ -68,7 +63,7 @@ impl Announcements {
 
     /// Takes the writes that a neighbour has announced, and that should have arrived by now. Sets
     /// the timer for the next check, if later ones are missing.
-    pub fn take_due(
+    pub(crate) fn take_due(
         &mut self,
         now: Time,
         timers: &mut ReplicaTimers,

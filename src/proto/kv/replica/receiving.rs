@@ -83,8 +83,8 @@ impl Replication {
     }
 
     /// Gives writes from another replica to the store, up to the first one that is invalid or has
-    /// no room on the disk. One turn handles a limited number (its *allowance*), and the rest goes
-    /// to the backlog for later turns. The caller persists the applied ones.
+    /// no room on the disk. One turn handles only its [allowance](backlog::Backlog::allowance), and
+    /// the rest goes to the backlog for later turns. The caller persists the applied ones.
     fn receive_all(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -139,8 +139,8 @@ impl Replication {
         write: Arc<Write>,
         received: &mut ReceivedWrites,
     ) {
-        // Many seals (the writes of clock compaction) slow down comparisons, so each neighbour has
-        // a rate limit for them. One beyond it is dropped, and anti-entropy resends it later.
+        // Many seals slow down comparisons, so each neighbour has a rate limit for them. One beyond
+        // it is dropped, and anti-entropy resends it later.
         let is_new_seal = write.is_seal() && !self.store.has(&write.dot);
         if is_new_seal && !self.neighbours.allows_seal(turn.now, conn) {
             turn.over_limit(Limit::Seals, None);

@@ -1,24 +1,20 @@
 //! Compares a neighbour's context with this replica's, and sends the writes that the neighbour
 //! lacks.
 //!
-//! A neighbour that understands offers gets them only once it has accepted one (`feeds`).
+//! The neighbour gets them only once it has accepted an offer (`feeds`).
 
 use super::{
-    Conn, DeferredAction, FRAME, Flow, PeerTurn, ReplicaTimer, Replication, StoreSync, Time,
-    Uplink, VersionVector, expiry, shortage,
+    Conn, DeferredAction, Downlink, FRAME, PeerTurn, Replication, StoreSync, Time, Uplink,
+    VersionVector, expiry, shortage,
 };
 use crate::proto::base::bound::Bound;
 use crate::proto::base::frames::frames;
-use crate::proto::kv::neighbour_limits::DeferredRepair;
 
 /// Maximum number of writes in one repair, because they are encoded in one turn. The neighbour then
 /// requests the next ones.
 pub(super) const MAX_REPAIRED: usize = 4_096;
-/// Maximum bytes of one repair. With a congested queue before it, it still fits the queue of its
-/// link.
-const MAX_REPAIRED_BYTES: usize = 4 << 20;
 
-/// The result of sending a neighbour the writes that it lacks.
+/// The result of a *repair*, which sends a neighbour the writes beyond its context.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Repaired {
     /// It gets all of them.
@@ -30,37 +26,6 @@ pub(super) enum Repaired {
 }
 
 impl Replication {
-    /// Sends a neighbour the writes beyond its context `theirs` (a *repair*), without offering them
-    /// first, because its earlier release knows no offers. For a delayed repair, `had` is this
-    /// replica's context at the time of the request. Later writes were forwarded already.
-    fn repair_now(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        uplink: &Uplink,
-        conn: Conn,
-        theirs: &VersionVector,
-        had: Option<&VersionVector>,
-    ) {
-        // The last repair still waits for the disk, or the link is congested. So this one is
-        // skipped, and a later announcement of the context makes the neighbour ask again.
-        if self.disk.has_writes_for(conn) || uplink.is_congested(conn) {
-            return self.timers.invite_offers(turn.now);
-        }
-
-        // This starts the pause before the next repair, even if no write is sent below.
-        self.neighbours.record_repair(turn.now, conn, 0);
-        // The neighbour may still list stopped replicas that this one has compacted away. It gets
-        // their counts, to see whether it lacks writes of those.
-        self.send_ended_counts(turn, conn, theirs);
-
-        // One repair is bounded. If more is left, the neighbour gets this replica's context with a
-        // demand for its own, which begins the next repair.
-        let repaired = self.send_lacking(turn, conn, theirs, had, MAX_REPAIRED_BYTES);
-        if repaired == Repaired::Partly {
-            self.send_context(turn, conn, true);
-        }
-    }
-
     /// The neighbour's context may have entries that clock compaction has removed here. Sends this
     /// replica's counts for those entries, so the neighbour can detect missing writes.
     fn send_ended_counts(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, theirs: &VersionVector) {
@@ -73,18 +38,17 @@ impl Replication {
     }
 
     /// Sends a neighbour the first writes beyond its context `theirs`, up to about `most` bytes. If
-    /// the log lacks some, offers a snapshot instead. For a delayed request, `had` is this
-    /// replica's context of that time. Later writes were forwarded already, and are left out.
+    /// the log lacks some, offers a snapshot instead.
     ///
     /// Normally the writes wait until all is on disk. If the disk has stopped answering, that could
     /// take for ever, and this may be their only copy. So they leave at once, except own writes
-    /// that are not on disk (not *confirmed*). A snapshot would have those, so none is offered.
-    fn send_lacking(
+    /// that are not [confirmed](super::DurableQueue::confirmed). A snapshot would have those, so
+    /// none is offered.
+    pub(super) fn send_lacking(
         &mut self,
         turn: &mut PeerTurn<'_>,
         conn: Conn,
         theirs: &VersionVector,
-        had: Option<&VersionVector>,
         most: usize,
     ) -> Repaired {
         let is_stalled = self.disk.is_stalled();
@@ -97,9 +61,6 @@ impl Replication {
             return Repaired::NeedsSnapshot;
         };
 
-        if let Some(had) = had {
-            writes.retain(|write| self.store.is_known_with(had, &write.dot));
-        }
         if is_stalled {
             let confirmed = self.disk.confirmed(self.store.context());
             writes.retain(|write| self.store.is_known_with(&confirmed, &write.dot));
@@ -113,8 +74,6 @@ impl Replication {
         let has_more = writes.len() < lacking;
 
         self.counters.repaired += writes.len() as u64;
-        let bytes = writes.iter().map(|write| write.size()).sum();
-        self.neighbours.record_repair(turn.now, conn, bytes);
 
         for frame in frames(expiry::exported(writes, turn.now), FRAME, |write| write.size()) {
             if is_stalled {
@@ -126,13 +85,13 @@ impl Replication {
         if has_more { Repaired::Partly } else { Repaired::All }
     }
 
-    /// Handles a neighbour's context `theirs`. Sends or offers the writes that the neighbour lacks,
-    /// and requests those that this replica lacks. Such requests are rate-limited, unless the
-    /// neighbour has demanded an `answer`.
+    /// Handles a neighbour's context `theirs`. Offers the writes that the neighbour lacks, and
+    /// requests those that this replica lacks. Such requests are rate-limited, unless the neighbour
+    /// has demanded an `answer`.
     pub(super) fn on_context(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        flow: &mut Flow,
+        downlink: &Downlink,
         conn: Conn,
         theirs: &VersionVector,
         answer: bool,
@@ -144,33 +103,13 @@ impl Replication {
         self.transfers.end_needless(&self.store, conn, theirs);
 
         if !self.store.is_covered_by(theirs) {
-            // A neighbour that understands offers gets the writes only once it has accepted one.
-            // For any other, repairs are rate-limited. Otherwise a few bytes from the neighbour
-            // could fill this process's memory with queued messages.
-            let ours = self.store.context();
-            let gets_offer = self.feeds.owe(conn);
-            if gets_offer {
-                self.send_ended_counts(turn, conn, theirs);
-            } else if let Some(at) = self.neighbours.defer_repair(turn.now, conn, theirs, ours) {
-                self.timers.set(ReplicaTimer::Repair(conn), at);
-            } else {
-                self.repair_now(turn, &flow.uplink, conn, theirs, None);
-            }
+            self.feeds.owe(conn);
+            self.send_ended_counts(turn, conn, theirs);
         }
 
         let may_ask = answer || !self.neighbours.was_just_asked(turn.now, conn);
         if may_ask && !self.store.covers(theirs) {
-            self.ask_for_writes(turn, &flow.downlink, conn);
-        }
-    }
-
-    /// Sends a neighbour the repair that the rate limit has delayed.
-    pub(super) fn repair_deferred(&mut self, turn: &mut PeerTurn<'_>, uplink: &Uplink, conn: Conn) {
-        // Skip writes that arrived after the repair was deferred. They were already forwarded.
-        if let Some(DeferredRepair { theirs, ours }) = self.neighbours.take_deferred_repair(conn)
-            && !self.store.is_as_far(&theirs, &ours)
-        {
-            self.repair_now(turn, uplink, conn, &theirs, Some(&ours));
+            self.ask_for_writes(turn, downlink, conn);
         }
     }
 
@@ -197,12 +136,12 @@ impl Replication {
             return self.disk.when_durable(turn, DeferredAction::EndOffer(conn));
         };
 
-        // A neighbour that keeps nothing gets only one frame. If a neighbour wants a stream (all
-        // writes in order, without offers), `queue_lacking` queues them all and returns true. That
-        // queue waits for this replica's disk, so it is not used while the disk is stalled.
+        // A neighbour that keeps nothing gets only one frame. If a neighbour wants a stream,
+        // `queue_lacking` queues all writes and returns true. That queue waits for this replica's
+        // disk, so it is not used while the disk is stalled.
         let is_fruitless = self.feeds.note_accepted(turn.now, conn, theirs);
         let repaired = if is_fruitless {
-            self.send_lacking(turn, conn, theirs, None, frame)
+            self.send_lacking(turn, conn, theirs, frame)
         } else if uplink.is_stream(conn)
             && !self.disk.is_stalled()
             && self.queue_lacking(turn.now, conn, theirs)
@@ -210,7 +149,7 @@ impl Replication {
             Repaired::All
         } else {
             // A distant link needs its window under way beyond the frame.
-            self.send_lacking(turn, conn, theirs, None, frame + uplink.offer_room(conn).bytes)
+            self.send_lacking(turn, conn, theirs, frame + uplink.offer_room(conn).bytes)
         };
 
         self.feeds.note_served(conn, repaired);
@@ -231,8 +170,8 @@ impl Replication {
     }
 
     /// Sends data over distant links ahead of requests, as far as they have room, so that they do
-    /// not idle for a round trip after each part. The data is the queued writes of *streams* (links
-    /// that get all writes in order), and the parts of snapshots.
+    /// not idle for a round trip after each part. The data is the queued writes of
+    /// [streams](crate::proto::message::signal::Signal::Stream), and the parts of snapshots.
     pub(crate) fn feed_streams(&mut self, turn: &mut PeerTurn<'_>, uplink: &mut Uplink) {
         self.feeds.feed_streams(turn, &mut self.disk, uplink);
 

@@ -86,7 +86,7 @@ impl Room {
     }
 
     /// Whether this replica lacks writes for which its disk has no room.
-    pub fn is_lacking(&self, now: Time) -> bool {
+    pub(crate) fn is_lacking(&self, now: Time) -> bool {
         self.shortage.as_ref().is_some_and(|shortage| now.since(shortage.since) >= GRACE)
     }
 

@@ -1,8 +1,8 @@
 //! Answers the offers of writes (`feeds`), so that no write is on its way to this replica twice.
 //!
-//! A replica accepts one offer at a time, and that neighbour is its *source*. A second one is
-//! accepted beside it if its neighbour outruns the source (`flow::transfer`), or is stopping and
-//! has further writes (docs/design/slow-links.md).
+//! A replica accepts one offer at a time, from its [source](Source). A second offer is accepted
+//! beside it if its neighbour outruns the source (`flow::transfer`), or is stopping and has further
+//! writes (docs/design/slow-links.md).
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub(crate) struct Sources {
     last_push: Time,
 }
 
-/// A neighbour from which this replica fetches writes.
+/// A *source*: a neighbour whose offer this replica has accepted, and from which it fetches writes.
 #[derive(Debug)]
 struct Source {
     /// The context of its offer.
@@ -46,7 +46,7 @@ pub(crate) struct Supplier {
 }
 
 impl Sources {
-    pub fn supplier(&mut self, conn: Conn) -> &mut Supplier {
+    pub(crate) fn supplier(&mut self, conn: Conn) -> &mut Supplier {
         self.suppliers.entry(conn).or_default()
     }
 
@@ -163,9 +163,8 @@ impl Replication {
             return;
         }
 
-        // No offer is awaited from a release that makes none. Nor is one while there is a backlog,
-        // because `send_context` then sends nothing.
-        if self.feeds.takes_offers(conn) && self.backlog.is_empty() {
+        // No offer is awaited while there is a backlog, because `send_context` then sends nothing.
+        if self.backlog.is_empty() {
             self.sources.supplier(conn).offer_due = turn.now + downlink.answer_time(conn);
         }
         self.send_context(turn, conn, false);

@@ -3,8 +3,9 @@
 use serde_json::json;
 
 use super::*;
-use crate::proto::kv::neighbour_limits::MIN_ASK_INTERVAL;
+use crate::proto::kv::request::{ClientRequest, Copies, KeyError, MAX_EDITS, Reply};
 use crate::proto::kv::store::{MAX_KEY, ReceiveResult};
+use crate::proto::kv::write::Edited;
 use crate::proto::machine;
 use crate::proto::machine::DiskRoom;
 use crate::proto::machine::commands::ToHost;
@@ -21,6 +22,37 @@ type Effect = machine::interface::Effect<ToHost, StoreChange>;
 const NOW: Time = Time::from_millis(1_800_000_000_000);
 const LINK: Conn = 1;
 
+/// A request that is answered once it is on this replica's disk.
+fn one_copy(token: u64, request: Request, seen: Option<Seen>) -> ClientRequest {
+    ClientRequest { copies: Copies::One, ..ClientRequest::plain(token, request, seen) }
+}
+
+/// Makes the offers that are due, as a peer does at the end of a turn if its uplink has room. The
+/// `busy` links get none.
+fn make_offers(
+    replica: &mut Replication,
+    turn: &mut PeerTurn<'_>,
+    flow: &mut Flow,
+    busy: &SortedSet<Conn>,
+) {
+    let due = replica.feeds.owing_links().filter(|link| link.not_before <= turn.now);
+    let conns: Vec<Conn> = due.map(|link| link.conn).filter(|conn| !busy.contains(conn)).collect();
+    for conn in conns {
+        let context = replica.disk.deliverable(replica.store.context());
+        replica.feeds.make_offer(turn, &mut flow.uplink, conn, context);
+    }
+}
+
+/// The message for a replica that an envelope carries.
+fn for_replica(envelope: Envelope) -> ReplicaMessage {
+    match envelope {
+        Envelope::Base(Message::StoreSync(message)) => message.into(),
+        Envelope::Exchange(step) => step.into(),
+        Envelope::Progress(report) => ReplicaMessage::Progress(report),
+        other => panic!("no message for a replica: {other:?}"),
+    }
+}
+
 /// A replica with one neighbour, whose messages the test sends.
 struct TestReplica {
     replica: Replication,
@@ -36,8 +68,13 @@ impl TestReplica {
 
     fn of(config: StoreConfig) -> Self {
         let store = StoreState::new("127.0.0.1:1@7".into());
-        let replica = Replication::new(store, config);
-        Self { replica, flow: Flow::default(), now: NOW, effects: Vec::new() }
+        Self::linked(Replication::new(store, config), NOW)
+    }
+
+    /// Gives a replica its link to the neighbour.
+    fn linked(mut replica: Replication, now: Time) -> Self {
+        replica.feeds.link_up(LINK);
+        Self { replica, flow: Flow::default(), now, effects: Vec::new() }
     }
 
     fn paths() -> OpenPaths {
@@ -46,15 +83,19 @@ impl TestReplica {
 
     /// Receives a message. Returns true if it was valid.
     fn hear(&mut self, message: impl Into<Envelope>) -> bool {
-        let message = message.into();
+        let message = for_replica(message.into());
         let turn = &mut PeerTurn { now: self.now, ahead: 0, effects: &mut self.effects };
-        let Envelope::Base(Message::StoreSync(said)) = message else {
-            panic!("no word of a replica: {message:?}")
-        };
-        let result =
-            self.replica.on_message(turn, &mut self.flow, LINK, said.into(), &Self::paths());
+        let result = self.replica.on_message(turn, &mut self.flow, LINK, message, &Self::paths());
         self.replica.hasten_part(turn, LINK);
         result.is_ok()
+    }
+
+    /// The neighbour sends an empty context, and accepts an offer with it, even if it gets none.
+    fn is_asked_for_all(&mut self) {
+        assert!(self.hear(StoreSync::Context { context: VersionVector::new(), answer: true }));
+        let turn = &mut PeerTurn { now: self.now, ahead: 0, effects: &mut self.effects };
+        make_offers(&mut self.replica, turn, &mut self.flow, &SortedSet::default());
+        assert!(self.hear(Envelope::Exchange(Exchange::Accept(VersionVector::new()))));
     }
 
     /// The neighbour gets the replica's version vector and offers a snapshot.
@@ -73,7 +114,7 @@ impl TestReplica {
 
     fn put(&mut self, key: &str, value: Value) {
         let turn = &mut PeerTurn { now: self.now, ahead: 0, effects: &mut self.effects };
-        self.replica.on_request(turn, 1, Request::put(key, value), None, &Self::paths());
+        self.replica.on_request(turn, one_copy(1, Request::put(key, value), None), &Self::paths());
         self.persisted();
     }
 
@@ -162,7 +203,7 @@ fn reordered_relayed_writes_are_all_applied() {
             clock.raise(&"other".into(), number);
             let request = Request::Relayed("key".into(), Some(value(json!(number))), clock);
             let turn = &mut PeerTurn { now: stage.now, ahead: 0, effects: &mut stage.effects };
-            stage.replica.on_request(turn, number, request, None, &TestReplica::paths());
+            stage.replica.on_request(turn, one_copy(number, request, None), &TestReplica::paths());
         }
         stage.persisted();
         let answered = |effect: &Effect| match effect {
@@ -218,24 +259,20 @@ fn remote_writes_are_dropped_while_the_disk_lags_and_repaired_later() {
 }
 
 #[test]
-fn repairs_for_a_neighbour_are_rate_limited() {
+fn a_neighbour_gets_one_repair_for_each_offer_that_it_accepts() {
     let mut stage = TestReplica::new();
-    stage.put("k", value(json!("x".repeat(1_000))));
+    stage.put("k", value(json!(1)));
     stage.effects.clear();
-    let nothing =
-        || Message::StoreSync(StoreSync::Context { context: VersionVector::new(), answer: true });
-    (0..256).for_each(|_| assert!(stage.hear(nothing())));
     let repairs = |m: &Message| matches!(m, Message::StoreSync(StoreSync::Writes(_)));
+
+    assert!(stage.hear(StoreSync::Context { context: VersionVector::new(), answer: true }));
+    assert_eq!(stage.sent(repairs), 0, "a context only causes an offer");
+
+    stage.is_asked_for_all();
     assert_eq!(stage.sent(repairs), 1);
-    stage.put("later", value(json!(1)));
-    // The neighbour's last version vector is still used, since a message to it may have been lost.
-    // But the latest write has been sent already.
-    stage.pass(MIN_ASK_INTERVAL);
-    assert_eq!(stage.sent(repairs), 2);
-    let all = |m: &Message| matches!(m, Message::StoreSync(StoreSync::Writes(writes)) if writes.len() > 1);
-    assert_eq!(stage.sent(all), 0);
-    stage.pass(MIN_ASK_INTERVAL);
-    assert_eq!(stage.sent(repairs), 2);
+
+    assert!(stage.hear(Envelope::Exchange(Exchange::Accept(VersionVector::new()))));
+    assert_eq!(stage.sent(repairs), 1, "the offer has been served");
 }
 
 #[test]
@@ -316,7 +353,7 @@ fn versions_of_one_key_travel_in_as_many_frames_as_they_need() {
         let seen = Some(Seen::default()); // nothing: they stand beside each other
         let turn = &mut PeerTurn { now: NOW, ahead: 0, effects: &mut theirs.effects };
         let put = Request::put("k", big);
-        theirs.replica.on_request(turn, 1, put, seen, &TestReplica::paths());
+        theirs.replica.on_request(turn, one_copy(1, put, seen), &TestReplica::paths());
         theirs.persisted();
     }
     let mut mine = TestReplica::new();
@@ -479,8 +516,7 @@ fn each_incarnation_writes_under_a_new_replica_name() {
     let mut stage = TestReplica::new();
     stage.put("k", value(json!(1)));
     let store = stage.replica.store().clone();
-    let mut restored = TestReplica::new();
-    restored.replica = Replication::new(store, StoreConfig::default());
+    let mut restored = TestReplica::linked(Replication::new(store, StoreConfig::default()), NOW);
     let turn = &mut PeerTurn { now: restored.now, ahead: 0, effects: &mut restored.effects };
     restored.replica.start(turn, "127.0.0.1:1@8".into());
     // The write after the copy was made, and the first write after the copy was restored, are two
@@ -686,7 +722,7 @@ fn remote_writes_are_exempt_from_quota_and_key_length() {
     let turn = &mut PeerTurn { now: NOW, ahead: 0, effects: &mut stage.effects };
     let clock: VersionVector = [(Replica::from("r1"), 1)].into_iter().collect();
     let relayed = Request::Relayed("short".into(), Some(value(json!(2))), clock);
-    stage.replica.on_request(turn, 2, relayed, None, &TestReplica::paths());
+    stage.replica.on_request(turn, one_copy(2, relayed, None), &TestReplica::paths());
     assert_eq!(stage.replica.store.get("short").len(), 1);
     let (write, _) = other.put(NOW, &format!("{long}k"), value(json!(1)), None);
     assert!(!stage.hear(StoreSync::Write(write)), "no peer lets a client write that");

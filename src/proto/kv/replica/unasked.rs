@@ -37,8 +37,7 @@ impl Replication {
     }
 
     /// Shortens the version vectors, on a timer. If at least `seal_from` of the `ended` replicas
-    /// seem to have stopped for good, makes a *seal*: one write that takes the place of all their
-    /// entries.
+    /// seem to have stopped for good, makes a [seal](crate::proto::kv::seal::Seals) for them.
     pub(super) fn compact_clocks(&mut self, turn: &mut PeerTurn<'_>, ended: VersionVector) {
         // A seal is a write that no client has requested. A replica makes none while it holds
         // requests back or is stopping, or if it has no name or its version vector has no room for

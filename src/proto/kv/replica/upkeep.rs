@@ -28,18 +28,23 @@ pub(super) struct Upkeep {
 }
 
 impl Upkeep {
-    pub fn new(seal_from: usize) -> Self {
+    pub(crate) fn new(seal_from: usize) -> Self {
         Self { seal_from, ..Self::default() }
     }
 
     /// Sets the number of older members. Returns whether it has fallen.
-    pub fn set_rank(&mut self, rank: usize) -> bool {
+    pub(crate) fn set_rank(&mut self, rank: usize) -> bool {
         rank < std::mem::replace(&mut self.rank, rank)
     }
 
     /// Sets the timer for an anchor if the store needs one and this is one of the oldest members.
     /// Otherwise cancels it.
-    pub fn schedule_anchor(&self, now: Time, timers: &mut ReplicaTimers, store: &StoreState) {
+    pub(crate) fn schedule_anchor(
+        &self,
+        now: Time,
+        timers: &mut ReplicaTimers,
+        store: &StoreState,
+    ) {
         if self.rank >= ANCHOR_MAKERS || !store.needs_anchor() {
             return timers.cancel(&ReplicaTimer::Anchor);
         }
@@ -51,7 +56,12 @@ impl Upkeep {
 
     /// Schedules the next check for ended incarnations, if the context has `seal_from` entries or
     /// more. A younger member waits longer, so the seal of an older one arrives first.
-    pub fn schedule_compaction(&self, now: Time, timers: &mut ReplicaTimers, store: &StoreState) {
+    pub(crate) fn schedule_compaction(
+        &self,
+        now: Time,
+        timers: &mut ReplicaTimers,
+        store: &StoreState,
+    ) {
         let is_long = store.context().len() >= self.seal_from;
         if !is_long || timers.is_set(&ReplicaTimer::CompactClocks) {
             return;
@@ -65,7 +75,7 @@ impl Upkeep {
 
     /// Notes the incarnations that this check has found `ended`. Returns those that can be sealed,
     /// if they are at least `seal_from`.
-    pub fn sealable(&mut self, ended: VersionVector) -> Option<VersionVector> {
+    pub(crate) fn sealable(&mut self, ended: VersionVector) -> Option<VersionVector> {
         // An incarnation counts only if the last check found it ended too, and it has not written
         // since. One that still writes would get a new entry right after the seal.
         let before = std::mem::replace(&mut self.ended_lives, ended);

@@ -78,7 +78,7 @@ impl Network {
             last_counted = list;
         }
 
-        // Up to version 0.1.1 a seed got a new identity without a new list, so the identities in
+        // In old data a seed may have got a new identity without a new list, so the identities in
         // the lists may be outdated. A process that receives its first lists therefore takes none,
         // unless one of them is a renewal: a list that keeps the seeds and updates their
         // identities.
@@ -95,8 +95,8 @@ impl Network {
 
     /// Returns the length of the prefix of `lists` whose last list a quorum of known seeds has
     /// signed.
-    #[doc(hidden)]
-    pub fn proven(&self, lists: &[SeedList], signer: &dyn Signer) -> usize {
+    #[cfg(test)]
+    pub(crate) fn proven(&self, lists: &[SeedList], signer: &dyn Signer) -> usize {
         let backing =
             Backing { signer: Some(signer), has_sent: &|_, _| false, is_trusted: &|_| false };
         let last = self.check(lists, &backing).lists.pop();

@@ -21,7 +21,7 @@ pub(crate) enum Course {
 }
 
 impl Course {
-    pub fn is_request(self) -> bool {
+    pub(crate) fn is_request(self) -> bool {
         !matches!(self, Self::InForce | Self::Behind)
     }
 }

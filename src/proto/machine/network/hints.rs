@@ -58,9 +58,8 @@ impl Network {
         moved
     }
 
-    /// Applies `change` to the *hint* of a seed with a host name: the IP addresses at which it was
-    /// last reached, which are tried after those from DNS. Returns whether the hint has changed. A
-    /// seed that is listed by IP needs none.
+    /// Applies `change` to the [hint](Hint) of a seed with a host name. Returns whether the hint
+    /// has changed. A seed that is listed by IP needs none.
     fn change_hint(&mut self, seed: Addr, change: impl FnOnce(&mut Hint)) -> bool {
         if !seed.is_of_name() {
             return false;

@@ -4,7 +4,8 @@ use super::Network;
 use crate::proto::base::address::{Addr, BadAddr};
 use crate::proto::base::identity::Identity;
 
-/// A seed, with its identity if that is given.
+/// A seed's *entry*: the IP address or host name under which the seed list has it. It comes with
+/// the seed's identity if that is given.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SeedEntry {
     pub addr: Addr,

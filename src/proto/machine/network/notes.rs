@@ -6,6 +6,8 @@ use super::course::LastConfig;
 use super::{Config, Hint, Network, course};
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
+#[cfg(feature = "durable")]
+use crate::proto::base::sorted::SortedSet;
 use crate::proto::membership::seed_list::SeedList;
 
 /// Maximum number of seeds in all lists that a peer keeps or teaches. That is about 80 changes of
@@ -18,7 +20,6 @@ pub(crate) fn can_be_taught(lists: &[SeedList]) -> bool {
 }
 
 /// What a host keeps on disk for [`Network::notes`].
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeedNotes {
     network: String,
@@ -37,12 +38,64 @@ impl SeedNotes {
     pub(crate) fn seeds(&self) -> &[Addr] {
         self.lists.last().map_or(&[], |list| &list.seeds)
     }
+
+    /// The name of the network.
+    pub(crate) fn network(&self) -> &str {
+        &self.network
+    }
+
+    /// The seeds of CONFIG and of all lists, in sorted order.
+    pub(crate) fn all_seeds(&self) -> Vec<Addr> {
+        let listed = self.lists.iter().flat_map(|list| &list.seeds);
+        let seeds: SortedSet<Addr> = listed.chain(&self.config.seeds).copied().collect();
+        seeds.into_iter().collect()
+    }
+}
+
+/// The condition under which a peer may use its data with seeds that it has never had. Those may
+/// have replaced its former seeds one by one, or belong to another network.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Descent {
+    /// One of these seeds has to be in an earlier list of the present ones.
+    pub former_seeds: Vec<Addr>,
+    /// The error with which the peer ends otherwise.
+    pub refusal: String,
+    /// Whether the seeds have turned out to be those of another network.
+    pub is_refuted: bool,
+}
+
+impl Network {
+    /// Makes a peer serve no client and no other peer until the lists of its seeds show this
+    /// descent.
+    #[cfg(feature = "durable")]
+    pub(crate) fn require_descent(&mut self, descent: Descent) {
+        self.descent = Some(Box::new(descent));
+    }
+
+    pub(crate) fn needs_descent(&self) -> bool {
+        self.descent.is_some()
+    }
+
+    /// Decides the required descent by the history that a seed has sent. Returns whether the data
+    /// is of this network.
+    pub(crate) fn check_descent(&mut self, lists: &[SeedList]) -> bool {
+        let Some(descent) = &mut self.descent else { return true };
+
+        let mut seeds = lists.iter().flat_map(|list| &list.seeds);
+        descent.is_refuted |= !seeds.any(|seed| descent.former_seeds.contains(seed));
+        self.descent.take_if(|descent| !descent.is_refuted).is_some()
+    }
+
+    /// The error of a peer that has stopped itself, because its data is of another network.
+    pub(crate) fn refusal(&self) -> Option<&str> {
+        let descent = self.descent.as_ref()?;
+        descent.is_refuted.then_some(&descent.refusal)
+    }
 }
 
 impl Network {
     /// A number that rises whenever the notes may have changed.
-    #[doc(hidden)]
-    pub fn revision(&self) -> u64 {
+    pub(crate) fn revision(&self) -> u64 {
         *self.revision
     }
 

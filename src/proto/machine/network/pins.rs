@@ -1,5 +1,6 @@
 //! The identities of the seeds. The first process that answers as a seed is pinned, as with SSH
-//! host keys. Only an edit of CONFIG or a list replaces a pin.
+//! host keys: its identity becomes the *pin*, which this node expects of that seed. Only an edit of
+//! CONFIG or a list replaces a pin.
 
 use super::{Network, OwnPin};
 use crate::proto::base::address::Addr;
@@ -14,8 +15,7 @@ const MAX_IDENTITIES: usize = 4;
 
 impl Network {
     /// Makes this the present identity of a seed. Signatures of its earlier ones stay valid.
-    #[doc(hidden)]
-    pub fn meet(&mut self, seed: Addr, identity: Identity) {
+    pub(crate) fn meet(&mut self, seed: Addr, identity: Identity) {
         // Nothing replaces the pin of this process itself.
         let identity = match self.own {
             Some(own) if own.addr == seed => own.identity,

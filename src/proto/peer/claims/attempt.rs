@@ -1,9 +1,6 @@
-//! One *attempt* of a waiter to get the votes of a quorum of seeds. The waiter is a *candidate*
-//! meanwhile.
+//! One [attempt](Attempt) of a waiter to get the votes of a quorum of seeds.
 //!
-//! An attempt begins when the seeds have called the waiter's ticket. A *try* is an attempt without
-//! such a call, for a name that may be free. Each attempt ends with the grant, or gives its votes
-//! back.
+//! Each attempt ends with the grant, or gives its votes back.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +24,11 @@ const SPLIT_DIVISOR: u32 = 8;
 /// seeds' disks.
 const TRY_ALONE: Duration = Duration::from_millis(20);
 
-/// The votes that one waiter has requested.
+/// An *attempt*: one waiter's request for the votes of a quorum of seeds. The waiter is a candidate
+/// meanwhile.
+///
+/// An attempt begins when the seeds have *called* the waiter's ticket, as the first in their lines.
+/// A *try* is an attempt without such a call, for a name that may be free.
 #[derive(Debug)]
 pub(super) struct Attempt {
     pub command: RequestId,
@@ -63,7 +64,7 @@ pub(super) enum Readiness {
 
 impl Attempt {
     /// Begins an attempt for `command`. `failures` is the number of earlier attempts.
-    pub fn new(
+    pub(crate) fn new(
         cx: &Context,
         command: RequestId,
         token: FencingToken,
@@ -81,12 +82,12 @@ impl Attempt {
     }
 
     /// Whether the name is won, and the wait for the writes of the last holders has not ended.
-    pub fn awaits_writes(&self) -> bool {
+    pub(crate) fn awaits_writes(&self) -> bool {
         self.lease.was_valid() && self.won.as_ref().is_none_or(|won| won.inherited.is_none())
     }
 
     /// A claim that `requires_data` stands aside instead of beginning with an incomplete grant.
-    pub fn readiness(&self, now: Time, requires_data: bool) -> Readiness {
+    pub(crate) fn readiness(&self, now: Time, requires_data: bool) -> Readiness {
         let Some(won) = &self.won else { return Readiness::Waits };
         match &won.inherited {
             Some(inherited) if requires_data && inherited.missing().is_some() => {
@@ -99,19 +100,19 @@ impl Attempt {
     }
 
     /// Whether the time of this attempt is over, or its votes count no longer.
-    pub fn has_failed(&self, cx: &Context) -> bool {
+    pub(crate) fn has_failed(&self, cx: &Context) -> bool {
         self.ends <= cx.now() || self.lease.is_outdated(cx) || self.lease.has_lapsed(cx.now())
     }
 
     /// The time up to which this attempt needs no place in the line, if that is still to come.
-    pub fn skips_line_until(&self, now: Time) -> Option<Time> {
+    pub(crate) fn skips_line_until(&self, now: Time) -> Option<Time> {
         (self.lease.refused_count() == 0 && now < self.skips_line_until)
             .then_some(self.skips_line_until)
     }
 
     /// Ends the attempt early if seeds have refused it. `failures` is the number of earlier
     /// attempts.
-    pub fn count_refusals(&mut self, cx: &Context, failures: u32) {
+    pub(crate) fn count_refusals(&mut self, cx: &Context, failures: u32) {
         let granted = self.lease.granted_count();
         let refused = self.lease.refused_count();
         let quorum = cx.quorum();
@@ -128,7 +129,7 @@ impl Attempt {
 
     /// Requests the votes if that is due. Returns the time of this attempt's next step: another
     /// request, the end of its grace period, or its own end.
-    pub fn request(&mut self, cx: &mut Context, name: &Arc<str>, need: Need) -> Time {
+    pub(crate) fn request(&mut self, cx: &mut Context, name: &Arc<str>, need: Need) -> Time {
         let next = self.lease.request(cx, name, need, true).min(self.ends);
         match &self.won {
             Some(Won { inherited: None, grace_ends: Some(end), .. }) => next.min(*end),

@@ -1,8 +1,8 @@
 //! The wait of one name's claims for the writes of its last holders (docs/design/order.md).
 //!
-//! A waiter that has won the votes keeps them for a *grace period*. If the writes take longer, it
-//! gives the votes back and stands aside with its ticket, so that others can have the name. It
-//! returns to the line when the wait has ended.
+//! A waiter that has won the votes keeps them for a [grace period](Fetch). If the writes take
+//! longer, it gives the votes back and stands aside with its ticket, so that others can have the
+//! name. It returns to the line when the wait has ended.
 
 use std::time::Duration;
 
@@ -42,6 +42,10 @@ struct EndedWait {
     at: Time,
 }
 
+/// A waiter's waits for the writes of the last holders.
+///
+/// The *grace period* is the time for which the waiter keeps the votes during such a wait. A wait
+/// was *in vain* if it has ended with writes missing.
 #[derive(Debug, Default)]
 pub(super) struct Fetch {
     running: Option<Wait>,
@@ -53,30 +57,30 @@ pub(super) struct Fetch {
 
 impl Fetch {
     /// The token of the wait that goes on.
-    pub fn running(&self) -> Option<FencingToken> {
+    pub(crate) fn running(&self) -> Option<FencingToken> {
         self.running.map(|wait| wait.token)
     }
 
     /// What was missing at the end of the last wait, if that was in vain.
-    pub fn missing(&self) -> Option<&MissingWrites> {
+    pub(crate) fn missing(&self) -> Option<&MissingWrites> {
         self.ended.as_ref()?.inherited.missing()
     }
 
     /// The time before which a claim that requires the writes does not try again.
-    pub fn retry_at(&self) -> Option<Time> {
+    pub(crate) fn retry_at(&self) -> Option<Time> {
         let ended = self.ended.as_ref()?;
         ended.inherited.missing().map(|_| ended.at + RETRY)
     }
 
     /// Whether a claim stands aside now. `data` is None for an unordered claim, which never does.
-    pub fn holds_back(&self, now: Time, data: Option<DataWait>) -> bool {
+    pub(crate) fn holds_back(&self, now: Time, data: Option<DataWait>) -> bool {
         let Some(data) = data else { return false };
         let awaits_retry = data.is_required && self.retry_at().is_some_and(|at| now < at);
         self.running.is_some() || awaits_retry
     }
 
     /// The outcome of the last wait, if it has brought all writes, and no holder has come between.
-    pub fn completed(&self, inheritance: &Inheritance) -> Option<&Inherited> {
+    pub(crate) fn completed(&self, inheritance: &Inheritance) -> Option<&Inherited> {
         let EndedWait { wait, inherited, .. } = self.ended.as_ref()?;
         let has_same_holders = wait.last_token == inheritance.last_token;
         (has_same_holders && inherited.missing().is_none()).then_some(inherited)
@@ -87,7 +91,7 @@ impl Fetch {
     /// goes on after that, but other waiters may take the lock meanwhile.
     ///
     /// `is_synced` is whether the replica has had the data of the network since its start.
-    pub fn begin(
+    pub(crate) fn begin(
         &mut self,
         cx: &mut Context,
         held: HeldName,
@@ -97,9 +101,9 @@ impl Fetch {
     ) -> Time {
         debug_assert!(self.running.is_none(), "a name has two waits");
 
-        // `patience` limits the wait itself. An earlier wait was *in vain* if it has ended with
-        // writes missing. A claim that can do without them then waits only while they make
-        // progress. A claim that requires them waits in full again.
+        // `patience` limits the wait itself. After an earlier wait that was in vain, a claim that
+        // can do without the missing writes waits only while they make progress. A claim that
+        // requires them waits in full again.
         let in_vain = self.ended.as_ref().filter(|ended| ended.inherited.missing().is_some());
         let patience = match in_vain {
             Some(ended) if !data.is_required => Patience::UsedUpFor(ended.inherited.lacks.clone()),
@@ -116,7 +120,7 @@ impl Fetch {
         } else {
             // The period grows each time, because the holders that have passed this waiter may have
             // written more. Otherwise a waiter on a slow link would never begin. It also has time
-            // to ask all members for their writes (a *poll*), and for the distance of the seeds.
+            // for a `Poll` of all members, and for the distance of the seeds.
             let poll_time = if inheritance.may_need_poll() { ANSWER_TIME } else { Duration::ZERO };
             let period = GRACE.after(self.grace_periods);
             self.grace_periods += 1;
@@ -129,14 +133,14 @@ impl Fetch {
     }
 
     /// Handles the end of a wait, if it is the one that goes on.
-    pub fn end(&mut self, now: Time, token: FencingToken, inherited: &Inherited) {
+    pub(crate) fn end(&mut self, now: Time, token: FencingToken, inherited: &Inherited) {
         if let Some(wait) = self.running.take_if(|wait| wait.token == token) {
             self.ended = Some(EndedWait { wait, inherited: inherited.clone(), at: now });
         }
     }
 
     /// Forgets all waits, because no claim needs them any more.
-    pub fn reset(&mut self, cx: &mut Context) {
+    pub(crate) fn reset(&mut self, cx: &mut Context) {
         if let Some(token) = std::mem::take(self).running() {
             cx.report(PeerEvent::NameAbandoned(token));
         }

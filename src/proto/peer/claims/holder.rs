@@ -46,7 +46,7 @@ pub(super) struct Renewal {
     pub answer_by: Time,
 }
 
-/// A claim that was granted.
+/// A claim that was granted. The *grant* is the answer that the program now holds the lock.
 #[derive(Debug)]
 pub(super) struct Held {
     /// The command whose cancellation releases the name. None once a time to live was renewed.
@@ -55,8 +55,6 @@ pub(super) struct Held {
     pub lease: Duration,
     /// Whether the holder is another process, which cannot be stopped at once.
     pub is_remote: bool,
-    /// Whether the console's `claim` has taken it.
-    pub is_of_console: bool,
     /// The end of its time to live.
     pub ends: Option<Time>,
     pub renewals: Vec<Renewal>,
@@ -73,12 +71,12 @@ pub(super) struct Held {
 }
 
 impl Held {
-    pub fn token(&self) -> FencingToken {
+    pub(crate) fn token(&self) -> FencingToken {
         self.votes.token
     }
 
     /// The end of the votes, or of the time to live if that is earlier.
-    pub fn valid_until(&self) -> Time {
+    pub(crate) fn valid_until(&self) -> Time {
         let votes_end = self.votes.valid_until();
         self.ends.map_or(votes_end, |ends| ends.min(votes_end))
     }
@@ -89,13 +87,13 @@ impl Held {
     }
 
     /// Reports to the program up to which time the claim is valid now.
-    pub fn report_validity(&self, cx: &mut Context, name: &Arc<str>) {
+    pub(crate) fn report_validity(&self, cx: &mut Context, name: &Arc<str>) {
         let name = Arc::clone(name);
         cx.turn().reply(ClaimReply::Valid { name, token: self.token(), until: self.valid_until() });
     }
 
     /// Reports the end of the claim to the program, once. `what` is the event for the log.
-    pub fn report_end(&mut self, cx: &mut Context, name: &Arc<str>, what: LogLine) {
+    pub(crate) fn report_end(&mut self, cx: &mut Context, name: &Arc<str>, what: LogLine) {
         if self.is_lost {
             return;
         }
@@ -110,7 +108,7 @@ impl Held {
 
     /// Answers the commands that wait for a new time to live, and renews the votes at the seeds.
     /// Returns the time at which that is due again.
-    pub fn renew(&mut self, cx: &mut Context, name: &Arc<str>) -> Time {
+    pub(crate) fn renew(&mut self, cx: &mut Context, name: &Arc<str>) -> Time {
         // The loss of this grant was reported, so it is not renewed. The name only stays taken for
         // the time that its holder was promised.
         if self.is_lost {
@@ -144,7 +142,7 @@ impl Held {
 
     /// The release of this holder, which the seeds keep for the next one. It shows whether the work
     /// was finished, and which writes the next holder needs.
-    pub fn release(&self, work: Work, local: &LocalWrites) -> Release {
+    pub(crate) fn release(&self, work: Work, local: &LocalWrites) -> Release {
         // A holder that has not begun passes on how the holder before it has ended.
         let is_finished = match (work, self.data.inheritance.last_holder) {
             _ if self.data.has_unreported_loss => Some(false),
@@ -167,19 +165,18 @@ impl Held {
     /// The writes that the next holder needs, for this holder's release: those that it has
     /// inherited from earlier holders, and those that it may have made or read.
     fn needed_next(&self, work: Work, local: &LocalWrites) -> NeededWrites {
-        let HolderData { inherited, is_ordered, was_refused, was_served, .. } = &self.data;
+        let HolderData { inherited, is_ordered, insists, was_served, .. } = &self.data;
 
         // `given` is all that earlier holders have left. In `accepted`, the writes that were
         // missing here are no longer required. A holder accepts their loss if it has waited for
-        // them (`is_ordered`) and has then run without them. It has not done so if its last request
-        // to the store has failed because they were missing (`was_refused`).
+        // them (`is_ordered`) and has then run without them, unless it `insists` on them.
         //
-        // With a *write-off*, an operator gives up the lost writes of all locks. Missing writes
-        // from before it are needed only if a member has them.
+        // Missing writes from before an operator's write-off (`kv::write_off`) are needed only if a
+        // member has them.
         let has_used_order = *is_ordered && work != Work::NotBegun;
         let lacks_written_off =
             !inherited.lacks.is_empty() && inherited.given.is_written_off(local.write_off.as_ref());
-        let mut needed = if has_used_order && !was_refused {
+        let mut needed = if has_used_order && !insists {
             inherited.accepted.clone()
         } else if lacks_written_off {
             NeededWrites::of_all_members(VersionVector::new())
@@ -247,9 +244,10 @@ pub(in crate::proto::peer) struct HolderData {
     is_ordered: bool,
     /// Set while the members are being asked again for those writes.
     asking: Option<Patience>,
-    /// Whether the holder's last request to the store was refused for lack of those writes. It has
-    /// then not accepted their loss.
-    was_refused: bool,
+    /// Whether the holder passes missing writes on, instead of accepting their loss. It does if its
+    /// last request to the store was refused for them, or if it is another process and has made
+    /// none.
+    insists: bool,
     /// Whether the store has served the holder. The release then names this peer's writes, whatever
     /// else the holder has declared.
     was_served: bool,
@@ -259,20 +257,27 @@ pub(in crate::proto::peer) struct HolderData {
 }
 
 impl HolderData {
-    pub(super) fn new(inheritance: Inheritance, inherited: Inherited, is_ordered: bool) -> Self {
+    /// `is_remote` is true for a holder in another process. Such a job may never look at its grant,
+    /// so only an explicit request gives writes up.
+    pub(super) fn new(
+        inheritance: Inheritance,
+        inherited: Inherited,
+        is_ordered: bool,
+        is_remote: bool,
+    ) -> Self {
         Self {
+            insists: is_remote && inherited.missing().is_some(),
             inheritance,
             inherited,
             is_ordered,
             asking: None,
-            was_refused: false,
             was_served: false,
             has_unreported_loss: false,
         }
     }
 
     /// Asks the members if the grant has not waited for them.
-    pub fn ask_unasked(&mut self, cx: &mut Context, held: &HeldName) {
+    pub(crate) fn ask_unasked(&mut self, cx: &mut Context, held: &HeldName) {
         if self.inherited.has_silent() {
             self.ask(cx, held, Patience::Full);
         }
@@ -280,14 +285,19 @@ impl HolderData {
 
     /// Asks the members again before a request to the store is refused. The missing writes may be
     /// lost by now, or a silent member may have been removed.
-    pub fn ask_before_refusal(&mut self, cx: &mut Context, held: &HeldName, store: &StoreState) {
+    pub(crate) fn ask_before_refusal(
+        &mut self,
+        cx: &mut Context,
+        held: &HeldName,
+        store: &StoreState,
+    ) {
         // The refusal is noted now, because the grant may end while the request waits.
-        self.was_refused = self.inherited.is_behind(store);
+        self.insists = self.inherited.is_behind(store);
 
         // Writes that are known to be lost stay so, unless an operator has written them off.
         let is_final = self.inherited.missing().is_some_and(|missing| missing.are_lost)
             && !self.inherited.given.is_written_off(store.write_off().as_ref());
-        if self.was_refused && !is_final && !self.is_polling() {
+        if self.insists && !is_final && !self.is_polling() {
             self.ask(cx, held, Patience::PollOnly);
         }
     }
@@ -298,19 +308,19 @@ impl HolderData {
         fetch::request(cx, held.clone(), &self.inheritance, patience);
     }
 
-    pub fn stop_asking(&mut self, cx: &mut Context, token: FencingToken) {
+    pub(crate) fn stop_asking(&mut self, cx: &mut Context, token: FencingToken) {
         if self.asking.take().is_some() {
             cx.report(PeerEvent::NameAbandoned(token));
         }
     }
 
     /// Whether requests to the store wait for the answers of the members.
-    pub fn is_polling(&self) -> bool {
+    pub(crate) fn is_polling(&self) -> bool {
         self.asking == Some(Patience::PollOnly)
     }
 
     /// Takes the outcome of asking the members again after the grant.
-    pub fn answered(&mut self, inherited: Inherited) {
+    pub(crate) fn answered(&mut self, inherited: Inherited) {
         let was_warned = self.inheritance.last_holder == LastHolder::Lost;
         self.has_unreported_loss |= inherited.has_left_write_behind && !was_warned;
         self.inherited = inherited;
@@ -319,7 +329,12 @@ impl HolderData {
 
     /// Goes on without the missing writes that no member has. Returns false if no write is known to
     /// be missing.
-    pub fn give_up_lost(&mut self, cx: &mut Context, held: &HeldName, store: &StoreState) -> bool {
+    pub(crate) fn give_up_lost(
+        &mut self,
+        cx: &mut Context,
+        held: &HeldName,
+        store: &StoreState,
+    ) -> bool {
         if store.covers(&self.inherited.lacks) {
             return false;
         }
@@ -333,25 +348,25 @@ impl HolderData {
         true
     }
 
-    pub fn has_silent(&self) -> bool {
+    pub(crate) fn has_silent(&self) -> bool {
         self.inherited.has_silent()
     }
 
     /// The writes of the last holders that this replica may still lack.
-    pub fn missing(&self, store: &StoreState) -> Option<&MissingWrites> {
+    pub(crate) fn missing(&self, store: &StoreState) -> Option<&MissingWrites> {
         if self.inherited.is_behind(store) { self.inherited.missing() } else { None }
     }
 
     /// Checks a holder's request to the store. It fails unless this replica has the writes of the
     /// last holders. The outcome is noted, because it decides what the release passes on.
-    pub fn check(
+    pub(crate) fn check(
         &mut self,
         cx: &mut Context,
         name: &str,
         store: &StoreState,
     ) -> Result<(), StoreError> {
-        self.was_refused = self.inherited.is_behind(store);
-        self.was_served |= !self.was_refused;
+        self.insists = self.inherited.is_behind(store);
+        self.was_served |= !self.insists;
 
         // Waiting does not bring lost writes back, so the operator is advised what does help.
         if let Some(missing) = self.missing(store)
@@ -362,7 +377,7 @@ impl HolderData {
             } else {
                 "start the writer again with its data, or "
             };
-            let advice = [restart, advice::GIVE_UP_WRITES].concat();
+            let advice = [restart, advice::GIVE_UP_WRITES.words(cx.config.reader)].concat();
             let keys = vec![
                 ("name", name.to_owned()),
                 ("reason", missing.to_string()),
@@ -371,6 +386,6 @@ impl HolderData {
             cx.warn_once("writes of the last holder are lost", keys);
         }
 
-        if self.was_refused { Err(StoreError::Behind) } else { Ok(()) }
+        if self.insists { Err(StoreError::Behind) } else { Ok(()) }
     }
 }

@@ -33,7 +33,7 @@ pub(super) struct Records {
 
 impl Records {
     /// Adds the record of a seed. This peer knows nothing from before `known_since`.
-    pub fn add(&mut self, seed: Addr, vote: VoteWithRecord, known_since: Time) {
+    pub(crate) fn add(&mut self, seed: Addr, vote: VoteWithRecord, known_since: Time) {
         // A gap without earlier holders is the founding of the network. It matters only to a peer
         // that is older than that.
         let gap = vote.gap.and_then(|Gap { age, had_holders }| {
@@ -47,8 +47,9 @@ impl Records {
     /// votes. The result shows how the last holder has ended, and which writes the next one needs.
     ///
     /// `voters` is the number of all seeds that have voted, also without a record. It decides
-    /// whether they all may have missed a holder, as after the loss of their disks (a *gap*).
-    pub fn combine(&self, cx: &Context, voters: usize) -> Inheritance {
+    /// whether they all may have missed a holder because of a [gap](Gap), as after the loss of
+    /// their disks.
+    pub(crate) fn combine(&self, cx: &Context, voters: usize) -> Inheritance {
         let mut needed = NeededWrites::default();
         let mut last_holder = LastHolder::Unknown;
 
@@ -129,12 +130,12 @@ pub(super) struct Inheritance {
 }
 
 impl Inheritance {
-    pub fn needs_nothing(&self) -> bool {
+    pub(crate) fn needs_nothing(&self) -> bool {
         self.gap.is_none() && self.needed == NeededWrites::default()
     }
 
     /// Whether the members may have to be asked for their writes.
-    pub fn may_need_poll(&self) -> bool {
+    pub(crate) fn may_need_poll(&self) -> bool {
         self.gap.is_some() || !self.needed.is_whole()
     }
 }

@@ -104,7 +104,7 @@ fn distance(cx: &Context) -> Duration {
 }
 
 impl Lease {
-    pub fn new(cx: &Context, token: FencingToken, is_try: bool) -> Self {
+    pub(crate) fn new(cx: &Context, token: FencingToken, is_try: bool) -> Self {
         Self {
             token,
             list: cx.config.network.told_number(),
@@ -124,47 +124,47 @@ impl Lease {
     }
 
     /// Time up to which no other claim gets the name.
-    pub fn valid_until(&self) -> Time {
+    pub(crate) fn valid_until(&self) -> Time {
         self.valid_until
     }
 
-    pub fn was_valid(&self) -> bool {
+    pub(crate) fn was_valid(&self) -> bool {
         self.was_valid
     }
 
     /// Whether the name was held and is not any more. Another peer may have held it meanwhile.
-    pub fn has_lapsed(&self, now: Time) -> bool {
+    pub(crate) fn has_lapsed(&self, now: Time) -> bool {
         self.was_valid && self.valid_until <= now
     }
 
     /// Whether most of the lease is left, and the whole time to live.
-    pub fn covers(&self, now: Time, need: Need) -> bool {
+    pub(crate) fn covers(&self, now: Time, need: Need) -> bool {
         let left = self.valid_until.since(now);
         left > need.lease / 2 && left >= need.ttl.min(MAX_COVERED)
     }
 
     /// Number of the seeds that have granted the name.
-    pub fn granted_count(&self) -> usize {
+    pub(crate) fn granted_count(&self) -> usize {
         self.granted.len()
     }
 
     /// Number of the seeds that have refused the name.
-    pub fn refused_count(&self) -> usize {
+    pub(crate) fn refused_count(&self) -> usize {
         self.refused.len()
     }
 
     /// Whether the votes belong to another seed list than the one in force.
-    pub fn is_outdated(&self, cx: &Context) -> bool {
+    pub(crate) fn is_outdated(&self, cx: &Context) -> bool {
         self.list != cx.config.network.told_number()
     }
 
     /// Makes the next request due now.
-    pub fn hurry(&mut self, now: Time) {
+    pub(crate) fn hurry(&mut self, now: Time) {
         self.next = now;
     }
 
     /// Notes that the grant was reported.
-    pub fn granted(&mut self, now: Time) {
+    pub(crate) fn granted(&mut self, now: Time) {
         self.is_granted = true;
         self.next = now + FIRST_RENEWAL;
     }
@@ -172,7 +172,7 @@ impl Lease {
     /// Requests or renews the votes of all seeds if that is due, and returns the time of the next
     /// request. `need` is the time for which they have to be valid. `is_awaited` is whether a
     /// caller waits for the answer, which shortens the interval.
-    pub fn request(
+    pub(crate) fn request(
         &mut self,
         cx: &mut Context,
         name: &Arc<str>,
@@ -247,7 +247,7 @@ impl Lease {
     }
 
     /// Counts a seed that does not grant the name.
-    pub fn refuse(&mut self, seed: Addr) {
+    pub(crate) fn refuse(&mut self, seed: Addr) {
         self.granted.remove(&seed);
         self.refused.insert(seed);
     }
@@ -258,7 +258,7 @@ impl Lease {
     /// A round makes the lease valid only once a later round has confirmed it. A seed that loses
     /// its disk copies the votes of the others. If it did so before those had voted too, its own
     /// vote would be gone, and it could vote for a second holder.
-    pub fn count(&mut self, cx: &Context, seed: Addr, sent: Time, vote: ClaimVote) -> bool {
+    pub(crate) fn count(&mut self, cx: &Context, seed: Addr, sent: Time, vote: ClaimVote) -> bool {
         let now = cx.now();
         let Some(&until) = self.requests.get(&sent) else { return false };
 
@@ -283,8 +283,8 @@ impl Lease {
             return false;
         };
 
-        // A *try* skips the seeds' queues of waiters, and is granted only if no other peer waits. A
-        // quorum has voted for this token now, so further requests are ordinary ones.
+        // A try (see `Attempt`) is granted only if no other peer waits. A quorum has voted for this
+        // token now, so further requests are ordinary ones.
         self.is_try = false;
 
         // These votes confirm the earlier ones, if they were requested after those had all arrived.

@@ -170,7 +170,7 @@ impl Lookups {
     /// Begins a lookup of the holder of one name, or of all names if `name` is None. With
     /// `watches`, it goes on and replies after each change. The seeds' reports will repeat
     /// `number`. The next `wake` sends the requests.
-    pub fn begin(
+    pub(crate) fn begin(
         &mut self,
         cx: &Context,
         number: u64,
@@ -194,30 +194,30 @@ impl Lookups {
     }
 
     /// Ends the watch of this command.
-    pub fn cancel(&mut self, command: RequestId) {
+    pub(crate) fn cancel(&mut self, command: RequestId) {
         self.open.retain(|_, lookup| !lookup.watches || lookup.command != command);
     }
 
     /// Keeps a report for the next `wake`. Returns it if it belongs to no lookup.
-    pub fn reported(&mut self, now: Time, seed: Addr, report: Report) -> Option<Report> {
+    pub(crate) fn reported(&mut self, now: Time, seed: Addr, report: Report) -> Option<Report> {
         let Some(lookup) = self.open.get_mut(&report.number) else { return Some(report) };
         lookup.reports.insert(seed, SeedReport { at: now, votes: report.votes });
         self.timers.set(report.number, now);
         None
     }
 
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.timers.next()
     }
 
     /// Advances the lookups whose timers are due: replies if the holders are known, and requests
     /// the seeds' reports again. `flaw` is a bug that only tests plant.
-    pub fn wake(&mut self, cx: &mut Context, flaw: ClaimFlaw) {
+    pub(crate) fn wake(&mut self, cx: &mut Context, flaw: ClaimFlaw) {
         let now = cx.now();
         while let Some((_, number)) = self.timers.due(now) {
             let Some(lookup) = self.open.get_mut(&number) else { continue };
 
-            // A *watch* is a lookup that goes on after its result, to report each change.
+            // A watch goes on after its result, to report each change.
             if let Some(claims) = lookup.result(cx, flaw) {
                 lookup.reply_if_changed(cx, claims);
                 if !lookup.watches {

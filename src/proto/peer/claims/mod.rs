@@ -1,10 +1,9 @@
 //! The locks that this peer holds, waits for or looks up (docs/design/claims.md).
 //!
-//! A *claim* is a program's request for the lock with a certain name, and a *grant* is the answer
-//! that the program now holds it. A grant needs two things. The votes of a quorum of seeds exclude
-//! a second holder, because each seed votes for one holder at a time and any two quorums overlap.
-//! The writes of the last holders have to be in this peer's replica, because they travel between
-//! peers and may be slower than the votes.
+//! The [grant](holder::Held) of a [claim](PeerClaims) needs two things. The votes of a quorum of
+//! seeds exclude a second holder, because each seed votes for one holder at a time and any two
+//! quorums overlap. The writes of the last holders have to be in this peer's replica, because they
+//! travel between peers and may be slower than the votes.
 //!
 //! # The way of a grant
 //!
@@ -85,14 +84,13 @@ use crate::proto::base::timers::{Timers, earliest};
 use crate::proto::kv::replica::Replication;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{
-    ClaimCommand, ClaimError, ClaimReply, ClaimRequest, ClaimTerm, DataWait, HeldName, Releaser,
-    Work,
+    ClaimCommand, ClaimError, ClaimReply, ClaimRequest, ClaimTerm, DataWait, Fence, HeldName, Work,
 };
 use crate::proto::message::claims::{
     ClaimVote, FencingToken, LONGEST_LEASE, MAX_NAME, Report, SHORTEST_LEASE, ToClaimant,
 };
 
-/// All claims of this peer.
+/// All claims of this peer. A *claim* is a program's request for the lock with a certain name.
 #[derive(Debug, Default)]
 pub(super) struct PeerClaims {
     names: SortedMap<Arc<str>, NameClaims>,
@@ -104,23 +102,24 @@ pub(super) struct PeerClaims {
 
 impl PeerClaims {
     #[cfg(feature = "planted")]
-    pub fn plant(&mut self, flaw: ClaimFlaw) {
+    pub(crate) fn plant(&mut self, flaw: ClaimFlaw) {
         self.common.flaw = flaw;
     }
 
     /// The token with which this peer holds a name.
-    pub fn token_of(&self, name: &str) -> Option<FencingToken> {
+    pub(crate) fn token_of(&self, name: &str) -> Option<FencingToken> {
         Some(self.names.get(name)?.held()?.token())
     }
 
     /// The token under which a claim of this name waits for the writes of the last holders.
     #[cfg(feature = "http")]
-    pub fn fetching(&self, name: &str) -> Option<FencingToken> {
+    pub(crate) fn fetching(&self, name: &str) -> Option<FencingToken> {
         self.names.get(name)?.fetching()
     }
 
     /// The names that this peer holds now, with their tokens.
-    pub fn held(&self, now: Time) -> impl Iterator<Item = (&Arc<str>, FencingToken)> {
+    #[cfg(test)]
+    pub(crate) fn held(&self, now: Time) -> impl Iterator<Item = (&Arc<str>, FencingToken)> {
         self.names.iter().filter_map(move |(name, claims)| {
             let held = claims.held()?;
             (now < held.valid_until()).then_some((name, held.token()))
@@ -128,7 +127,7 @@ impl PeerClaims {
     }
 
     /// Number of claims that hold their name, and of those that wait.
-    pub fn counts(&self) -> (usize, usize) {
+    pub(crate) fn counts(&self) -> (usize, usize) {
         let held = self.names.values().filter_map(NameClaims::held).count();
         let waiting = self.names.values().map(NameClaims::waiting).sum();
         (held, waiting)
@@ -136,7 +135,7 @@ impl PeerClaims {
 
     /// Copies from the replica the writes on which a holder at this peer may depend, because its
     /// release has to name them. It runs before each input, since any input may end a grant.
-    pub fn follow_replica(&mut self, replica: &mut Replication, is_synced: bool) {
+    pub(crate) fn follow_replica(&mut self, replica: &mut Replication, is_synced: bool) {
         // A `ClaimFlaw` is a bug that only tests plant.
         if self.common.flaw == ClaimFlaw::NamesStrangers {
             replica.mark_all_shown();
@@ -161,14 +160,13 @@ impl PeerClaims {
         local.unconfirmed.clone_from(replica.disk.first_unconfirmed());
         local.is_disk_stalled = replica.disk.is_stalled();
 
-        // A *write-off* is the write with which an operator gives up the lost writes of all locks.
-        // A release names the latest one, or the next holder would take the release's writes for
-        // older ones, and give them up too.
+        // A release names the latest write-off (`kv::write_off`), or the next holder would take the
+        // release's writes for older ones, and give them up too.
         local.write_off = replica.store().write_off();
     }
 
     /// Handles writes that have reached the disk. A release may have named them as unconfirmed.
-    pub fn writes_confirmed(&mut self, cx: &mut Context, replica: &Replication) {
+    pub(crate) fn writes_confirmed(&mut self, cx: &mut Context, replica: &Replication) {
         let Common { local, releases, .. } = &mut self.common;
         releases.amend(cx, &local.unconfirmed, replica.disk.first_unconfirmed());
         local.unconfirmed.clone_from(replica.disk.first_unconfirmed());
@@ -176,21 +174,21 @@ impl PeerClaims {
 
     /// Notes a time at which this peer was a member, or its replica had writes. Seeds that have
     /// founded their network later have replaced others, whose holders they do not know.
-    pub fn note_known(&mut self, at: Time) {
+    pub(crate) fn note_known(&mut self, at: Time) {
         self.common.known_since = Some(self.common.known_since.map_or(at, |known| known.min(at)));
     }
 
     /// The state of the last holders' writes for a grant. None if the grant is over.
-    pub fn holder(&self, now: Time, held: &HeldName) -> Option<&HolderData> {
+    pub(crate) fn holder(&self, now: Time, held: &HeldName) -> Option<&HolderData> {
         self.names.get(&held.name)?.data(now, held.token)
     }
 
-    pub fn holder_mut(&mut self, now: Time, held: &HeldName) -> Option<&mut HolderData> {
+    pub(crate) fn holder_mut(&mut self, now: Time, held: &HeldName) -> Option<&mut HolderData> {
         self.names.get_mut(&held.name)?.data_mut(now, held.token)
     }
 
     /// Whether a grant of this peer has lately ended against the will of its holder.
-    pub fn has_lost(&self, now: Time, held: &HeldName) -> bool {
+    fn has_lost(&self, now: Time, held: &HeldName) -> bool {
         let claims = self.names.get(&held.name);
         let is_released = claims.and_then(|claims| claims.votes_valid_until(held.token)).is_none();
         if is_released {
@@ -200,14 +198,27 @@ impl PeerClaims {
         }
     }
 
-    /// Whether no other holder can have got the name yet.
-    pub fn is_in_time(&self, now: Time, HeldName { name, token }: &HeldName) -> bool {
+    /// Whether a fence no longer applies, because its client may outlive the release of the grant,
+    /// and that release has happened.
+    pub(crate) fn is_lifted(&self, now: Time, fence: &Fence) -> bool {
+        fence.outlives_release
+            && self.holder(now, &fence.held).is_none()
+            && !self.has_lost(now, &fence.held)
+    }
+
+    /// Whether the next holder is sure to get a write under this fence whose copies are confirmed
+    /// now.
+    ///
+    /// That fails once another holder may have got the name. Behind a cut, that holder may have
+    /// asked the members before the copies were made, and may have given the write up.
+    pub(crate) fn is_in_time(&self, now: Time, fence: &Fence) -> bool {
+        let HeldName { name, token } = &fence.held;
         let until = self.names.get(name).and_then(|claims| claims.votes_valid_until(*token));
-        until.is_some_and(|until| now < until)
+        until.is_some_and(|until| now < until) || self.is_lifted(now, fence)
     }
 
     /// Handles the end of a wait for the writes of a name's last holders.
-    pub fn wait_ended(&mut self, cx: &mut Context, held: &HeldName, inherited: Inherited) {
+    pub(crate) fn wait_ended(&mut self, cx: &mut Context, held: &HeldName, inherited: Inherited) {
         self.change(cx, &held.name, |claims, cx, _| {
             claims.wait_ended(cx.now(), held.token, inherited)
         });
@@ -216,7 +227,7 @@ impl PeerClaims {
     // Commands.
 
     /// Handles a program's command about a lock, and then takes all steps that are due.
-    pub fn command(&mut self, cx: &mut Context, command: ClaimCommand) {
+    pub(crate) fn command(&mut self, cx: &mut Context, command: ClaimCommand) {
         match command {
             ClaimCommand::Claim { request, claim, term, data } => {
                 self.claim(cx, request, claim, term, data)
@@ -227,8 +238,8 @@ impl PeerClaims {
             ClaimCommand::Release { name, token } => {
                 self.change(cx, &name, |claims, cx, common| claims.release(cx, common, token));
             }
-            ClaimCommand::End { request, name, token, by } => {
-                let was_held = self.end(cx, &name, token, by);
+            ClaimCommand::End { request, name, token } => {
+                let was_held = self.end(cx, &name, token);
                 cx.turn().reply(ClaimReply::Ended { request, was_held });
             }
             ClaimCommand::Finish { held, work } => {
@@ -289,13 +300,7 @@ impl PeerClaims {
 
     /// Ends the grant with this token, or without a token any grant of the name. Returns whether
     /// this peer held it.
-    fn end(
-        &mut self,
-        cx: &mut Context,
-        name: &Arc<str>,
-        token: Option<FencingToken>,
-        by: Releaser,
-    ) -> bool {
+    fn end(&mut self, cx: &mut Context, name: &Arc<str>, token: Option<FencingToken>) -> bool {
         // A claim whose time is over is not held, also if its timer is late.
         self.wake(cx);
         let held = self.token_of(name);
@@ -303,7 +308,7 @@ impl PeerClaims {
 
         self.change(cx, name, |claims, cx, common| match token {
             Some(token) => claims.release(cx, common, token),
-            None => claims.revoke(cx, common, by),
+            None => claims.revoke(cx, common),
         });
         was_held
     }
@@ -319,7 +324,7 @@ impl PeerClaims {
     }
 
     /// Ends all claims, because this peer leaves.
-    pub fn leave(&mut self, cx: &mut Context) {
+    pub(crate) fn leave(&mut self, cx: &mut Context) {
         self.change_all(cx, |_| true, NameClaims::leave);
     }
 
@@ -343,30 +348,21 @@ impl PeerClaims {
     // The seeds.
 
     /// Repeats the requests for all names, because this peer has registered or has other seeds.
-    pub fn ask_anew(&mut self, cx: &mut Context) {
+    pub(crate) fn ask_anew(&mut self, cx: &mut Context) {
         self.change_all(cx, |_| true, |claims, cx, _| claims.ask_anew(cx.now()));
     }
 
-    pub fn seed_connected(&mut self, cx: &mut Context, seed: Addr) {
+    pub(crate) fn seed_connected(&mut self, cx: &mut Context, seed: Addr) {
         self.common.releases.seed_connected(cx, seed);
     }
 
     /// Passes a seed's message to the lookup, the claims or the release that it concerns, and then
     /// takes all steps that are due.
-    pub fn received(&mut self, cx: &mut Context, seed: Addr, message: ToClaimant) {
-        let now = cx.now();
+    pub(crate) fn received(&mut self, cx: &mut Context, seed: Addr, message: ToClaimant) {
         match message {
             // A seed that was removed may still answer.
             _ if !cx.config.network.seeds().contains(&seed) => {}
             ToClaimant::Report(report) => self.reported(cx, seed, report),
-            ToClaimant::NoRival { name, number } => {
-                // A seed of an earlier release answers this both if the name is free and if this
-                // peer holds it. So the report is made from this peer's own state.
-                let own = self.token_of(&name).map(|token| (cx.me(), token.0));
-                self.reported(cx, seed, Report::of_holder(number, name, own));
-            }
-            // The seed does not know the votes yet. The request is repeated anyway.
-            ToClaimant::Unready { .. } => {}
             ToClaimant::Line { name, ticket, state } => {
                 self.change(cx, &name, |claims, cx, _| {
                     claims.line_answered(cx, seed, ticket, state)
@@ -377,11 +373,7 @@ impl PeerClaims {
                     claims.voted(cx, common, seed, token, sent, vote)
                 });
             }
-            // These three grant the vote, with the record of the last holders in different formats.
-            ToClaimant::VoteAfter { name, token, sent, last } => {
-                let (last, gap) = last.read();
-                self.granted(cx, seed, &name, VoteWithRecord { token, sent, last, gap });
-            }
+            // These two grant the vote, with the record of the last holders.
             ToClaimant::VoteWith { name, token, sent, last, gap } => {
                 self.granted(cx, seed, &name, VoteWithRecord { token, sent, last: *last, gap });
             }
@@ -394,9 +386,6 @@ impl PeerClaims {
             }
             ToClaimant::Released { name, token } => {
                 self.common.releases.acknowledged(cx, seed, name, token);
-            }
-            ToClaimant::Free { name, .. } => {
-                self.change(cx, &name, |claims, _, _| claims.ask_anew(now))
             }
         }
         self.wake(cx);
@@ -464,12 +453,12 @@ impl PeerClaims {
         self.wake(cx);
     }
 
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         earliest([self.timers.next(), self.lookups.wake_at(), self.common.releases.wake_at()])
     }
 
     /// Sends the requests that are due, and ends the claims whose time is over.
-    pub fn wake(&mut self, cx: &mut Context) {
+    pub(crate) fn wake(&mut self, cx: &mut Context) {
         while let Some((_, name)) = self.timers.due(cx.now()) {
             self.advance(cx, &name);
         }

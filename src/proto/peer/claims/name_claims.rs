@@ -29,7 +29,7 @@ use crate::proto::base::timers::earliest;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{
-    ClaimError, ClaimReply, ClaimRequest, ClaimTerm, DataWait, HeldName, LastHolder, Releaser, Work,
+    ClaimError, ClaimReply, ClaimRequest, ClaimTerm, DataWait, HeldName, LastHolder, Work,
 };
 use crate::proto::message::claims::{
     ClaimVote, FencingToken, LineState, MAX_TICKET, REPEAT, Report, Ticket, ToVoter,
@@ -41,7 +41,7 @@ use crate::proto::peer::membership::own_state::SeedQuorum;
 use crate::proto::peer::order::grants::Inherited;
 
 /// A failed candidate pauses for up to an attempt's time divided by this number. The pause is
-/// random, because seeds of earlier releases call all waiters at once.
+/// random, so that candidates which have split the votes do not meet again.
 const PAUSE_DIVISOR: u32 = 32;
 /// Time that is added to a time to live, because a client counts from the arrival of the answer.
 const DELIVERY: Duration = Duration::from_millis(25);
@@ -78,7 +78,7 @@ pub(super) struct Common {
 
 impl Common {
     /// A number for a request for a report.
-    pub fn next_request(&mut self) -> u64 {
+    pub(crate) fn next_request(&mut self) -> u64 {
         self.last_request += 1;
         self.last_request
     }
@@ -152,7 +152,7 @@ pub(super) struct NameClaims {
 }
 
 impl NameClaims {
-    pub fn new(name: Arc<str>) -> Self {
+    pub(crate) fn new(name: Arc<str>) -> Self {
         Self {
             name,
             held: None,
@@ -170,24 +170,24 @@ impl NameClaims {
     }
 
     /// The grant of the name, unless its loss was reported. Its time may be over all the same.
-    pub fn held(&self) -> Option<&Held> {
+    pub(crate) fn held(&self) -> Option<&Held> {
         self.held.as_ref().filter(|held| !held.is_lost)
     }
 
     /// The time up to which the votes for this grant are valid. None once it is released.
-    pub fn votes_valid_until(&self, token: FencingToken) -> Option<Time> {
+    pub(crate) fn votes_valid_until(&self, token: FencingToken) -> Option<Time> {
         let votes = &self.held.as_ref()?.votes;
         (votes.token == token).then(|| votes.valid_until())
     }
 
     /// The token under which a claim waits for the writes of the last holders.
     #[cfg(feature = "http")]
-    pub fn fetching(&self) -> Option<FencingToken> {
+    pub(crate) fn fetching(&self) -> Option<FencingToken> {
         self.fetch.running()
     }
 
     /// Number of claims that wait.
-    pub fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
@@ -195,7 +195,7 @@ impl NameClaims {
 
     /// Adds a claim behind the others of this peer. It has no ticket yet, so a request for the
     /// seeds' last tickets is due at once.
-    pub fn claim(
+    pub(crate) fn claim(
         &mut self,
         cx: &Context,
         common: &Common,
@@ -221,7 +221,7 @@ impl NameClaims {
 
     /// Begins to give the grant with this token a new time to live, which `Held::renew` completes.
     /// Returns false if the grant is over.
-    pub fn renew(
+    pub(crate) fn renew(
         &mut self,
         cx: &Context,
         command: RequestId,
@@ -246,7 +246,7 @@ impl NameClaims {
     }
 
     /// Gives up the name if it was granted with this token.
-    pub fn release(&mut self, cx: &mut Context, common: &mut Common, token: FencingToken) {
+    pub(crate) fn release(&mut self, cx: &mut Context, common: &mut Common, token: FencingToken) {
         if self.held.as_ref().is_some_and(|held| held.token() == token) {
             self.end_held(cx, common, RELEASED);
         }
@@ -254,7 +254,7 @@ impl NameClaims {
 
     /// Sets how the next holder sees the work of the claim with this token. The first decision
     /// holds.
-    pub fn finish(&mut self, token: FencingToken, work: Work) {
+    pub(crate) fn finish(&mut self, token: FencingToken, work: Work) {
         if let Some(held) = &mut self.held
             && held.token() == token
         {
@@ -269,16 +269,16 @@ impl NameClaims {
 
     /// The state of the last holders' writes for the claim with this token. None unless that claim
     /// holds the name now.
-    pub fn data(&self, now: Time, token: FencingToken) -> Option<&HolderData> {
+    pub(crate) fn data(&self, now: Time, token: FencingToken) -> Option<&HolderData> {
         self.is_valid(now, token).then_some(&self.held.as_ref()?.data)
     }
 
-    pub fn data_mut(&mut self, now: Time, token: FencingToken) -> Option<&mut HolderData> {
+    pub(crate) fn data_mut(&mut self, now: Time, token: FencingToken) -> Option<&mut HolderData> {
         self.is_valid(now, token).then_some(&mut self.held.as_mut()?.data)
     }
 
     /// Handles the end of a wait for the writes of the last holders.
-    pub fn wait_ended(&mut self, now: Time, token: FencingToken, inherited: Inherited) {
+    pub(crate) fn wait_ended(&mut self, now: Time, token: FencingToken, inherited: Inherited) {
         // A holder may have asked the members again after its grant.
         if let Some(held) = &mut self.held
             && held.token() == token
@@ -298,14 +298,14 @@ impl NameClaims {
     }
 
     /// Whether this command holds the name or waits for it.
-    pub fn has_command(&self, command: RequestId) -> bool {
+    pub(crate) fn has_command(&self, command: RequestId) -> bool {
         self.held.as_ref().is_some_and(|held| held.command == Some(command))
             || self.waiting.iter().any(|waiter| waiter.command == command)
     }
 
     /// Ends the claim of this command, granted or not. The next holder gets `work` as the state of
     /// its work. Without one, that is a plain release.
-    pub fn cancel(
+    pub(crate) fn cancel(
         &mut self,
         cx: &mut Context,
         common: &mut Common,
@@ -323,25 +323,19 @@ impl NameClaims {
         });
     }
 
-    /// Takes the name from its holder. A request that may be the holder's own counts as a release.
-    pub fn revoke(&mut self, cx: &mut Context, common: &mut Common, by: Releaser) {
-        let may_be_holder = match by {
-            Releaser::Client => true,
-            Releaser::Operator => false,
-            Releaser::Console => self.held.as_ref().is_some_and(|held| held.is_of_console),
-        };
-
+    /// Takes the name from its holder, as an operator does.
+    pub(crate) fn revoke(&mut self, cx: &mut Context, common: &mut Common) {
         match &mut self.held {
             // A client that follows its claim is given time to stop, so the name stays taken.
             Some(held) if held.is_remote && held.ends.is_none() => {
                 held.report_end(cx, &self.name, LOST)
             }
-            _ => self.end_held(cx, common, if may_be_holder { RELEASED } else { LOST }),
+            _ => self.end_held(cx, common, LOST),
         }
     }
 
     /// Ends all claims, because this peer leaves.
-    pub fn leave(&mut self, cx: &mut Context, common: &mut Common) {
+    pub(crate) fn leave(&mut self, cx: &mut Context, common: &mut Common) {
         self.refuse(cx, common, |_| Some(ClaimError::Leaving));
         self.give_up(cx, common, RELEASED);
     }
@@ -371,8 +365,8 @@ impl NameClaims {
         let is_released = what == RELEASED && !held.is_lost;
         let work = held.work.unwrap_or(if is_released { Work::Finished } else { Work::Unfinished });
 
-        // A grant is *lost* if it ends although its holder has neither released it nor reported its
-        // work. Its token is remembered, so that later requests under it get that reason.
+        // The grant is lost, unless its holder has released it or reported its work. The token of a
+        // lost grant is remembered, so that later requests under it get that reason.
         let is_against_will = held.is_lost || (!is_released && held.work.is_none());
         if is_against_will {
             common.lost.push_front(held.token());
@@ -430,7 +424,7 @@ impl NameClaims {
     // Messages of the seeds. `advance` has to follow each.
 
     /// Handles a seed's answer to a request for its last ticket.
-    pub fn reported(&mut self, now: Time, common: &mut Common, seed: Addr, report: &Report) {
+    pub(crate) fn reported(&mut self, now: Time, common: &mut Common, seed: Addr, report: &Report) {
         common.last_ticket = common.last_ticket.max(report.last_ticket);
         let answered = self.answered.entry(seed).or_default();
         *answered = report.number.max(*answered);
@@ -438,7 +432,13 @@ impl NameClaims {
     }
 
     /// Handles a seed's answer about this peer's place in its line.
-    pub fn line_answered(&mut self, cx: &Context, seed: Addr, ticket: Ticket, state: LineState) {
+    pub(crate) fn line_answered(
+        &mut self,
+        cx: &Context,
+        seed: Addr,
+        ticket: Ticket,
+        state: LineState,
+    ) {
         // A vote for an attempt of this peer names no rival, and ends with the attempt's release.
         let is_own = match state {
             LineState::Voted { by, token } | LineState::Candidate { by, token } => {
@@ -451,7 +451,7 @@ impl NameClaims {
     }
 
     /// Repeats the requests at once, because the seeds may answer differently now.
-    pub fn ask_anew(&mut self, now: Time) {
+    pub(crate) fn ask_anew(&mut self, now: Time) {
         self.ticket.ask_anew();
         self.next_request = now;
     }
@@ -459,7 +459,7 @@ impl NameClaims {
     /// Counts a seed's vote on a request for this name, which was `sent` at that time. The `token`
     /// shows whether it is for the holder, or for the waiter that is trying to win the name. Any
     /// other vote is outdated.
-    pub fn voted(
+    pub(crate) fn voted(
         &mut self,
         cx: &mut Context,
         common: &mut Common,
@@ -531,7 +531,7 @@ impl NameClaims {
 
     /// Keeps a seed's record of the last holders, until a quorum has confirmed the candidate's
     /// votes.
-    pub fn note_last_holders(&mut self, common: &Common, seed: Addr, vote: VoteWithRecord) {
+    pub(crate) fn note_last_holders(&mut self, common: &Common, seed: Addr, vote: VoteWithRecord) {
         if let Some(attempt) = &mut self.attempt
             && attempt.lease.token == vote.token
             && !attempt.lease.was_valid()
@@ -542,7 +542,7 @@ impl NameClaims {
     }
 
     /// Handles a seed that has refused a try.
-    pub fn not_free(&mut self, cx: &Context, seed: Addr, token: FencingToken) {
+    pub(crate) fn not_free(&mut self, cx: &Context, seed: Addr, token: FencingToken) {
         if let Some(attempt) = &mut self.attempt
             && attempt.lease.token == token
             && attempt.lease.is_try
@@ -558,7 +558,7 @@ impl NameClaims {
     /// message and timer that concerns the name.
     ///
     /// Returns the time of the next step, or None if no claim is left.
-    pub fn advance(&mut self, cx: &mut Context, common: &mut Common) -> Option<Time> {
+    pub(crate) fn advance(&mut self, cx: &mut Context, common: &mut Common) -> Option<Time> {
         let now = cx.now();
 
         // A grant ends with its time to live, or with its votes if their renewals have failed.
@@ -590,17 +590,15 @@ impl NameClaims {
         earliest([tickets_due, attempt_due, renewal_due, line_due, self.next_deadline(now)])
     }
 
-    /// Keeps this peer's place in the *line* at each seed: the queue of the waiters for this name,
-    /// in the order of their *tickets*. Returns when that is due again. `flaw` is a bug that only
-    /// tests plant.
+    /// Keeps this peer's place in each seed's line for this name, which is ordered by
+    /// [tickets](Ticket). Returns when that is due again. `flaw` is a bug that only tests plant.
     fn stand_in_line(&mut self, cx: &mut Context, flaw: ClaimFlaw) -> Option<Time> {
         let now = cx.now();
         let next = self.next_waiter(now);
         let stance = match next {
             // The caller's wait for another holder is over, or was zero, but it still gets the name
-            // if that is free. No request for the votes (*attempt*) runs yet, so the outcome
-            // depends on the seeds' answers about their lines. `Hurried` makes this peer request
-            // those more often.
+            // if that is free. No `Attempt` runs yet, so the outcome depends on the seeds' answers
+            // about their lines. `Hurried` makes this peer request those more often.
             Some(next) if next.wait_until <= now && self.attempt.is_none() => Stance::Hurried,
             Some(_) => Stance::InLine,
             // No claim can begin now, as while writes are fetched. So other peers may pass.
@@ -718,9 +716,9 @@ impl NameClaims {
         });
     }
 
-    /// Gives each new claim a *ticket*: a number that sets its place in each seed's queue of
-    /// waiters. It has to be greater than those of all earlier waiters, so this peer first requests
-    /// the greatest ticket that each seed knows, and waits for a quorum.
+    /// Gives each new claim a [ticket](Ticket). The ticket has to be greater than those of all
+    /// earlier waiters, so this peer first requests the greatest ticket that each seed knows, and
+    /// waits for a quorum.
     ///
     /// Returns when that request is repeated, or None if all claims have tickets.
     fn take_tickets(&mut self, cx: &mut Context, common: &mut Common) -> Option<Time> {
@@ -764,8 +762,8 @@ impl NameClaims {
 
     /// Finds out whether this peer has the writes of the name's last holders, once a waiter has won
     /// the seeds' votes. Every grant waits for that outcome (`awaits_writes`), which is known at
-    /// once or passed to `wait_ended`. Only an *ordered* claim, whose holder wants to see those
-    /// writes, also waits for the missing ones to arrive.
+    /// once or passed to `wait_ended`. Only an [ordered](Waiter::is_ordered) claim also waits for
+    /// the missing ones to arrive.
     fn await_writes(&mut self, cx: &mut Context, common: &Common) {
         // The claim's settings for the wait for missing writes. None for an unordered claim.
         let data = self.next_waiter(cx.now()).and_then(|waiter| waiter.data);
@@ -798,8 +796,9 @@ impl NameClaims {
             // never granted without them, so it fetches them even then.
             //
             // Missing writes may take long, and the votes block all other waiters meanwhile. So
-            // this waiter keeps the votes only for a *grace period*, and then gives them back while
-            // the fetch goes on. The other branches wait for no writes, and need no such limit.
+            // this waiter keeps the votes only for a grace period (see `Fetch`), and then gives
+            // them back while the fetch goes on. The other branches wait for no writes, and need no
+            // such limit.
             let end = self.fetch.begin(cx, held, &inheritance, data, common.is_synced);
             // Only tests plant this bug.
             grace_ends = (common.flaw != ClaimFlaw::BlocksTheLine).then_some(end);
@@ -826,9 +825,8 @@ impl NameClaims {
             return self.grant(cx, common);
         }
 
-        // Usually the seeds *call* the first waiter of their queue, which then requests the votes.
-        // A *try* requests them without a call. Seeds of earlier releases do not answer it, so it
-        // gives way to a usual attempt once a quorum has called this waiter.
+        // A try (see `Attempt`) may remain without an answer, so it gives way to a usual attempt
+        // once a quorum has called this waiter.
         let is_needless_try = attempt.lease.is_try
             && waiter
                 .ticket
@@ -851,8 +849,7 @@ impl NameClaims {
         }
         self.ticket.ask_anew();
 
-        // Seeds of earlier releases call all waiters at once. A random pause keeps those from
-        // splitting the votes again.
+        // A random pause keeps candidates from splitting the votes again.
         if !stands_aside {
             let pause = ATTEMPT.after(self.failures) / PAUSE_DIVISOR;
             self.paused_until = now + cx.rng.random_range(Duration::ZERO..pause);
@@ -860,9 +857,9 @@ impl NameClaims {
         }
     }
 
-    /// Gives the name to the waiter that has the votes. If its claim is *ordered*, it has also
-    /// waited for the writes of the last holders. The waiter becomes the holder, and its program
-    /// gets the fencing token.
+    /// Gives the name to the waiter that has the votes. If its claim is
+    /// [ordered](Waiter::is_ordered), it has also waited for the writes of the last holders. The
+    /// waiter becomes the holder, and its program gets the fencing token.
     fn grant(&mut self, cx: &mut Context, common: &Common) {
         let Some(Attempt { command, lease: mut votes, won, .. }) = self.attempt.take() else {
             return;
@@ -901,18 +898,18 @@ impl NameClaims {
         votes.granted(cx.now());
         let token = votes.token;
         let ttl = waiter.need().ttl;
+        let is_remote = waiter.term != ClaimTerm::Program;
         let mut held = Held {
             command: Some(command),
             votes,
             lease: waiter.lease,
-            is_remote: matches!(waiter.term, ClaimTerm::Client | ClaimTerm::Ttl(_)),
-            is_of_console: waiter.term == ClaimTerm::Console,
+            is_remote,
             ends: (!ttl.is_zero()).then(|| cx.now() + ttl),
             renewals: Vec::new(),
             is_lost: false,
             work: None,
             accepted_before: common.local.accepted.clone(),
-            data: HolderData::new(inheritance, inherited, is_ordered),
+            data: HolderData::new(inheritance, inherited, is_ordered, is_remote),
         };
 
         // Only the members can show which writes a crashed holder has left. A holder that has not
@@ -939,7 +936,7 @@ impl NameClaims {
             return None;
         }
 
-        // The name may be free. So the first claim *tries* once for the votes, without waiting for
+        // The name may be free. So the first claim tries once for the votes, without waiting for
         // its turn in the seeds' queues.
         let is_first_step = std::mem::take(&mut self.is_new);
         let is_try = is_first_step && cx.own.seed_quorum() != SeedQuorum::Missing;
@@ -948,8 +945,8 @@ impl NameClaims {
         let command = next.command;
         let need = next.need();
         if self.attempt.is_none() {
-            // Any other attempt waits until a quorum has *called* its ticket, as the first in their
-            // queues. The call names the least token that those seeds accept.
+            // Any other attempt waits until a quorum has called its ticket. The call names the
+            // least token that those seeds accept.
             let least =
                 if is_try { 0 } else { self.ticket.least_token_if_called(cx, next.ticket?)? };
 

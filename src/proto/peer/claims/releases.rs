@@ -57,7 +57,7 @@ pub(super) struct Releases {
 impl Releases {
     /// Ends the votes for a token at all seeds. `held` is what a holder leaves to the next one, and
     /// None if a candidate withdraws.
-    pub fn release(
+    pub(crate) fn release(
         &mut self,
         cx: &mut Context,
         name: &Arc<str>,
@@ -84,7 +84,7 @@ impl Releases {
     /// rely on them from now on, so the next holder must not go on without them.
     ///
     /// `before` and `now` are the first own writes that wait for the disk.
-    pub fn amend(&mut self, cx: &mut Context, before: &VersionVector, now: &VersionVector) {
+    pub(crate) fn amend(&mut self, cx: &mut Context, before: &VersionVector, now: &VersionVector) {
         for (name, EarlyRelease { mut release, lease }) in std::mem::take(&mut self.early) {
             let last_sent = release.needed.unconfirmed.clone();
 
@@ -162,7 +162,13 @@ impl Releases {
 
     /// Handles a seed that has a release on its disk. Once a quorum has it, the release is kept for
     /// the other seeds for only one more lease.
-    pub fn acknowledged(&mut self, cx: &Context, seed: Addr, name: Arc<str>, token: FencingToken) {
+    pub(crate) fn acknowledged(
+        &mut self,
+        cx: &Context,
+        seed: Addr,
+        name: Arc<str>,
+        token: FencingToken,
+    ) {
         let key = Key { name, token };
         let Some(release) = self.open.get_mut(&key) else { return };
         release.acknowledged.insert(seed);
@@ -177,19 +183,19 @@ impl Releases {
     }
 
     /// Repeats the releases that may have been lost with an earlier connection.
-    pub fn seed_connected(&self, cx: &mut Context, seed: Addr) {
+    pub(crate) fn seed_connected(&self, cx: &mut Context, seed: Addr) {
         for key in self.open.keys() {
             self.send(cx, key, Some(seed));
         }
     }
 
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         let repetition = (!self.unconfirmed.is_empty()).then_some(self.next);
         self.expiries.next().into_iter().chain(repetition).min()
     }
 
     /// Drops the releases that have expired, and repeats one that no quorum has acknowledged.
-    pub fn wake(&mut self, cx: &mut Context) {
+    pub(crate) fn wake(&mut self, cx: &mut Context) {
         while let Some((_, key)) = self.expiries.due(cx.now()) {
             self.remove(&key);
         }

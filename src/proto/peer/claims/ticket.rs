@@ -28,7 +28,8 @@ fn silent_at(cx: &Context, seed: &Addr, answered: Time) -> Time {
     answered + SEED_SILENCE + cx.limits.allowance(seed)
 }
 
-/// How a claim waits in line.
+/// How a claim waits in line. A peer *steps aside* if it leaves a line, but keeps its ticket for
+/// later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stance {
     InLine,
@@ -66,12 +67,12 @@ pub(super) struct OwnTicket {
 
 impl OwnTicket {
     /// Notes an answer of a seed that is ready.
-    pub fn note_answer(&mut self, now: Time, seed: Addr) {
+    pub(crate) fn note_answer(&mut self, now: Time, seed: Addr) {
         self.last_answers.insert(seed, now);
     }
 
     /// Handles a seed's answer about its line.
-    pub fn answered(&mut self, now: Time, seed: Addr, ticket: Ticket, state: LineState) {
+    pub(crate) fn answered(&mut self, now: Time, seed: Addr, ticket: Ticket, state: LineState) {
         if state == LineState::Unready {
             self.last_answers.remove(&seed);
         } else {
@@ -83,7 +84,7 @@ impl OwnTicket {
     }
 
     /// Drops the answers so far, and repeats the ticket at the next occasion.
-    pub fn ask_anew(&mut self) {
+    pub(crate) fn ask_anew(&mut self) {
         self.states.clear();
         self.sent = None;
     }
@@ -101,7 +102,7 @@ impl OwnTicket {
     }
 
     /// The least token to request, if a quorum has called this ticket.
-    pub fn least_token_if_called(&self, cx: &Context, ticket: Ticket) -> Option<u64> {
+    pub(crate) fn least_token_if_called(&self, cx: &Context, ticket: Ticket) -> Option<u64> {
         let turns = self.states(cx).filter_map(|(_, state)| match state {
             LineState::Turn { least } => Some(least),
             _ => None,
@@ -112,7 +113,7 @@ impl OwnTicket {
     }
 
     /// Why the name cannot be granted now, whatever the remaining seeds answer.
-    pub fn obstacle(&self, cx: &Context) -> Option<ClaimError> {
+    pub(crate) fn obstacle(&self, cx: &Context) -> Option<ClaimError> {
         // A quorum can do without this number of seeds.
         let spare = cx.config.network.seeds().len() - cx.quorum();
         let is_taken =
@@ -131,18 +132,18 @@ impl OwnTicket {
     }
 
     /// Whether a quorum of seeds answers.
-    pub fn has_quorum(&self, cx: &Context) -> bool {
+    pub(crate) fn has_quorum(&self, cx: &Context) -> bool {
         self.reached(cx).count() >= cx.quorum()
     }
 
     /// Whether another peer has votes, and may still give them back.
-    pub fn is_behind_candidate(&self, cx: &Context) -> bool {
+    pub(crate) fn is_behind_candidate(&self, cx: &Context) -> bool {
         self.has_quorum(cx)
             && self.states(cx).any(|(_, state)| matches!(state, LineState::Candidate { .. }))
     }
 
     /// The error for a caller whose time is over: the best reason in the answers of the seeds.
-    pub fn refusal(&self, cx: &Context) -> ClaimError {
+    pub(crate) fn refusal(&self, cx: &Context) -> ClaimError {
         let reasons = self.states(cx).filter_map(|(_, state)| match state {
             LineState::Voted { by, token } => Some((Weight::Vote(token), ClaimError::Held { by })),
             LineState::Full => Some((Weight::Full, ClaimError::Full)),
@@ -158,16 +159,15 @@ impl OwnTicket {
         }
     }
 
-    /// Brings this peer's place in each seed's *line* up to date: the queue of the waiters for this
-    /// name, in the order of their tickets. Returns the time at which that is due again. `ticket`
-    /// is that of the claim that is served next, or None if no claim needs a place.
+    /// Brings this peer's place in each seed's line for this name up to date. Returns the time at
+    /// which that is due again. `ticket` is that of the claim that is served next, or None if no
+    /// claim needs a place.
     ///
-    /// A peer that cannot win *steps aside*: it leaves the line, but keeps its ticket for later.
-    /// With `Stance::Aside` it does so at all seeds, because its claim cannot begin yet, as while
-    /// it fetches the last holders' writes. With `Stance::Hurried` it asks the seeds more often,
-    /// because the claim's wait is over and its caller needs an answer. `flaw` is a bug that only
-    /// tests plant.
-    pub fn update(
+    /// A peer that cannot win [steps aside](Stance). With `Stance::Aside` it does so at all seeds,
+    /// because its claim cannot begin yet, as while it fetches the last holders' writes. With
+    /// `Stance::Hurried` it asks the seeds more often, because the claim's wait is over and its
+    /// caller needs an answer. `flaw` is a bug that only tests plant.
+    pub(crate) fn update(
         &mut self,
         cx: &mut Context,
         name: &Arc<str>,

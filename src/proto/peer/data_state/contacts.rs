@@ -39,9 +39,6 @@ pub(super) struct Contacts {
     lost: SortedSet<Addr>,
     /// The addresses and host names for which an operator has ended the wait.
     given_up: SortedSet<Addr>,
-    /// The awaited host names for which DNS has no address, each with the time of the first such
-    /// answer.
-    unresolved: SortedMap<Addr, Time>,
     /// Whether this peer is one of its own contacts. Then it may be the first of a network whose
     /// others never start.
     names_itself: bool,
@@ -60,14 +57,13 @@ fn named(cx: &Context) -> &[Addr] {
 }
 
 impl Contacts {
-    pub fn new(cx: &Context, is_new: bool) -> Self {
+    pub(crate) fn new(cx: &Context, is_new: bool) -> Self {
         // A host name is awaited once it has led to an address.
         let others = named(cx).iter().filter(|peer| **peer != cx.me() && !peer.is_of_name());
         Self {
             doubts: others.map(|peer| (*peer, Doubt::Untried)).collect(),
             lost: SortedSet::new(),
             given_up: SortedSet::new(),
-            unresolved: SortedMap::new(),
             names_itself: named(cx).contains(&cx.me()),
             has_one_closed: false,
             is_new,
@@ -79,17 +75,12 @@ impl Contacts {
     /// Updates `doubts` by the result of any dial. Those are the addresses that may have the data
     /// of the network, and for whose answers a starting replica waits. At first they are the peers
     /// that the settings name.
-    pub fn dial_ended(&mut self, cx: &Context, dial: Dial, result: &OpenResult) {
+    pub(crate) fn dial_ended(&mut self, cx: &Context, dial: Dial, result: &OpenResult) {
         let to = dial.address();
         let before = self.doubts.get(&to).copied();
         let is_awaited_or_name = before.is_some() || matches!(dial, Dial::Name(_));
         if self.given_up.contains(&to) || (!is_awaited_or_name && !named(cx).contains(&to)) {
             return;
-        }
-
-        // Any other result shows that a host name has an address.
-        if !matches!(result, Err(OpenError::Local | OpenError::Unresolved)) {
-            self.unresolved.remove(&to);
         }
 
         match result {
@@ -124,6 +115,7 @@ impl Contacts {
             Err(OpenError::Unreachable | OpenError::Garbage) => {
                 self.doubts.remove(&to);
             }
+            // A name without an address may still lead to the data, because DNS may have failed.
             Ok(_) | Err(OpenError::Local | OpenError::Unresolved) => {}
         }
     }
@@ -135,22 +127,8 @@ impl Contacts {
         self.is_new && matches!(self.doubts.get(contact), Some(Doubt::Refuses(_)))
     }
 
-    /// Handles an answer of DNS that `name` has no address. The wait for the name ends once such
-    /// answers span a suspect timeout, which is also the wait for a name that never had an address.
-    /// In a shorter gap the members behind the name may only be restarting.
-    pub fn name_has_no_address(&mut self, cx: &Context, name: Addr) {
-        if !self.doubts.contains_key(&name) || self.keeps_refusal(&name) {
-            return;
-        }
-
-        let since = *self.unresolved.entry(name).or_insert(cx.now());
-        if cx.now().since(since) >= cx.config.detection.suspect_timeout {
-            self.doubts.remove(&name);
-        }
-    }
-
     /// Takes back the silence of a contact whose peer may be about to listen.
-    pub fn mark_opening(&mut self, contact: Addr) {
+    pub(crate) fn mark_opening(&mut self, contact: Addr) {
         if self.doubts.get(&contact) == Some(&Doubt::Silent) {
             self.doubts.insert(contact, Doubt::Untried);
             self.has_one_closed = true;
@@ -158,12 +136,12 @@ impl Contacts {
     }
 
     /// Whether a contact has closed connections at first, and may still bring its report.
-    pub fn may_be_opening(&self) -> bool {
+    pub(crate) fn may_be_opening(&self) -> bool {
         self.has_one_closed && self.has_untried()
     }
 
     /// Lets a new replica wait for an answer from a member that had writes, and has fallen silent.
-    pub fn await_lost(&mut self, peer: Addr) {
+    pub(crate) fn await_lost(&mut self, peer: Addr) {
         if self.is_new {
             self.doubts.insert(peer, Doubt::Silent);
             self.lost.insert(peer);
@@ -171,13 +149,13 @@ impl Contacts {
     }
 
     /// Stops waiting for a peer that has reported its writes.
-    pub fn dismiss(&mut self, peer: &Addr) {
+    pub(crate) fn dismiss(&mut self, peer: &Addr) {
         self.doubts.remove(peer);
     }
 
     /// Ends the wait for an address or a host name at an operator's request. It is still dialled,
     /// but no result renews the wait. Returns whether it was awaited.
-    pub fn give_up(&mut self, address: Addr) -> bool {
+    pub(crate) fn give_up(&mut self, address: Addr) -> bool {
         let mut ended = Vec::new();
         for (contact, doubt) in self.doubts.iter() {
             match *doubt {
@@ -196,7 +174,7 @@ impl Contacts {
     }
 
     /// A contact that refuses this peer for its settings, and that reason.
-    pub fn refusal(&self) -> Option<(Addr, Refused)> {
+    pub(crate) fn refusal(&self) -> Option<(Addr, Refused)> {
         self.doubts.iter().find_map(|(peer, doubt)| match doubt {
             Doubt::Refuses(reason) => Some((*peer, *reason)),
             Doubt::Untried | Doubt::Silent | Doubt::LeadsTo(_) => None,
@@ -205,7 +183,7 @@ impl Contacts {
 
     /// A contact that has answered with another address, and that address, while there is no link
     /// to it.
-    pub fn unreached(&self, cx: &Context) -> Option<(Addr, Addr)> {
+    pub(crate) fn unreached(&self, cx: &Context) -> Option<(Addr, Addr)> {
         self.awaited(cx, false).find_map(|(contact, doubt)| match doubt {
             Doubt::LeadsTo(peer) if !cx.neighbours.contains_key(&peer) => Some((contact, peer)),
             _ => None,
@@ -213,21 +191,21 @@ impl Contacts {
     }
 
     /// Whether a contact is known to run, although this peer has not joined it.
-    pub fn is_one_running(&self, cx: &Context) -> bool {
+    pub(crate) fn is_one_running(&self, cx: &Context) -> bool {
         self.refusal().is_some() || self.unreached(cx).is_some()
     }
 
-    pub fn has_untried(&self) -> bool {
+    pub(crate) fn has_untried(&self) -> bool {
         self.doubts.values().any(|doubt| *doubt == Doubt::Untried)
     }
 
     /// The time at which only a new replica still waits for silent addresses.
-    pub fn patience(&self) -> Time {
+    pub(crate) fn patience(&self) -> Time {
         self.patience
     }
 
     /// The addresses that this replica waits for. With `skips_silent`, it waits for no silent one.
-    pub fn awaited<'a>(
+    pub(crate) fn awaited<'a>(
         &'a self,
         cx: &'a Context,
         skips_silent: bool,
@@ -262,7 +240,7 @@ impl Contacts {
 
     /// Dials these addresses, unless that was done a moment ago. Returns the time of the next
     /// round.
-    pub fn call(&mut self, cx: &mut Context, awaited: &[(Addr, Doubt)]) -> Time {
+    pub(crate) fn call(&mut self, cx: &mut Context, awaited: &[(Addr, Doubt)]) -> Time {
         if cx.now() >= self.next_call {
             self.next_call = cx.now() + CALL_AGAIN;
             for (peer, doubt) in awaited {

@@ -1,34 +1,28 @@
 //! Whether this replica has the data of the network (docs/design/turnover.md).
 //!
-//! A replica is *starting* until it is *synced*. That state has two outputs:
-//!
-//! - It *serves* clients once it is synced, or once time limits have passed. The store stays
-//!   available in a partition.
-//! - It is *ready* only while it is synced, and reported writes keep arriving. No time limit makes
-//!   up for missing data.
+//! [`DataState`] decides when a starting replica is synced, when it serves clients, and when it is
+//! ready.
 //!
 //! A starting replica needs the writes that each member has reported, and those of one synced
 //! replica. If there is none, as in a new network, the oldest members and the contacts have to
-//! answer instead. A report ends with the run of its member. Writes that only one member reports,
-//! and that do not arrive, hold up no replica that has other data to rely on.
-//!
-//! Writes are *stalled* if none of those that a member has reported has arrived for a while. A
-//! member is *blocked* if its disk takes no writes. A *question* is a request for the writes of a
-//! member that need not be a neighbour.
+//! answer instead, and no absent member may have the data on its disk. A report ends with the run
+//! of its member. Writes that only one member reports, and that do not arrive, hold up no replica
+//! that has other data to rely on.
 
 mod contacts;
+mod disks;
 mod reports;
 
 use std::time::Duration;
 
 use self::contacts::{Contacts, Doubt};
+use self::disks::Disks;
 use self::reports::{Overdue, Report, ReportKind, Reports, STALL, share_missing_write};
 use super::connections::Dial;
 use super::context::{Context, older, seniority};
-use super::event::{PeerEvent, ReplicaAnswer};
+use super::event::PeerEvent;
 use crate::proto::base::address::Addr;
 use crate::proto::base::bound::Bound;
-use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
@@ -76,6 +70,8 @@ pub(super) enum Lack {
     Silent(Addr),
     /// This contact runs, and no link has opened with the address `peer` that it advertises.
     Unreached { contact: Addr, peer: Addr },
+    /// No running replica has the data, and these absent members have it on their disks.
+    OnDisks(Vec<Addr>),
     /// No synced replica has answered. This one waits for these addresses.
     Answer(Vec<Addr>),
 }
@@ -90,7 +86,7 @@ pub(super) struct Surroundings {
     pub has_contacts: bool,
 }
 
-/// A question about the writes of a member.
+/// A *question*: a request for the writes of a member that need not be a neighbour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Question {
     /// The question was sent at this time.
@@ -133,6 +129,8 @@ struct Starting {
     waits_since: Option<Time>,
     /// The writes of runs that ended before these had arrived.
     abandoned: VersionVector,
+    /// Whether only the data on the disks of absent members is awaited.
+    awaits_disks: bool,
 }
 
 impl Starting {
@@ -154,7 +152,18 @@ impl Starting {
     }
 }
 
-/// Whether this replica is synced and ready, and the reports from which that follows.
+/// Whether this replica is synced and ready, and the [reports](Report) from which that follows.
+///
+/// A replica is *starting* until it is *synced*: has had the data of the network. That state has
+/// two outputs:
+///
+/// - It *serves* clients once it is synced, or once time limits have passed. The store stays
+///   available in a partition. With seeds, a replica that has never been synced serves only writes.
+/// - It is *ready* only while it is synced, and reported writes keep arriving. No time limit makes
+///   up for missing data.
+///
+/// A synced replica is *behind* if writes that members have reported fail to arrive, and the fault
+/// may be its own.
 #[derive(Debug, Default)]
 pub(super) struct DataState {
     /// None before the start of the peer, and once the replica is synced.
@@ -165,12 +174,13 @@ pub(super) struct DataState {
     reports: Reports,
     /// Whether a synced replica lacks writes that do not arrive.
     is_behind: bool,
+    pub disks: Disks,
     next_check: Alarm,
 }
 
 /// The outputs.
 impl DataState {
-    pub fn assert_invariants(&self) {
+    pub(crate) fn assert_invariants(&self) {
         debug_assert!(
             !(self.is_synced && self.starting.is_some()),
             "a synced replica still starts"
@@ -178,45 +188,44 @@ impl DataState {
         debug_assert!(self.is_synced || !self.is_behind, "only a synced replica can fall behind");
     }
 
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.next_check.next()
     }
 
     /// Whether this replica has had the data of the network since its start.
-    pub fn is_synced(&self) -> bool {
+    pub(crate) fn is_synced(&self) -> bool {
         self.is_synced
     }
 
-    pub fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         self.is_synced && !self.is_behind
     }
 
     /// Whether this replica has had the data of the network, in this run or an earlier one.
-    #[cfg(feature = "http")]
-    pub fn was_ever_synced(&self) -> bool {
+    pub(crate) fn was_ever_synced(&self) -> bool {
         self.is_synced || self.starting.as_ref().is_some_and(|starting| starting.was_synced)
     }
 
     /// Whether a peer without seeds has the member list of its network.
-    pub fn has_list(&self) -> bool {
+    pub(crate) fn has_list(&self) -> bool {
         self.is_synced || self.starting.as_ref().is_some_and(|starting| starting.has_list)
     }
 
     /// Whether the store had writes at the start.
     #[cfg(feature = "http")]
-    pub fn had_writes(&self) -> bool {
+    pub(crate) fn had_writes(&self) -> bool {
         self.had_writes
     }
 
     /// Whether this replica is starting, and knows of writes that it has not got.
     #[cfg(feature = "http")]
-    pub fn lacks_known_writes(&self, store: &StoreState) -> bool {
+    pub(crate) fn lacks_known_writes(&self, store: &StoreState) -> bool {
         self.starting.as_ref().is_some_and(|starting| !store.covers(&starting.abandoned))
     }
 
     /// Why this replica is not ready, for an operator. None if it is ready. The first cause that
     /// applies is given: missing writes, an unreached or silent contact, or answers that are due.
-    pub fn lack(&self, cx: &Context) -> Option<Lack> {
+    pub(crate) fn lack(&self, cx: &Context) -> Option<Lack> {
         if self.is_ready() {
             return None;
         }
@@ -235,12 +244,16 @@ impl DataState {
         // is no address to name.
         let Some(starting) = &self.starting else { return Some(Lack::Answer(Vec::new())) };
 
+        if starting.awaits_disks {
+            let absent: SortedSet<Addr> = self.absent_disks(cx).collect();
+            return Some(Lack::OnDisks(absent.into_iter().collect()));
+        }
         if let Some((contact, peer)) = starting.contacts.unreached(cx) {
             return Some(Lack::Unreached { contact, peer });
         }
 
-        // A *contact*, which is a peer that the settings name, may have the data and is silent. The
-        // argument `false` is `skips_silent`, so silent contacts are included.
+        // A contact (see `Seedless`) may have the data and is silent. The argument `false` is
+        // `skips_silent`, so silent contacts are included.
         let contacts = || starting.contacts.awaited(cx, false);
         if let Some((peer, _)) = contacts().find(|(_, doubt)| *doubt == Doubt::Silent) {
             return Some(Lack::Silent(peer));
@@ -280,19 +293,19 @@ impl DataState {
 
     /// A contact that may have the data which this replica waits for, and its reason to refuse this
     /// peer.
-    pub fn refusal(&self) -> Option<(Addr, Refused)> {
+    pub(crate) fn refusal(&self) -> Option<(Addr, Refused)> {
         self.starting.as_ref()?.contacts.refusal()
     }
 
     /// Whether this peer has just started, and the answer of a contact is due.
-    pub fn awaits_contacts(&self, now: Time, are_names_tried: bool) -> bool {
+    pub(crate) fn awaits_contacts(&self, now: Time, are_names_tried: bool) -> bool {
         let Some(starting) = &self.starting else { return false };
         let is_answer_due = starting.contacts.has_untried() || !are_names_tried;
         is_answer_due && now < starting.started + CONTACTS_FIRST
     }
 
     /// The writes of synced members that a starting replica fetches.
-    pub fn synced_writes(&self) -> impl Iterator<Item = &VersionVector> {
+    pub(crate) fn synced_writes(&self) -> impl Iterator<Item = &VersionVector> {
         self.synced_reports().map(|report| &report.writes)
     }
 }
@@ -301,8 +314,8 @@ impl DataState {
 impl DataState {
     /// Begins the wait for the data of the network, when the peer starts with `store` from its
     /// disk. Clients wait at first.
-    pub fn start(&mut self, cx: &Context, store: &StoreState) {
-        // A replica stores its name only once it is *synced*: has had the data of the network.
+    pub(crate) fn start(&mut self, cx: &Context, store: &StoreState) {
+        // A replica stores its name only once it is synced.
         let was_synced = !store.name().is_empty();
         self.had_writes = !store.context().is_empty();
         let is_new = cx.config.store.replicates && !was_synced && !self.had_writes;
@@ -320,12 +333,13 @@ impl DataState {
             blocked: SortedSet::new(),
             waits_since: None,
             abandoned: VersionVector::new(),
+            awaits_disks: false,
         }));
     }
 
     /// Notes that the seeds have accepted this peer. Returns whether its clients have to wait
     /// again.
-    pub fn registered(&mut self, now: Time) -> bool {
+    pub(crate) fn registered(&mut self, now: Time) -> bool {
         let Some(starting) = &mut self.starting else { return false };
         if starting.clients == Clients::Served {
             return false;
@@ -338,14 +352,14 @@ impl DataState {
 
     /// Lets a test of another part begin with a synced replica.
     #[cfg(test)]
-    pub fn skip(&mut self, cx: &mut Context) {
+    pub(crate) fn skip(&mut self, cx: &mut Context) {
         if let Some(starting) = self.starting.take() {
             self.finish(cx, &StoreState::new("".into()), &starting);
         }
     }
 
     /// Notes that a process has probed this peer.
-    pub fn mark_probed(&mut self) {
+    pub(crate) fn mark_probed(&mut self) {
         if let Some(starting) = &mut self.starting {
             starting.was_probed = true;
         }
@@ -353,21 +367,14 @@ impl DataState {
 
     /// Stops waiting for an answer from an address or a host name, at an operator's request.
     /// Returns whether one was awaited.
-    pub fn give_up(&mut self, address: Addr) -> bool {
+    pub(crate) fn give_up(&mut self, address: Addr) -> bool {
         self.starting.as_mut().is_some_and(|starting| starting.contacts.give_up(address))
-    }
-
-    /// Handles an answer of DNS that a host name has no address.
-    pub fn name_has_no_address(&mut self, cx: &Context, name: Addr) {
-        if let Some(starting) = &mut self.starting {
-            starting.contacts.name_has_no_address(cx, name);
-        }
     }
 
     /// Handles a dial that has ended as timed out, because `to` has closed the connection without an
     /// answer. A port forwarder does that until the peer behind it listens. So a contact gets
     /// [`LOOK_TIME`] to begin answering, and only a later failure makes it silent.
-    pub fn dial_closed(&mut self, now: Time, to: Addr) {
+    pub(crate) fn dial_closed(&mut self, now: Time, to: Addr) {
         if let Some(starting) = &mut self.starting
             && now < starting.started + LOOK_TIME
         {
@@ -376,7 +383,7 @@ impl DataState {
     }
 
     /// Handles the result of any dial.
-    pub fn dial_ended(&mut self, cx: &Context, dial: Dial, result: &OpenResult) {
+    pub(crate) fn dial_ended(&mut self, cx: &Context, dial: Dial, result: &OpenResult) {
         let Some(starting) = &mut self.starting else { return };
         if cx.peers_decide() {
             starting.contacts.dial_ended(cx, dial, result);
@@ -392,7 +399,7 @@ impl DataState {
 
     /// Handles the state that a member has reported of its replica: synced with certain writes,
     /// absent, or still fetching. Only a starting replica needs it.
-    pub fn state_reported(
+    pub(crate) fn state_reported(
         &mut self,
         cx: &Context,
         store: &StoreState,
@@ -412,7 +419,7 @@ impl DataState {
     }
 
     /// Notes whether the disk of a member takes no writes.
-    pub fn set_blocked(&mut self, peer: Addr, is_blocked: bool) {
+    pub(crate) fn set_blocked(&mut self, peer: Addr, is_blocked: bool) {
         let Some(starting) = &mut self.starting else { return };
         if is_blocked {
             starting.blocked.insert(peer);
@@ -423,12 +430,12 @@ impl DataState {
 
     /// Takes a member's answer to the question which writes it has. A starting replica asks that to
     /// learn what it has to fetch. `answer` is None if the question has failed.
-    pub fn answered(
+    pub(crate) fn answered(
         &mut self,
         cx: &Context,
         store: &StoreState,
         peer: Addr,
-        answer: Option<ReplicaAnswer>,
+        answer: Option<VersionVector>,
     ) {
         let Some(starting) = &mut self.starting else { return };
 
@@ -438,21 +445,17 @@ impl DataState {
             starting.questions.insert(peer, Question::Ended(cx.now()));
         }
 
-        // Before protocol version 12 a member does not report whether it is *synced*: has the data
-        // of the network. With seeds it is taken to be. Without seeds its list of members shows
-        // that.
-        let Some(ReplicaAnswer { writes, version }) = answer else { return };
-        let is_synced = !version.has(Ability::ReportsState) && cx.seeds_decide();
-        let kind = if is_synced { ReportKind::Synced } else { ReportKind::Answered };
-        self.add(cx, store, peer, kind, &writes);
+        if let Some(writes) = answer {
+            self.add(cx, store, peer, ReportKind::Answered, &writes);
+        }
     }
 
     /// Notes which `writes` a neighbour has, so that this starting replica waits for them. In a
     /// network without seeds they arrive with that neighbour's list of members.
     ///
-    /// `has_caught_up` is set if the neighbour is *synced*: has the data of the network. Its list
-    /// of members is then complete too.
-    pub fn list_received(
+    /// `has_caught_up` is set if the neighbour is [synced](DataState). Its list of members is then
+    /// complete too.
+    pub(crate) fn list_received(
         &mut self,
         cx: &Context,
         store: &StoreState,
@@ -462,17 +465,7 @@ impl DataState {
     ) {
         let Some(starting) = &mut self.starting else { return };
         starting.has_list |= has_caught_up;
-
-        // From protocol version 12 on, a member reports in a message of its own whether it is
-        // synced. For an earlier version `has_caught_up` takes that message's place.
-        let stands_for_state = !cx.connections.has(link.conn, Ability::ReportsState);
-        if stands_for_state {
-            starting.set_unsynced(link.addr, !has_caught_up);
-        }
-
-        let is_synced = stands_for_state && has_caught_up;
-        let kind = if is_synced { ReportKind::Synced } else { ReportKind::Answered };
-        self.add(cx, store, link.addr, kind, writes);
+        self.add(cx, store, link.addr, ReportKind::Answered, writes);
     }
 
     /// Adds a member's report, if this replica is starting.
@@ -492,10 +485,10 @@ impl DataState {
     /// Notes which `writes` a neighbour has announced that it has: all of them if `is_whole`, and
     /// else the changes since its `earlier` announcements.
     ///
-    /// A starting replica takes a whole announcement as a *report*: writes that it has to fetch
-    /// before it is synced. A synced replica watches whether announced writes arrive, because it
-    /// may not stay ready if they do not.
-    pub fn announced(
+    /// A starting replica takes a whole announcement as a [report](Report), so it has to fetch
+    /// those writes before it is synced. A synced replica watches whether announced writes arrive,
+    /// because it may not stay ready if they do not.
+    pub(crate) fn announced(
         &mut self,
         cx: &Context,
         replica: &Replication,
@@ -552,7 +545,7 @@ impl DataState {
 
     /// Forgets the report of a neighbour that stops. It passes its writes to one member only, and
     /// warns if it cannot.
-    pub fn neighbour_stops(&mut self, peer: &Addr) {
+    pub(crate) fn neighbour_stops(&mut self, peer: &Addr) {
         if self.is_synced {
             self.reports.remove(peer);
         }
@@ -560,7 +553,7 @@ impl DataState {
 
     /// Decides at the end of each turn whether this replica is synced, serves its clients, and is
     /// ready.
-    pub fn check(&mut self, cx: &mut Context, replica: &Replication, around: Surroundings) {
+    pub(crate) fn check(&mut self, cx: &mut Context, replica: &Replication, around: Surroundings) {
         // Each wait that still lasts sets the timer again.
         self.next_check.cancel();
 
@@ -578,7 +571,7 @@ impl DataState {
     }
 
     /// Ends the timer. Each turn ends with [`check`](Self::check).
-    pub fn wake(&mut self) {
+    pub(crate) fn wake(&mut self) {
         self.next_check.cancel();
     }
 
@@ -593,8 +586,7 @@ impl DataState {
 
 /// A synced replica.
 impl DataState {
-    /// Decides whether this synced replica is *behind*: writes that members have reported fail to
-    /// arrive, and the fault may be its own. It is not ready then.
+    /// Decides whether this synced replica is [behind](DataState). It is not ready then.
     fn check_progress(&mut self, cx: &mut Context, store: &StoreState) {
         let now = cx.now();
         let overdue: Vec<(Addr, Overdue)> = self
@@ -648,8 +640,8 @@ impl DataState {
 
 /// A starting replica.
 impl DataState {
-    /// Decides whether this starting replica is *synced* now: has the data of the network. If not,
-    /// decides whether it begins to serve clients without all the data.
+    /// Decides whether this starting replica is [synced](DataState) now. If not, decides whether it
+    /// begins to serve clients without all the data.
     ///
     /// The caller has taken `starting` out of `self`. It is put back unless the replica is synced.
     /// `ended` are the reports of members that have just left, died or restarted.
@@ -733,9 +725,8 @@ impl DataState {
     /// Whether this starting replica has the data of the network now. Asks other members if it has
     /// to.
     ///
-    /// It needs the writes of one *synced* replica, which is one that has that data, or else
-    /// answers from all members that may have some. And it needs the writes that any other member
-    /// has reported.
+    /// It needs the writes of one [synced](DataState) replica, or else answers from all members
+    /// that may have some. And it needs the writes that any other member has reported.
     fn has_data(
         &mut self,
         cx: &mut Context,
@@ -743,6 +734,8 @@ impl DataState {
         starting: &mut Starting,
         around: Surroundings,
     ) -> bool {
+        starting.awaits_disks = false;
+
         let replicates = cx.config.store.replicates;
         match cx.config.membership {
             // A member of a fixed list may never start, and is never declared dead. So a wait for
@@ -771,7 +764,18 @@ impl DataState {
             return false;
         }
 
-        !self.awaits_reported_writes(cx, store, starting, has_synced_data)
+        // Empty replicas must not be synced by each other while the data is on another disk.
+        let has_own_data = starting.was_synced && self.had_writes;
+        starting.awaits_disks =
+            !has_synced_data && !has_own_data && self.absent_disks(cx).next().is_some();
+
+        !starting.awaits_disks && !self.awaits_reported_writes(cx, store, starting, has_synced_data)
+    }
+
+    /// The members that have the data on their disks, and have not answered. One may occur several
+    /// times.
+    fn absent_disks<'a>(&'a self, cx: &'a Context) -> impl Iterator<Item = Addr> + 'a {
+        self.disks.others(cx).filter(|peer| !self.has_answered(peer))
     }
 
     /// Whether this replica has all writes that a synced member has reported, and may rely on that
@@ -832,9 +836,9 @@ impl DataState {
         let lacking =
             self.reports.lacking().filter(|(peer, _)| !(has_synced_data && cx.is_slow(peer)));
 
-        // A member whose disk takes no writes is *blocked*, and may be unable to pass writes on. So
-        // the reports of working members come first. If this peer's own disk is blocked too, the
-        // writes may be missing because of that, and all reports count alike.
+        // A blocked member (`Neighbour::is_blocked`) may be unable to pass writes on. So the
+        // reports of working members come first. If this peer's own disk is blocked too, the writes
+        // may be missing because of that, and all reports count alike.
         let is_blocked = |peer: &Addr| starting.blocked.contains(peer) && !cx.is_blocked;
         let of_working = lacking.clone().filter(|(peer, _)| !is_blocked(peer));
         let mut awaited: Vec<&Report> = of_working.map(|(_, report)| report).collect();
@@ -859,10 +863,8 @@ impl DataState {
             return false;
         }
 
-        cx.neighbours.iter().any(|(peer, link)| {
-            let is_synced =
-                self.reports.get(peer).is_some_and(|report| report.kind == ReportKind::Synced);
-            is_synced && cx.connections.has(link.conn, Ability::ReportsState)
+        cx.neighbours.keys().any(|peer| {
+            self.reports.get(peer).is_some_and(|report| report.kind == ReportKind::Synced)
         })
     }
 
@@ -875,14 +877,9 @@ impl DataState {
         is_due && self.waits_until(cx.now(), answers_due(cx, starting))
     }
 
-    /// Whether a neighbour that will send a report has not done so yet. Without seeds, each
-    /// neighbour sends one with its list.
+    /// Whether a neighbour has not sent its report yet.
     fn lacks_report_of_neighbour(&self, cx: &Context) -> bool {
-        cx.neighbours.iter().any(|(peer, link)| {
-            let will_report =
-                cx.peers_decide() || cx.connections.has(link.conn, Ability::ReportsState);
-            will_report && self.reports.get(peer).is_none()
-        })
+        cx.neighbours.keys().any(|peer| self.reports.get(peer).is_none())
     }
 
     /// Whether a member without seeds has reported that it is synced, but no such member has sent
@@ -892,9 +889,9 @@ impl DataState {
     }
 
     /// Asks all peers that may have data which writes they have: the oldest members, and without
-    /// seeds the *contacts* that this peer's settings name. It is called while this replica has not
-    /// got the network's data from a synced one, as in a new network. Returns whether no further
-    /// answer is awaited.
+    /// seeds the [contacts](super::membership::seedless::Seedless) that this peer's settings name.
+    /// It is called while this replica has not got the network's data from a synced one, as in a
+    /// new network. Returns whether no further answer is awaited.
     fn have_all_answered(
         &mut self,
         cx: &mut Context,
@@ -968,14 +965,12 @@ impl DataState {
         starting: &'a Starting,
     ) -> impl Iterator<Item = Addr> + 'a {
         let mine = seniority(&cx.members, &cx.me());
-        let older =
-            cx.neighbours.iter().filter(move |(peer, _)| seniority(&cx.members, peer) < mine);
-        let unsynced = older.filter(move |(peer, link)| {
-            let is_report_due = cx.connections.has(link.conn, Ability::ReportsState)
-                && self.reports.get(peer).is_none();
-            is_report_due || starting.unsynced.contains(peer)
-        });
-        unsynced.map(|(peer, _)| *peer)
+        let older = cx.neighbours.keys().filter(move |peer| seniority(&cx.members, peer) < mine);
+        older
+            .filter(move |peer| {
+                self.reports.get(peer).is_none() || starting.unsynced.contains(peer)
+            })
+            .copied()
     }
 
     /// Asks the oldest members which writes they have, so that this starting replica can fetch
@@ -1046,8 +1041,8 @@ impl DataState {
             // The wait usually ends sooner, with the first dial of that contact after `LOOK_TIME`.
             LOOK_TIME * 2
         } else if is_linked && around.has_contacts {
-            // This peer names other peers (its *contacts*) and has a link, as when a program
-            // starts several new peers together. Such a program writes to them within a second.
+            // This peer has contacts and a link, as when a program starts several new peers
+            // together. Such a program writes to them within a second.
             LOOK_TIME / 2
         } else if !is_linked && starting.was_probed {
             // The process that has probed this peer may be about to open a link.
@@ -1061,6 +1056,11 @@ impl DataState {
     /// Whether the clients of a replica that lacks the network's data still have to wait. Mostly a
     /// time limit ends that wait, because the store has to stay available in a partition.
     fn holds_clients(&mut self, cx: &Context, starting: &Starting, around: Surroundings) -> bool {
+        // The data on this disk may be that of another network.
+        if cx.config.network.needs_descent() {
+            return true;
+        }
+
         // The last time at which missing writes have arrived. None if no reported write is missing.
         let progress = self.reports.lacking().map(|(_, report)| report.progress).max();
 
@@ -1095,7 +1095,8 @@ impl DataState {
 
         // The reports of the start are dropped. A synced replica collects new ones from
         // announcements.
-        *self = Self { is_synced: true, had_writes: self.had_writes, ..Self::default() };
+        let disks = std::mem::take(&mut self.disks);
+        *self = Self { is_synced: true, had_writes: self.had_writes, disks, ..Self::default() };
         cx.report(PeerEvent::StoreWaitEnded);
         cx.report(PeerEvent::Synced);
     }

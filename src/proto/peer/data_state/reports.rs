@@ -14,8 +14,8 @@ use crate::proto::peer::context::Context;
 /// limits of a fetch.
 pub(super) const STALL: Duration = Duration::from_secs(10);
 
-/// What a member has reported about its replica. It belongs to one run of that member, and ends
-/// with it.
+/// A *report*: what a member has reported about its replica. It belongs to one run of that member,
+/// and ends with it. Its writes are *stalled* if none of them has arrived for a while.
 #[derive(Clone, Debug)]
 pub(super) struct Report {
     incarnation: Incarnation,
@@ -91,24 +91,24 @@ pub(super) struct Reports {
 }
 
 impl Reports {
-    pub fn get(&self, peer: &Addr) -> Option<&Report> {
+    pub(crate) fn get(&self, peer: &Addr) -> Option<&Report> {
         self.present.get(peer)
     }
 
-    pub fn get_mut(&mut self, peer: &Addr) -> Option<&mut Report> {
+    pub(crate) fn get_mut(&mut self, peer: &Addr) -> Option<&mut Report> {
         self.present.get_mut(peer)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&Addr, &Report)> + Clone {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Addr, &Report)> + Clone {
         self.present.iter()
     }
 
     /// The reports with writes that are missing here.
-    pub fn lacking(&self) -> impl Iterator<Item = (&Addr, &Report)> + Clone {
+    pub(crate) fn lacking(&self) -> impl Iterator<Item = (&Addr, &Report)> + Clone {
         self.iter().filter(|(_, report)| report.missing > 0)
     }
 
-    pub fn remove(&mut self, peer: &Addr) {
+    pub(crate) fn remove(&mut self, peer: &Addr) {
         self.present.remove(peer);
     }
 
@@ -116,7 +116,7 @@ impl Reports {
     /// here. A report is ignored if its sender is neither a member nor a neighbour. So is a further
     /// one of the same incarnation, unless its `kind` shows more: a busy network would otherwise
     /// never be caught up with.
-    pub fn add(
+    pub(crate) fn add(
         &mut self,
         cx: &Context,
         store: &StoreState,
@@ -157,7 +157,7 @@ impl Reports {
 
     /// Counts the missing writes anew. `fetched` is the last time at which a part of any transfer
     /// has arrived, since a report may have to wait in line behind it.
-    pub fn track(&mut self, now: Time, store: &StoreState, fetched: Time) {
+    pub(crate) fn track(&mut self, now: Time, store: &StoreState, fetched: Time) {
         for report in self.present.values_mut().filter(|report| report.missing > 0) {
             let missing = store.count_missing(&report.writes);
             debug_assert!(missing <= report.missing, "a replica has lost writes while it ran");
@@ -172,7 +172,7 @@ impl Reports {
     }
 
     /// Removes and returns the reports of runs that have ended.
-    pub fn take_ended(&mut self, cx: &Context) -> Vec<(Addr, Report)> {
+    pub(crate) fn take_ended(&mut self, cx: &Context) -> Vec<(Addr, Report)> {
         let outdated = self
             .present
             .iter()
@@ -191,7 +191,7 @@ impl Reports {
 
     /// Takes each answer back, so that its member is asked again. Its writes are still needed
     /// meanwhile.
-    pub fn outdate(&mut self) {
+    pub(crate) fn outdate(&mut self) {
         for report in self.present.values_mut() {
             report.kind = ReportKind::Unanswered;
         }

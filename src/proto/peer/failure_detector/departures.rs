@@ -54,7 +54,7 @@ impl Departure {
 impl FailureDetector {
     /// Notes that a member announced its leave. `given` defaults to the incarnation in the member
     /// list.
-    pub fn departs(&mut self, cx: &Context, peer: Addr, given: Option<Incarnation>) {
+    pub(crate) fn departs(&mut self, cx: &Context, peer: Addr, given: Option<Incarnation>) {
         let incarnation = given.unwrap_or_else(|| listed_incarnation(cx, &peer));
 
         // A full table first drops the old leaves.
@@ -71,7 +71,7 @@ impl FailureDetector {
     }
 
     /// Notes that the record of a leave has arrived.
-    pub fn leave_recorded(&mut self, now: Time) {
+    pub(crate) fn leave_recorded(&mut self, now: Time) {
         self.last_leaves = [self.last_leaves[1], Some(now)];
     }
 
@@ -84,28 +84,28 @@ impl FailureDetector {
     }
 
     /// Notes that it is useless to wait for a member's leave, should its probe fail.
-    pub fn expect_no_leave(&mut self, cx: &Context, peer: Addr) {
+    pub(crate) fn expect_no_leave(&mut self, cx: &Context, peer: Addr) {
         if cx.peers_decide() && cx.members.alive(&peer).is_some() {
             self.without_leave.insert(peer);
         }
     }
 
     /// Forgets whether a peer announced its leave, because it is gone or back.
-    pub fn forget_departure(&mut self, peer: &Addr) {
+    pub(crate) fn forget_departure(&mut self, peer: &Addr) {
         self.departing.remove(peer);
         self.without_leave.remove(peer);
     }
 
     /// Whether a member has announced its leave in its present incarnation, and the seeds may still
     /// commit it.
-    pub fn is_departing(&self, cx: &Context, peer: &Addr) -> bool {
+    pub(crate) fn is_departing(&self, cx: &Context, peer: &Addr) -> bool {
         let Some(departure) = self.departing.get(peer) else { return false };
         departure.incarnation >= listed_incarnation(cx, peer) && departure.is_current(cx, DEPARTURE)
     }
 
     /// Whether a member has announced its leave within the last minute, or since a quorum of seeds
     /// was last connected.
-    pub fn has_announced_leave(&self, cx: &Context, peer: &Addr) -> bool {
+    pub(crate) fn has_announced_leave(&self, cx: &Context, peer: &Addr) -> bool {
         self.departing.get(peer).is_some_and(|departure| departure.is_current(cx, DEPARTURE_KEPT))
     }
 }

@@ -15,7 +15,7 @@ const MAX_DIALS: usize = 1_024;
 
 /// Handles a seed's question whether this peer reaches `peer`. Answers over the connection `seed`:
 /// at once, or after a probe with the time limit `within`.
-pub fn asked(cx: &mut Context, seed: Conn, peer: Addr, within: Duration) {
+pub(crate) fn asked(cx: &mut Context, seed: Conn, peer: Addr, within: Duration) {
     // A neighbour's recent message makes a probe needless.
     let recently = cx.config.detection.suspect_timeout / 2;
     let is_link_active =
@@ -37,7 +37,7 @@ pub fn asked(cx: &mut Context, seed: Conn, peer: Addr, within: Duration) {
 }
 
 /// Sends the seed the result of the probe that it has requested, if it is still connected.
-pub fn probe_ended(cx: &mut Context, seed: Conn, peer: Addr, result: &OpenResult) {
+pub(crate) fn probe_ended(cx: &mut Context, seed: Conn, peer: Addr, result: &OpenResult) {
     let sighting = match result {
         Ok(_) => Sighting::Reached,
         Err(error) if cx.proves_nothing(&peer, error) => Sighting::Unknown,

@@ -59,7 +59,8 @@ const MAX_REST: Duration = Duration::from_secs(3_600);
 /// their records have not arrived. More than this must be fake.
 const MAX_UNREGISTERED_WITNESSES: usize = 64;
 
-/// This peer's finding that a member does not answer.
+/// This peer's finding that a member does not answer. A *witness* of it is another peer whose probe
+/// of that member has failed too.
 #[derive(Clone, Debug)]
 struct Suspicion {
     incarnation: Incarnation,
@@ -78,7 +79,8 @@ struct Suspicion {
     follow_ups: u32,
     /// When another peer reported a later incarnation, and the suspicion was moved to that one.
     renewed: Option<Time>,
-    /// Whether another peer has reported that the member answers there.
+    /// Whether another peer has *contested* the suspicion, by reporting that the member answers
+    /// there.
     is_contested: bool,
 }
 
@@ -113,7 +115,8 @@ impl Suspicion {
     }
 }
 
-/// A pause in the suspicions of a member that only this peer does not reach.
+/// A *rest*: a time in which this peer begins no suspicion of a member on its own, because only
+/// this peer does not reach that member.
 #[derive(Clone, Copy, Debug, Default)]
 struct Rest {
     /// Number of rests so far. Each is twice as long as the one before.
@@ -154,12 +157,12 @@ pub(super) struct FailureDetector {
 }
 
 impl FailureDetector {
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         earliest([self.timers.next(), self.probes.wake_at()])
     }
 
     /// Handles the timer that is due first.
-    pub fn wake(&mut self, cx: &mut Context) {
+    pub(crate) fn wake(&mut self, cx: &mut Context) {
         match self.timers.due(cx.now()) {
             Some((_, Timer::Silence(peer))) => self.check_silence(cx, peer),
             Some((_, Timer::Suspicion(peer))) => self.follow_up(cx, peer),
@@ -168,30 +171,30 @@ impl FailureDetector {
     }
 
     /// Notes that this process has started or woken up. Earlier timeouts prove nothing.
-    pub fn mark_awake(&mut self, now: Time) {
+    pub(crate) fn mark_awake(&mut self, now: Time) {
         self.probes.mark_awake(now);
     }
 
-    pub fn is_suspected(&self, peer: &Addr) -> bool {
+    pub(crate) fn is_suspected(&self, peer: &Addr) -> bool {
         self.suspicions.contains_key(peer)
     }
 
     /// Whether a member is suspected in this incarnation.
-    pub fn is_suspected_in(&self, MemberId { peer, incarnation }: MemberId) -> bool {
+    pub(crate) fn is_suspected_in(&self, MemberId { peer, incarnation }: MemberId) -> bool {
         self.suspicions.get(&peer).is_some_and(|suspicion| suspicion.incarnation == incarnation)
     }
 
     /// The suspected members, by address.
-    pub fn suspects(&self) -> impl Iterator<Item = &Addr> {
+    pub(crate) fn suspects(&self) -> impl Iterator<Item = &Addr> {
         self.suspicions.keys()
     }
 
-    pub fn has_suspects(&self) -> bool {
+    pub(crate) fn has_suspects(&self) -> bool {
         !self.suspicions.is_empty()
     }
 
     /// All peers about which the failure detector keeps data.
-    pub fn known_peers(&self) -> impl Iterator<Item = &Addr> {
+    pub(crate) fn known_peers(&self) -> impl Iterator<Item = &Addr> {
         let named = self.suspicions.keys().chain(self.departing.keys()).chain(self.rests.keys());
         named
             .chain(&self.unregistered_dead)
@@ -327,13 +330,13 @@ impl FailureDetector {
     }
 
     /// Notes a peer that the settings name and that has never been seen.
-    pub fn expect_start(&mut self, now: Time, peer: Addr) {
+    pub(crate) fn expect_start(&mut self, now: Time, peer: Addr) {
         self.expected.entry(peer).or_insert(now);
     }
 
     /// Forgets expected peers that have started or are no longer members. A peer that has never
     /// been seen has incarnation 0.
-    pub fn forget_started(&mut self, members: &Registry) {
+    pub(crate) fn forget_started(&mut self, members: &Registry) {
         self.expected
             .retain(|peer, _| members.alive(peer).is_some_and(|record| record.incarnation == 0));
     }
@@ -346,7 +349,7 @@ impl FailureDetector {
     }
 
     /// Ends a suspicion, because the member is alive. `by` is the peer that has shown that.
-    pub fn refuted(
+    pub(crate) fn refuted(
         &mut self,
         cx: &mut Context,
         MemberId { peer, incarnation }: MemberId,
@@ -370,14 +373,14 @@ impl FailureDetector {
     }
 
     /// Forgets all suspicions.
-    pub fn forget_all(&mut self) {
+    pub(crate) fn forget_all(&mut self) {
         for peer in self.suspicions.keys().copied().collect::<Vec<_>>() {
             self.forget(&peer);
         }
     }
 
     /// Checks all suspicions for enough witnesses, because members have changed.
-    pub fn check_all(&mut self, cx: &mut Context) {
+    pub(crate) fn check_all(&mut self, cx: &mut Context) {
         for suspect in self.suspicions.keys().copied().collect::<Vec<_>>() {
             self.report_if_witnessed(cx, suspect);
         }
@@ -458,8 +461,8 @@ impl FailureDetector {
     }
 
     /// Runs at growing intervals while a suspicion is neither confirmed nor refuted. Probes the
-    /// suspect again. Then repeats the report of the death to the seeds, or else the *notices*,
-    /// which ask other peers to probe the suspect and so become witnesses.
+    /// suspect again. Then repeats the report of the death to the seeds, or else the
+    /// [notices](crate::proto::message::Detection::SuspectNotice), to find witnesses.
     fn follow_up(&mut self, cx: &mut Context, peer: Addr) {
         // Close the connections of earlier notices that have brought no answer.
         let is_notice =
@@ -474,10 +477,10 @@ impl FailureDetector {
         let member = MemberId { peer, incarnation: suspicion.incarnation };
         let reported = suspicion.reported.clone();
 
-        // In a large network with seeds, a suspicion that another peer's notice has caused is
-        // *followed by others*, and its first follow-up sends no notices. Otherwise, in a
-        // partition, every peer would soon probe every peer on the other side. That notice's sender
-        // is already a witness, so the death can be reported if the next probe fails.
+        // In a large network with seeds, other peers follow up a suspicion that a notice has
+        // caused, so its first follow-up here sends no notices. Otherwise, in a partition, every
+        // peer would soon probe every peer on the other side. That notice's sender is already a
+        // witness, so the death can be reported if the next probe fails.
         let sends_notices = suspicion.follow_ups > 1 || !is_followed_by_others(cx, suspicion);
 
         self.timers.set(Timer::Suspicion(peer), cx.now() + pause);
@@ -497,12 +500,17 @@ impl FailureDetector {
     // News of members.
 
     /// Watches a member as usual again, because this peer has reached it or it is gone.
-    pub fn end_rest(&mut self, peer: &Addr) {
+    pub(crate) fn end_rest(&mut self, peer: &Addr) {
         self.rests.remove(peer);
     }
 
+    /// The members that have announced their leave, and whose records do not show it yet.
+    pub(crate) fn departing(&self) -> impl Iterator<Item = Addr> {
+        self.departing.keys().copied()
+    }
+
     /// Handles news that a member is dead or has left.
-    pub fn member_gone(&mut self, peer: &Addr, incarnation: Incarnation) {
+    pub(crate) fn member_gone(&mut self, peer: &Addr, incarnation: Incarnation) {
         self.forget_departure(peer);
         self.end_rest(peer);
         self.probes.forget_timeouts(peer);
@@ -515,7 +523,7 @@ impl FailureDetector {
     }
 
     /// Handles the removal of a member's record that the seeds lack.
-    pub fn member_forgotten(&mut self, peer: &Addr) {
+    pub(crate) fn member_forgotten(&mut self, peer: &Addr) {
         self.forget(peer);
         self.probes.forget_timeouts(peer);
         self.end_rest(peer);
@@ -524,7 +532,7 @@ impl FailureDetector {
 
     /// Handles a record that shows a member alive in this incarnation. The record outdates what
     /// this peer knows of earlier incarnations: an announced leave, and a suspicion.
-    pub fn member_renewed(&mut self, cx: &mut Context, member: MemberId) {
+    pub(crate) fn member_renewed(&mut self, cx: &mut Context, member: MemberId) {
         let MemberId { peer, incarnation } = member;
 
         // A peer cannot be suspected before its record arrives. If a probe has found it dead during
@@ -541,11 +549,10 @@ impl FailureDetector {
             return;
         }
 
-        // Other peers may reach the member while this one does not: one has *contested* the
-        // suspicion by reporting that the member answers, and none is a witness. Each new suspicion
-        // would then make the member refute it, and register under a new incarnation. So this peer
-        // takes a *rest*: a time in which it begins no suspicion of that member on its own. Each
-        // rest is longer than the last.
+        // Other peers may reach the member while this one does not: one has contested the
+        // suspicion, and none is a witness. Each new suspicion would then make the member refute
+        // it, and register under a new incarnation. So this peer takes a `Rest`. Each rest is
+        // longer than the last.
         let mut pause = FOLLOW_UP.first;
         let is_reached_by_others = suspicion.is_contested && suspicion.witnesses.is_empty();
         if is_reached_by_others {
@@ -575,14 +582,14 @@ impl FailureDetector {
     /// Whether the suspicion of `peer` was moved to a later incarnation within the last suspect
     /// timeout. Each move discards the witnesses, so only one is allowed per timeout. Otherwise a
     /// liar could protect the suspect forever by reporting ever higher incarnations.
-    pub fn was_renewed(&self, cx: &Context, peer: &Addr) -> bool {
+    pub(crate) fn was_renewed(&self, cx: &Context, peer: &Addr) -> bool {
         let renewed = self.suspicions.get(peer).and_then(|suspicion| suspicion.renewed);
         renewed.is_some_and(|at| cx.now().since(at) < cx.config.detection.suspect_timeout)
     }
 
     /// Logs a death that the seeds have committed. Uses debug level unless this peer was the dead
     /// peer's neighbour or helped to detect the death.
-    pub fn log_death(&self, cx: &mut Context, seed: Addr, peer: Addr, record: &Record) {
+    pub(crate) fn log_death(&self, cx: &mut Context, seed: Addr, peer: Addr, record: &Record) {
         let has_detected = self.suspicions.get(&peer).is_some_and(|suspicion| {
             // In a large network it does not count if this peer was only a witness.
             let is_only_witness = suspicion.is_from_notice && suspicion.reported.is_none();

@@ -32,9 +32,9 @@ const NOTICE_LINES_A_MINUTE: u32 = 1_000;
 impl FailureDetector {
     // Notices of this peer.
 
-    /// Looks for a *witness* of the suspicion of `peer`: a second peer whose probe of it fails.
-    /// Sends *notices*, which request such a probe, to neighbours and a few random members. The
-    /// suspect may get one too.
+    /// Looks for a [witness](super::Suspicion) of the suspicion of `peer`. Sends
+    /// [notices](crate::proto::message::Detection::SuspectNotice) to neighbours and a few random
+    /// members. The suspect may get one too.
     ///
     /// Hub and full overlays send no notices, to save messages. Without seeds, a death that this
     /// peer has reported is decided, and needs no further witness.
@@ -82,10 +82,10 @@ impl FailureDetector {
             && !self.has_announced_leave(cx, other)
     }
 
-    /// Sends a *notice* that this peer suspects `suspect`, once the dial of its receiver `to` has
-    /// ended. The receiver is a possible witness, which then probes the suspect, or the suspect
-    /// itself.
-    pub fn notice_dial_ended(
+    /// Sends a [notice](crate::proto::message::Detection::SuspectNotice) that this peer suspects
+    /// `suspect`, once the dial of its receiver `to` has ended. The receiver is a possible witness,
+    /// which then probes the suspect, or the suspect itself.
+    pub(crate) fn notice_dial_ended(
         &mut self,
         cx: &mut Context,
         conn: Conn,
@@ -126,10 +126,11 @@ impl FailureDetector {
 
     // Messages of other peers.
 
-    /// Handles a message about a suspect. A *notice* asks this peer to probe it. The other two
-    /// answer a notice of this peer: the sender has failed to reach the suspect too, or reports
-    /// that it runs.
-    pub fn received(&mut self, cx: &mut Context, sender: Remote, message: Detection) {
+    /// Handles a message about a suspect. A
+    /// [notice](crate::proto::message::Detection::SuspectNotice) asks this peer to probe it. The
+    /// other two answer a notice of this peer: the sender has failed to reach the suspect too, or
+    /// reports that it runs.
+    pub(crate) fn received(&mut self, cx: &mut Context, sender: Remote, message: Detection) {
         match message {
             Detection::SuspectNotice { peer, incarnation } => {
                 // A notice is valid if its sender is a member or a neighbour, and not the suspect.
@@ -195,7 +196,7 @@ impl FailureDetector {
     /// Handles another peer's claim that a member is dead: a suspect notice, or the record of a
     /// death. This peer does not take the claim over. It probes the suspect, or answers at once if
     /// it has the result already.
-    pub fn check_report(
+    pub(crate) fn check_report(
         &mut self,
         cx: &mut Context,
         Remote { conn, addr: from }: Remote,
@@ -285,7 +286,7 @@ impl FailureDetector {
 
     /// Answers a suspect notice about this peer. If this peer `has_raised` its incarnation, all
     /// neighbours get the refutation too.
-    pub fn refute(cx: &mut Context, conn: Conn, has_raised: bool) {
+    pub(crate) fn refute(cx: &mut Context, conn: Conn, has_raised: bool) {
         let refute = Detection::Refute { peer: cx.me(), incarnation: cx.own.incarnation() };
         if has_raised {
             let links = cx.links();

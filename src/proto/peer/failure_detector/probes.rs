@@ -72,7 +72,7 @@ pub(super) struct Finding {
 
 impl Finding {
     /// The finding that a neighbour has sent nothing for the suspect timeout.
-    pub const SILENCE: Self = Self {
+    pub(crate) const SILENCE: Self = Self {
         failed_outright: false,
         is_link_lost: false,
         is_from_notice: false,
@@ -96,7 +96,7 @@ impl Probe {
     /// Describes a probe that no process has answered, for the suspicion that may follow.
     /// `failed_outright` is set for an `error` such as a refused connection, and not for a
     /// time-out.
-    pub fn finding(&self, error: &OpenError, failed_outright: bool) -> Finding {
+    pub(crate) fn finding(&self, error: &OpenError, failed_outright: bool) -> Finding {
         let is_link_lost = self.reasons.contains(&Reason::LinkLost);
         let has_notice = self.reasons.iter().any(|reason| matches!(reason, Reason::Notice { .. }));
         let is_silent = self.reasons.contains(&Reason::Silent);
@@ -113,9 +113,9 @@ impl Probe {
             (false, false, false) => "no answer to handshakes for the suspect timeout",
         };
 
-        // A *notice* is another peer's request to probe its suspect. A peer that probed only for
-        // that reason sends no notices itself, or every death would wake the whole network. So a
-        // new suspicion records `is_from_notice`.
+        // A peer that probed only because of another peer's `SuspectNotice` sends no notices
+        // itself, or every death would wake the whole network. So a new suspicion records
+        // `is_from_notice`.
         let is_from_notice =
             self.reasons.iter().all(|reason| matches!(reason, Reason::Notice { .. }));
 
@@ -181,12 +181,12 @@ pub(super) struct Probes {
 }
 
 impl Probes {
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.timers.next()
     }
 
     /// Handles the timer that is due first.
-    pub fn wake(&mut self, cx: &mut Context) {
+    pub(crate) fn wake(&mut self, cx: &mut Context) {
         match self.timers.due(cx.now()) {
             Some((_, Timer::Again(peer))) => self.again(cx, peer),
             Some((_, Timer::Lost(peer))) => self.probe_lost(cx, peer),
@@ -195,17 +195,17 @@ impl Probes {
     }
 
     /// Probes a member again at this time, unless a repetition is scheduled.
-    pub fn repeat_at(&mut self, peer: Addr, at: Time) {
+    pub(crate) fn repeat_at(&mut self, peer: Addr, at: Time) {
         self.timers.set_if_unset(Timer::Again(peer), at);
     }
 
     /// Notes that this process has started or woken up.
-    pub fn mark_awake(&mut self, now: Time) {
+    pub(crate) fn mark_awake(&mut self, now: Time) {
         self.awake_since = now;
     }
 
     /// Probes a member. If a probe of it is already under way, the reason is added to that one.
-    pub fn start(
+    pub(crate) fn start(
         &mut self,
         cx: &mut Context,
         MemberId { peer, incarnation }: MemberId,
@@ -225,7 +225,7 @@ impl Probes {
 
     /// Probes a neighbour whose link has been silent `since` this time. That silence counts towards
     /// the suspect timeout, as that of earlier probes would.
-    pub fn start_for_silence(&mut self, cx: &mut Context, member: MemberId, since: Time) {
+    pub(crate) fn start_for_silence(&mut self, cx: &mut Context, member: MemberId, since: Time) {
         self.unanswered.insert(member.peer, since);
         self.start(cx, member, Reason::Silent);
     }
@@ -269,7 +269,12 @@ impl Probes {
 
     /// Handles the end of a probe's dial. Returns whether the member runs, or None if the attempt
     /// is inconclusive. An inconclusive attempt may be repeated, at once or by a timer.
-    pub fn ended(&mut self, cx: &mut Context, conn: Conn, result: OpenResult) -> Option<Outcome> {
+    pub(crate) fn ended(
+        &mut self,
+        cx: &mut Context,
+        conn: Conn,
+        result: OpenResult,
+    ) -> Option<Outcome> {
         let probe = self.under_way.remove(&conn)?;
         if cx.own.is_leaving() {
             return None;
@@ -348,12 +353,12 @@ impl Probes {
     }
 
     /// The members that have not answered a probe.
-    pub fn unanswered(&self) -> impl Iterator<Item = &Addr> {
+    pub(crate) fn unanswered(&self) -> impl Iterator<Item = &Addr> {
         self.unanswered.keys()
     }
 
     /// Forgets that a member's earlier probes have timed out.
-    pub fn forget_timeouts(&mut self, peer: &Addr) {
+    pub(crate) fn forget_timeouts(&mut self, peer: &Addr) {
         self.unanswered.remove(peer);
     }
 
@@ -368,7 +373,7 @@ impl Probes {
     /// Whether a peer without a record may be probed after its link was lost. A newcomer may die
     /// before its record arrives. But an attacker could open and drop links under fake addresses,
     /// to make this peer dial them all.
-    pub fn has_room_for_unknown(&self, members: &Registry) -> bool {
+    pub(crate) fn has_room_for_unknown(&self, members: &Registry) -> bool {
         let probed =
             self.under_way.values().filter(|probe| probe.reasons.contains(&Reason::LinkLost));
         let lost = probed.map(|probe| &probe.peer).chain(self.lost.keys());
@@ -376,7 +381,7 @@ impl Probes {
     }
 
     /// Probes a peer whose link was lost: at once, or after a random delay in a large network.
-    pub fn link_lost(&mut self, cx: &mut Context, MemberId { peer, incarnation }: MemberId) {
+    pub(crate) fn link_lost(&mut self, cx: &mut Context, MemberId { peer, incarnation }: MemberId) {
         if cx.peers_decide() || !cx.is_large() {
             self.start(cx, MemberId { peer, incarnation }, Reason::LinkLost);
             return;

@@ -27,7 +27,7 @@ impl FailureDetector {
     /// Sets a timer for each neighbour whose silence may need a check before the next round of
     /// pings. Usually there is none. Timers for all neighbours would be the most frequent reason
     /// for an idle peer to wake up.
-    pub fn watch_silent_neighbours(&mut self, cx: &Context) {
+    pub(crate) fn watch_silent_neighbours(&mut self, cx: &Context) {
         let next_round = cx.now() + cx.config.detection.ping_interval;
         for (peer, neighbour) in cx.neighbours.iter() {
             let due = neighbour.last_received + silence_before_check(cx, peer);
@@ -37,7 +37,7 @@ impl FailureDetector {
         }
     }
 
-    pub fn link_down(&mut self, peer: Addr) {
+    pub(crate) fn link_down(&mut self, peer: Addr) {
         self.timers.cancel(&Timer::Silence(peer));
     }
 
@@ -85,7 +85,7 @@ impl FailureDetector {
 
     /// Probes one random member that is not a neighbour. This finds a peer that died before it had
     /// links, or together with all its neighbours.
-    pub fn probe_random_member(&mut self, cx: &mut Context) {
+    pub(crate) fn probe_random_member(&mut self, cx: &mut Context) {
         // In a large network the seeds probe as well, so this peer skips most rounds.
         let do_seeds_probe = cx.seeds_decide() && cx.is_large();
         let skips_round = do_seeds_probe && !cx.rng.random_ratio(1, ROUNDS_PER_PROBE);
@@ -103,7 +103,7 @@ impl FailureDetector {
 
     /// Probes one random suspect. Each suspicion also has its own follow-ups, but those back off.
     /// After a long network partition, the first suspect that answers reconnects the two sides.
-    pub fn probe_random_suspect(&mut self, cx: &mut Context) {
+    pub(crate) fn probe_random_suspect(&mut self, cx: &mut Context) {
         if cx.own.is_leaving() || self.suspicions.is_empty() {
             return;
         }
@@ -116,7 +116,11 @@ impl FailureDetector {
     }
 
     /// Probes some of the members that the seeds have forgotten, because no vote may ever end them.
-    pub fn probe_forgotten(&mut self, cx: &mut Context, forgotten: impl Iterator<Item = Addr>) {
+    pub(crate) fn probe_forgotten(
+        &mut self,
+        cx: &mut Context,
+        forgotten: impl Iterator<Item = Addr>,
+    ) {
         let others: Vec<Addr> = forgotten.filter(|peer| *peer != cx.me()).collect();
         if others.is_empty() || cx.own.is_leaving() {
             return;
@@ -130,7 +134,7 @@ impl FailureDetector {
     }
 
     /// Probes all suspects.
-    pub fn probe_suspects(&mut self, cx: &mut Context) {
+    pub(crate) fn probe_suspects(&mut self, cx: &mut Context) {
         for (&peer, suspicion) in &self.suspicions {
             let suspect = MemberId { peer, incarnation: suspicion.incarnation };
             self.probes.start(cx, suspect, Reason::Suspected);
@@ -141,7 +145,7 @@ impl FailureDetector {
     ///
     /// Only a few peers without a record are probed at a time. Each further one is probed when its
     /// record arrives.
-    pub fn link_lost(&mut self, cx: &mut Context, member: MemberId) {
+    pub(crate) fn link_lost(&mut self, cx: &mut Context, member: MemberId) {
         let has_record = cx.members.get(&member.peer).is_some();
         if has_record || self.probes.has_room_for_unknown(&cx.members) {
             self.probes.link_lost(cx, member);
@@ -151,19 +155,19 @@ impl FailureDetector {
     }
 
     /// Probes a member that had left, because it may be back.
-    pub fn probe_past_member(&mut self, cx: &mut Context, member: MemberId) {
+    pub(crate) fn probe_past_member(&mut self, cx: &mut Context, member: MemberId) {
         self.probes.start(cx, member, Reason::Drawn);
     }
 
     /// Probes a member to which no connection could be opened.
-    pub fn not_linked(&mut self, cx: &mut Context, peer: Addr) {
+    pub(crate) fn not_linked(&mut self, cx: &mut Context, peer: Addr) {
         if let Some(incarnation) = cx.members.alive(&peer).map(|record| record.incarnation) {
             self.probes.start(cx, MemberId { peer, incarnation }, Reason::NotLinked);
         }
     }
 
     /// Handles the end of a probe. An inconclusive probe has no consequence here.
-    pub fn probe_ended(&mut self, cx: &mut Context, conn: Conn, result: OpenResult) {
+    pub(crate) fn probe_ended(&mut self, cx: &mut Context, conn: Conn, result: OpenResult) {
         match self.probes.ended(cx, conn, result) {
             Some(Outcome::Alive(probe, welcome)) => self.probe_answered(cx, &probe, &welcome),
             Some(Outcome::NotFound(probe, finding)) => self.probe_failed(cx, &probe, finding),
@@ -191,7 +195,7 @@ impl FailureDetector {
     }
 
     /// Handles a probe that has not found its member. Suspects the member, and reports its death if
-    /// there is a *witness* already: another peer that has failed to reach it too.
+    /// there is a [witness](super::Suspicion) already.
     fn probe_failed(&mut self, cx: &mut Context, probe: &Probe, finding: Finding) {
         let peer = probe.peer;
 

@@ -4,9 +4,10 @@
 //! seeds, and a message for another variant is a breach.
 
 use super::lifecycle::Lifecycle;
+use super::list_exchange::Absence;
 use super::seed_client::SeedClient;
 use super::seed_reports::Probed;
-use super::seedless::{Absence, Seedless};
+use super::seedless::Seedless;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 use crate::proto::machine::config::{Membership, PeerConfig};
@@ -18,7 +19,7 @@ use crate::proto::peer::event::PeerEvent;
 use crate::proto::peer::failure_detector::FailureDetector;
 
 #[derive(Debug)]
-pub enum Authority {
+pub(crate) enum Authority {
     /// The seeds decide, by vote.
     Seeds(Box<SeedClient>),
     /// The peers decide, by exchanging records.
@@ -28,7 +29,7 @@ pub enum Authority {
 }
 
 impl Authority {
-    pub fn new(config: &PeerConfig) -> Self {
+    pub(crate) fn new(config: &PeerConfig) -> Self {
         if config.network.has_seeds() {
             return Self::Seeds(Box::new(SeedClient::new(&config.network)));
         }
@@ -40,14 +41,14 @@ impl Authority {
         }
     }
 
-    pub fn seeds(&self) -> Option<&SeedClient> {
+    pub(crate) fn seeds(&self) -> Option<&SeedClient> {
         match self {
             Self::Seeds(seeds) => Some(seeds),
             Self::Peers(_) | Self::Nobody => None,
         }
     }
 
-    pub fn seedless(&self) -> Option<&Seedless> {
+    pub(crate) fn seedless(&self) -> Option<&Seedless> {
         match self {
             Self::Peers(seedless) => Some(seedless),
             Self::Seeds(_) | Self::Nobody => None,
@@ -55,7 +56,7 @@ impl Authority {
     }
 
     /// Begins to join the network.
-    pub fn start(&mut self, cx: &mut Context, lifecycle: &mut Lifecycle) {
+    pub(crate) fn start(&mut self, cx: &mut Context, lifecycle: &mut Lifecycle) {
         let named = match &cx.config.membership {
             Membership::Open(peers) | Membership::Fixed(peers) => peers.clone(),
             Membership::Voted => Vec::new(),
@@ -68,7 +69,7 @@ impl Authority {
         }
     }
 
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         match self {
             Self::Seeds(seeds) => seeds.wake_at(),
             Self::Peers(seedless) => seedless.wake_at(),
@@ -76,7 +77,7 @@ impl Authority {
         }
     }
 
-    pub fn wake(&mut self, cx: &mut Context) {
+    pub(crate) fn wake(&mut self, cx: &mut Context) {
         match self {
             Self::Seeds(seeds) => seeds.wake(cx),
             Self::Peers(seedless) => seedless.wake(cx),
@@ -85,7 +86,7 @@ impl Authority {
     }
 
     /// Handles the end of a suspension of this process.
-    pub fn wake_up(&mut self, cx: &mut Context) {
+    pub(crate) fn wake_up(&mut self, cx: &mut Context) {
         match self {
             Self::Seeds(seeds) => seeds.polling.refresh_now(cx),
             Self::Peers(seedless) => seedless.reachability.reset(cx.now()),
@@ -96,7 +97,7 @@ impl Authority {
     /// Runs the work that is due once in a ping interval. With seeds, that keeps up the connections
     /// with them. Without seeds, this peer checks its own address, and dials members that it has
     /// lost.
-    pub fn ping_round(&mut self, cx: &mut Context, detector: &mut FailureDetector) {
+    pub(crate) fn ping_round(&mut self, cx: &mut Context, detector: &mut FailureDetector) {
         match self {
             Self::Seeds(seeds) => {
                 seeds.check_quorum(cx);
@@ -109,7 +110,7 @@ impl Authority {
                 }
             }
             Self::Peers(seedless) => {
-                if seedless.absence() != Some(Absence::Removed) && !cx.own.is_leaving() {
+                if seedless.exchange.absence() != Some(Absence::Removed) && !cx.own.is_leaving() {
                     seedless.reachability.check(cx);
                     // A peer that an operator has named is listed before it runs, and the failure
                     // detector gives it time to start. That ends once it has been seen to run.
@@ -122,7 +123,7 @@ impl Authority {
     }
 
     /// Acts on an event before the other parts do.
-    pub fn react(&mut self, cx: &mut Context, event: &PeerEvent) {
+    pub(crate) fn react(&mut self, cx: &mut Context, event: &PeerEvent) {
         match self {
             Self::Seeds(seeds) => react_with_seeds(seeds, cx, event),
             Self::Peers(seedless) => react_without_seeds(seedless, cx, event),
@@ -131,16 +132,16 @@ impl Authority {
     }
 
     /// Makes this peer's new incarnation known.
-    pub fn announce_incarnation(&mut self, cx: &mut Context) {
+    pub(crate) fn announce_incarnation(&mut self, cx: &mut Context) {
         match self {
             Self::Seeds(seeds) => seeds.register_anew(cx),
-            Self::Peers(seedless) => seedless.announce_self(cx),
+            Self::Peers(seedless) => seedless.exchange.announce_self(cx),
             Self::Nobody => {}
         }
     }
 
     /// Takes leave of the neighbours after the hand-over, and requests the leave from the seeds.
-    pub fn leave(&mut self, cx: &mut Context, is_cut_off: bool) {
+    pub(crate) fn leave(&mut self, cx: &mut Context, is_cut_off: bool) {
         let links = cx.links();
         cx.turn().send_many(links, Parting::Leaving);
 
@@ -151,7 +152,7 @@ impl Authority {
     }
 
     /// Whether the seeds, or a neighbour that has caught up, have sent the list of members.
-    pub fn has_member_list(&self, cx: &Context, data: &DataState) -> bool {
+    pub(crate) fn has_member_list(&self, cx: &Context, data: &DataState) -> bool {
         match self {
             Self::Seeds(seeds) => cx.own.is_registered() && seeds.has_whole_list(cx),
             Self::Peers(_) => data.has_list(),
@@ -160,7 +161,7 @@ impl Authority {
     }
 
     /// The facts about other members that a starting replica needs.
-    pub fn surroundings(&self, cx: &Context, data: &DataState) -> Surroundings {
+    pub(crate) fn surroundings(&self, cx: &Context, data: &DataState) -> Surroundings {
         let knows_others = match self {
             // A synced replica waits for no member.
             _ if data.is_synced() => true,
@@ -172,11 +173,12 @@ impl Authority {
     }
 
     /// Why this peer is no member, if it is none. That keeps it from being ready.
-    pub fn obstacle(&self, cx: &Context) -> Option<Obstacle> {
+    pub(crate) fn obstacle(&self, cx: &Context) -> Option<Obstacle> {
         match self {
             Self::Seeds(seeds) => obstacle_with_seeds(seeds, cx),
             Self::Peers(seedless) => {
-                Some(Obstacle::new(ObstacleKind::Membership, seedless.absence()?.words()))
+                let words = seedless.exchange.absence()?.advice().words(cx.config.reader);
+                Some(Obstacle::new(ObstacleKind::Membership, words))
             }
             Self::Nobody if cx.own.is_registered() => None,
             Self::Nobody => Some(not_registered(&[], cx)),
@@ -235,11 +237,11 @@ fn react_with_seeds(seeds: &mut SeedClient, cx: &mut Context, event: &PeerEvent)
 fn react_without_seeds(seedless: &mut Seedless, cx: &mut Context, event: &PeerEvent) {
     match event {
         PeerEvent::LinkReplaced(link) | PeerEvent::LinkDown { link, .. } => {
-            seedless.link_down(link.conn);
+            seedless.exchange.link_down(link.conn);
         }
         PeerEvent::Answered(member) => seedless.answered(cx, *member),
         PeerEvent::LinkFailed { peer, error } => seedless.link_failed(cx, *peer, error),
-        PeerEvent::AddressLost { witnesses } => seedless.address_lost(cx, witnesses),
+        PeerEvent::AddressLost { witnesses } => seedless.exchange.address_lost(cx, witnesses),
         _ => {}
     }
 }

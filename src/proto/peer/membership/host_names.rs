@@ -7,9 +7,7 @@
 //! A name may also stand for many peers, as a headless Service does. So each of its addresses that
 //! is no member is treated like a name of its own.
 //!
-//! So is an *alias*: a contact at which a peer answers that advertises another address. For
-//! example, a peer that listens on all interfaces and advertises 10.0.0.7 also answers at
-//! 127.0.0.1.
+//! So is an [alias](HostNames).
 
 use std::time::Duration;
 
@@ -28,7 +26,10 @@ const FIND_AGAIN: Backoff =
 /// others.
 const MAX_ADDRESSES: usize = 16;
 
-/// The host names in the settings.
+/// The host names in the settings, and the aliases.
+///
+/// An *alias* is a contact at which a peer answers that advertises another address. For example, a
+/// peer that listens on all interfaces and advertises 10.0.0.7 also answers at 127.0.0.1.
 #[derive(Debug, Default)]
 pub(super) struct HostNames {
     /// The names and addresses to probe, each with the address of the peer that has last answered.
@@ -51,7 +52,7 @@ pub(super) struct HostNames {
 impl HostNames {
     /// Starts with the given names. Until `wait_until` this replica waits for names that cannot be
     /// resolved.
-    pub fn begin(&mut self, wait_until: Time, names: impl IntoIterator<Item = Addr>) {
+    pub(crate) fn begin(&mut self, wait_until: Time, names: impl IntoIterator<Item = Addr>) {
         self.found = names.into_iter().map(|name| (name, None)).collect();
         self.untried = self.found.keys().copied().collect();
         self.wait_until = wait_until;
@@ -60,7 +61,12 @@ impl HostNames {
     /// Takes the present addresses of a host name in the settings from DNS. The name may stand for
     /// many peers, so its addresses at which a further member may run will be probed. Returns
     /// whether one is new.
-    pub fn resolved(&mut self, cx: &mut Context, name: Addr, mut addresses: Vec<Addr>) -> bool {
+    pub(crate) fn resolved(
+        &mut self,
+        cx: &mut Context,
+        name: Addr,
+        mut addresses: Vec<Addr>,
+    ) -> bool {
         // A name without a member is probed itself. That reaches its only address already.
         let is_probed_by_name = self.missing(&cx.members).contains(&name) && addresses.len() == 1;
         if is_probed_by_name {
@@ -100,34 +106,34 @@ impl HostNames {
     }
 
     /// Adds an alias, or forgets where it has led. It is probed until it leads to a member.
-    pub fn add_alias(&mut self, alias: Addr) {
+    pub(crate) fn add_alias(&mut self, alias: Addr) {
         self.aliases.insert(alias);
         self.found.insert(alias, None);
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.found.is_empty()
     }
 
     /// Whether this is one of the host names, an address of one, or an alias.
-    pub fn is_name(&self, address: &Addr) -> bool {
+    pub(crate) fn is_name(&self, address: &Addr) -> bool {
         self.found.contains_key(address)
     }
 
     /// Each name that has led to another address than itself, and that address.
-    pub fn leads(&self) -> impl Iterator<Item = (Addr, Addr)> {
+    pub(crate) fn leads(&self) -> impl Iterator<Item = (Addr, Addr)> {
         let leads = self.found.iter().filter_map(|(name, found)| Some((*name, (*found)?)));
         leads.filter(|(name, peer)| name != peer)
     }
 
     /// The other address to which a name has led.
-    pub fn lead_of(&self, name: &Addr) -> Option<Addr> {
+    pub(crate) fn lead_of(&self, name: &Addr) -> Option<Addr> {
         self.leads().find(|(other, _)| other == name).map(|(_, peer)| peer)
     }
 
     /// Ends the invitation of each alias whose member has been seen to run. No record does that,
     /// because an alias has none.
-    pub fn end_invitations(&self, cx: &mut Context) {
+    pub(crate) fn end_invitations(&self, cx: &mut Context) {
         for (alias, peer) in self.leads() {
             if cx.has_seen(&peer) {
                 cx.lineage.end_invitation(alias, 0);
@@ -136,29 +142,29 @@ impl HostNames {
     }
 
     /// For each host name the address last found, or else the name itself.
-    pub fn addresses(&self) -> impl Iterator<Item = Addr> {
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = Addr> {
         self.found.iter().map(|(name, found)| found.unwrap_or(*name))
     }
 
     /// Whether this is one of the host names, or the address that one has led to.
-    pub fn contains(&self, address: &Addr) -> bool {
+    pub(crate) fn contains(&self, address: &Addr) -> bool {
         self.is_name(address) || self.addresses().any(|found| found == *address)
     }
 
     /// The host names that have not led to a current member.
-    pub fn missing(&self, members: &Registry) -> Vec<Addr> {
+    pub(crate) fn missing(&self, members: &Registry) -> Vec<Addr> {
         let is_there = |found: &Option<Addr>| found.is_some_and(|at| members.alive(&at).is_some());
         self.found.iter().filter(|(_, found)| !is_there(found)).map(|(name, _)| *name).collect()
     }
 
     /// The host names that led to a member that is gone now.
-    pub fn lost(&self, members: &Registry) -> impl Iterator<Item = Addr> {
+    pub(crate) fn lost(&self, members: &Registry) -> impl Iterator<Item = Addr> {
         let is_gone = |found: &Option<Addr>| found.is_some_and(|at| members.alive(&at).is_none());
         self.found.iter().filter(move |(_, found)| is_gone(found)).map(|(name, _)| *name)
     }
 
     /// Delay before the next lookup: `usual` if no name is `missing`, else exponential backoff.
-    pub fn pause(&mut self, missing: usize, usual: Duration) -> Duration {
+    pub(crate) fn pause(&mut self, missing: usize, usual: Duration) -> Duration {
         if missing == 0 {
             self.failures = 0;
             return usual;
@@ -169,18 +175,18 @@ impl HostNames {
     }
 
     /// Records the peer address found for a host name.
-    pub fn found(&mut self, name: Addr, at: Addr) {
+    pub(crate) fn found(&mut self, name: Addr, at: Addr) {
         self.found.insert(name, Some(at));
         self.untried.remove(&name);
     }
 
     /// Stops waiting for an answer from this host.
-    pub fn set_tried(&mut self, name: &Addr) {
+    pub(crate) fn set_tried(&mut self, name: &Addr) {
         self.untried.remove(name);
     }
 
     /// Stops waiting for a host name and for its addresses. Returns all of them.
-    pub fn give_up(&mut self, name: Addr) -> Vec<Addr> {
+    pub(crate) fn give_up(&mut self, name: Addr) -> Vec<Addr> {
         let mut all = self.resolved.get(&name).cloned().unwrap_or_default();
         all.push(name);
         self.untried.retain(|entry| !all.contains(entry));
@@ -188,13 +194,13 @@ impl HostNames {
     }
 
     /// Removes a host name that turned out to lead to this peer itself.
-    pub fn remove(&mut self, name: &Addr) {
+    pub(crate) fn remove(&mut self, name: &Addr) {
         self.found.remove(name);
         self.untried.remove(name);
     }
 
     /// Removes the host names that led to `peer`, which an operator has removed.
-    pub fn removed(&mut self, peer: &Addr) {
+    pub(crate) fn removed(&mut self, peer: &Addr) {
         self.found.retain(|_, found| *found != Some(*peer));
         if !self.resolved.is_empty() {
             self.removed.insert(*peer);
@@ -202,7 +208,7 @@ impl HostNames {
     }
 
     /// Whether each host name has had a conclusive probe, or the wait for that is over.
-    pub fn are_tried(&self, now: Time) -> bool {
+    pub(crate) fn are_tried(&self, now: Time) -> bool {
         self.untried.is_empty() || now >= self.wait_until
     }
 }

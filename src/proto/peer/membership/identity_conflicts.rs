@@ -24,14 +24,14 @@ struct Conflict {
 
 /// The members and neighbours at whose addresses another identity was refused.
 #[derive(Debug, Default)]
-pub struct IdentityConflicts {
+pub(crate) struct IdentityConflicts {
     conflicts: SortedMap<Addr, Conflict>,
 }
 
 impl IdentityConflicts {
     /// Records a refusal of another identity at this address. Returns whether the conflict should
     /// have healed by now.
-    pub fn record_refusal(&mut self, cx: &Context, address: Addr) -> bool {
+    pub(crate) fn record_refusal(&mut self, cx: &Context, address: Addr) -> bool {
         // A conflict ends when its member gets a new record, or when the address is neither a
         // member's nor a neighbour's.
         self.conflicts.retain(|address, conflict| {

@@ -17,13 +17,14 @@ enum Defence {
     Answer,
     /// Refresh the member list from the seeds. A single accuser does not justify a new incarnation.
     RequestNews,
-    /// Raise the incarnation, so that a death recorded for the present incarnation has no effect.
+    /// *Refute* the suspicion: raise the incarnation, so that a death recorded for the present
+    /// incarnation has no effect.
     Refute,
 }
 
 /// This peer's own membership.
 #[derive(Debug, Default)]
-pub struct Lifecycle {
+pub(crate) struct Lifecycle {
     started: Time,
     /// Whether the leave has ended, and this peer stops at the end of the turn.
     pub is_leave_over: bool,
@@ -40,18 +41,18 @@ struct Accusation {
 
 impl Lifecycle {
     /// Takes the time of the wall clock as the first incarnation.
-    pub fn start(&mut self, cx: &mut Context) {
+    pub(crate) fn start(&mut self, cx: &mut Context) {
         self.started = cx.now();
         let incarnation = cx.wall().millis();
         cx.own.reach(incarnation);
     }
 
-    pub fn started(&self) -> Time {
+    pub(crate) fn started(&self) -> Time {
         self.started
     }
 
     /// Joins a network whose members never change.
-    pub fn join_fixed(&mut self, cx: &mut Context, members: Vec<Addr>) {
+    pub(crate) fn join_fixed(&mut self, cx: &mut Context, members: Vec<Addr>) {
         cx.own.gain_registration();
 
         // The position in the list takes the place of the time of joining.
@@ -63,17 +64,17 @@ impl Lifecycle {
         cx.report(PeerEvent::MembersChanged);
     }
 
-    pub fn begin_stop(&mut self, cx: &mut Context) {
+    pub(crate) fn begin_stop(&mut self, cx: &mut Context) {
         cx.own.begin_stop();
         cx.turn().note(Severity::Info, "leaving", Vec::new());
     }
 
-    pub fn begin_leave(&mut self, cx: &mut Context) {
+    pub(crate) fn begin_leave(&mut self, cx: &mut Context) {
         cx.own.begin_leave();
     }
 
     /// Raises the incarnation if a record has this peer as dead or left, or in a later incarnation.
-    pub fn own_record(&mut self, cx: &mut Context, record: &Record) {
+    pub(crate) fn own_record(&mut self, cx: &mut Context, record: &Record) {
         let is_over = match record.status {
             Status::Alive => record.incarnation > cx.own.incarnation(),
             Status::Left | Status::Dead => record.incarnation >= cx.own.incarnation(),
@@ -89,7 +90,7 @@ impl Lifecycle {
     }
 
     /// Reacts to a member that suspects this peer. Returns whether the incarnation was raised.
-    pub fn defend(&mut self, cx: &mut Context, by: Addr) -> bool {
+    pub(crate) fn defend(&mut self, cx: &mut Context, by: Addr) -> bool {
         let defence = self.accused(cx, by);
         match defence {
             Defence::Answer => {}
@@ -105,8 +106,8 @@ impl Lifecycle {
     }
 
     /// Decides how to react when the member `by` suspects this peer, and records the accusation.
-    /// This peer only answers that it is alive, or also polls the seeds for changes, or *refutes*
-    /// the suspicion with a higher incarnation.
+    /// This peer only answers that it is alive, or also polls the seeds for changes, or
+    /// [refutes](Defence::Refute) the suspicion.
     fn accused(&mut self, cx: &Context, by: Addr) -> Defence {
         if !cx.own.is_registered() || cx.own.is_leaving() {
             return Defence::Answer;

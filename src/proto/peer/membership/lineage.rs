@@ -3,10 +3,6 @@
 //! A network is identified by its founding. Networks that were joined have the foundings of both,
 //! so a member that was away during the join still has one in common with the others. `strangers`
 //! has the rules that use this state.
-//!
-//! An address that an operator has named is *invited*: the process there may link whatever its
-//! network, which joins the two networks. The invitation ends at the first contact. From then on
-//! the address is *met*, and counts as a member's.
 
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::sorted::{SortedMap, SortedSet, sort};
@@ -23,8 +19,12 @@ const MAX_MET: usize = 4_096;
 const MAX_REMEMBERED: usize = 1_024;
 
 /// The foundings of this peer's network, and the addresses that its operator has named.
+///
+/// An address that an operator has named is *invited*: the process there may link whatever its
+/// network, which joins the two networks. The invitation ends at the first contact. From then on
+/// the address is *met*, and counts as a member's.
 #[derive(Debug, Default)]
-pub struct Lineage {
+pub(crate) struct Lineage {
     foundings: SortedSet<Founding>,
     /// Named addresses before their first contact, each with the incarnation that its record has
     /// until then. The process there may belong to any network.
@@ -36,7 +36,7 @@ pub struct Lineage {
 }
 
 impl Lineage {
-    pub fn foundings(&self) -> impl Iterator<Item = Founding> {
+    pub(crate) fn foundings(&self) -> impl Iterator<Item = Founding> {
         self.foundings.iter().copied()
     }
 
@@ -57,7 +57,7 @@ impl Lineage {
 
     /// The description of this peer's network for a connection to `to`. With `joins`, or if `to` is
     /// invited, it requests to be accepted by any network.
-    pub fn introduction(&self, to: Addr, joins: bool) -> Introduction {
+    pub(crate) fn introduction(&self, to: Addr, joins: bool) -> Introduction {
         Introduction::new(to, joins || self.is_invited(&to), self.foundings())
     }
 
@@ -79,12 +79,12 @@ impl Lineage {
         self.met.remove(peer);
     }
 
-    pub fn is_invited(&self, peer: &Addr) -> bool {
+    pub(crate) fn is_invited(&self, peer: &Addr) -> bool {
         self.invited.contains_key(peer)
     }
 
     /// Whether a member has run at this named address.
-    pub fn has_met(&self, peer: &Addr) -> bool {
+    pub(crate) fn has_met(&self, peer: &Addr) -> bool {
         self.met.contains_key(peer)
     }
 
@@ -129,7 +129,7 @@ impl Lineage {
 
     /// The state that outlasts a restart with data, as lines of text. It has the present members,
     /// and as many of the latest former ones as fit.
-    pub fn to_text(&self, members: &Registry) -> String {
+    pub(crate) fn to_text(&self, members: &Registry) -> String {
         // The order puts living members last, and within each group the latest records. The end of
         // that list is kept.
         let ranks =
@@ -147,7 +147,7 @@ impl Lineage {
     }
 
     /// Reads the result of [`to_text`](Self::to_text). The error names the first damaged line.
-    pub fn from_text(text: &str) -> Result<Self, String> {
+    pub(crate) fn from_text(text: &str) -> Result<Self, String> {
         let mut lineage = Self::default();
         let lines = (1..).zip(text.split_inclusive('\n'));
         for (number, line) in lines.filter(|(_, line)| !line.trim().is_empty()) {

@@ -17,7 +17,7 @@ const MAX_PREVIOUS_IDENTITIES: usize = 1_024;
 
 /// The records of all members, and the identities that they had before.
 #[derive(Debug, Default)]
-pub struct MemberList {
+pub(crate) struct MemberList {
     records: Registry,
     previous: PreviousIdentities,
     revision: u64,
@@ -30,7 +30,7 @@ impl MemberList {
     }
 
     /// A number that rises whenever the records may have changed.
-    pub fn revision(&self) -> u64 {
+    pub(crate) fn revision(&self) -> u64 {
         self.revision
     }
 
@@ -41,7 +41,7 @@ impl MemberList {
 
     /// The data about members that gossip needs. Without seeds there is no record of earlier
     /// incarnations, so `any_incarnation` is accepted.
-    pub fn lookup(&self, any_incarnation: bool) -> MemberLookup<'_> {
+    pub(crate) fn lookup(&self, any_incarnation: bool) -> MemberLookup<'_> {
         MemberLookup { members: &self.records, previous: &self.previous, any_incarnation }
     }
 }
@@ -78,7 +78,7 @@ struct KeptIdentity {
 impl PreviousIdentities {
     /// Adds the identity that a member had up to an incarnation. It is kept for as long as a
     /// message can be on its way.
-    pub fn add(&mut self, now: Time, previous: PreviousIdentity) {
+    pub(crate) fn add(&mut self, now: Time, previous: PreviousIdentity) {
         self.kept.push_back(KeptIdentity { since: now, previous });
 
         while self.kept.len() > MAX_PREVIOUS_IDENTITIES
@@ -89,7 +89,11 @@ impl PreviousIdentities {
     }
 
     /// Returns the identities that a member may have had in that incarnation, latest first.
-    pub fn of(&self, peer: &Addr, incarnation: Incarnation) -> impl Iterator<Item = Identity> {
+    pub(crate) fn of(
+        &self,
+        peer: &Addr,
+        incarnation: Incarnation,
+    ) -> impl Iterator<Item = Identity> {
         let latest_first = self.kept.iter().rev().map(|kept| &kept.previous);
         latest_first
             .filter(move |previous| previous.peer == *peer && incarnation <= previous.last)
@@ -98,7 +102,7 @@ impl PreviousIdentities {
 }
 
 /// The incarnations and identities of members, for the checks of gossip.
-pub struct MemberLookup<'a> {
+pub(crate) struct MemberLookup<'a> {
     members: &'a Registry,
     previous: &'a PreviousIdentities,
     any_incarnation: bool,

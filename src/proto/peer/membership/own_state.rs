@@ -10,7 +10,7 @@ use crate::proto::machine::network::Network;
 
 /// Whether a quorum of seeds is connected. Without one no leave can be committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SeedQuorum {
+pub(crate) enum SeedQuorum {
     Missing,
     /// Connected since this time.
     Since(Time),
@@ -18,7 +18,7 @@ pub enum SeedQuorum {
 
 /// This peer's own state in the network.
 #[derive(Debug)]
-pub struct OwnState {
+pub(crate) struct OwnState {
     incarnation: Incarnation,
     is_stopping: bool,
     is_leaving: bool,
@@ -40,32 +40,32 @@ impl Default for OwnState {
 
 impl OwnState {
     /// The present incarnation. It is 0 before the start.
-    pub fn incarnation(&self) -> Incarnation {
+    pub(crate) fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
 
-    pub fn has_started(&self) -> bool {
+    pub(crate) fn has_started(&self) -> bool {
         self.incarnation > 0
     }
 
     /// Whether this peer has begun to stop. It takes no new work, hands its data over, and then
     /// leaves.
-    pub fn is_stopping(&self) -> bool {
+    pub(crate) fn is_stopping(&self) -> bool {
         self.is_stopping
     }
 
     /// Whether this peer has announced its leave.
-    pub fn is_leaving(&self) -> bool {
+    pub(crate) fn is_leaving(&self) -> bool {
         self.is_leaving
     }
 
     /// Whether a quorum of seeds has accepted this incarnation. Without seeds: whether this peer
     /// belongs to its network.
-    pub fn is_registered(&self) -> bool {
+    pub(crate) fn is_registered(&self) -> bool {
         self.is_registered
     }
 
-    pub fn seed_quorum(&self) -> SeedQuorum {
+    pub(crate) fn seed_quorum(&self) -> SeedQuorum {
         self.seed_quorum
     }
 
@@ -105,17 +105,17 @@ impl OwnState {
     }
 
     #[cfg(test)]
-    pub fn set_seed_quorum(&mut self, seed_quorum: SeedQuorum) {
+    pub(crate) fn set_seed_quorum(&mut self, seed_quorum: SeedQuorum) {
         self.seed_quorum = seed_quorum;
     }
 }
 
 /// The settings of this peer. Only the list of seeds in them changes while it runs.
 #[derive(Debug)]
-pub struct Settings(PeerConfig);
+pub(crate) struct Settings(PeerConfig);
 
 impl Settings {
-    pub fn new(config: PeerConfig) -> Self {
+    pub(crate) fn new(config: PeerConfig) -> Self {
         Self(config)
     }
 

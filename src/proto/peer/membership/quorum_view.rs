@@ -19,7 +19,7 @@ use crate::proto::message::Records;
 
 /// The seeds' reports about members, and what a quorum of them agrees on.
 #[derive(Debug, Default)]
-pub struct QuorumView {
+pub(crate) struct QuorumView {
     views: Arc<SeedViews>,
     /// Number of changes so far. It identifies a state of the list.
     version: u64,
@@ -27,17 +27,22 @@ pub struct QuorumView {
 }
 
 impl QuorumView {
-    pub fn new(seeds: usize, quorum: usize) -> Self {
+    pub(crate) fn new(seeds: usize, quorum: usize) -> Self {
         Self { views: Arc::new(SeedViews::new(seeds, quorum)), version: 0, shared: None }
     }
 
     /// Shares memory and work with other peers of this process.
-    pub fn share(&mut self, with: SharedMembers) {
+    pub(crate) fn share(&mut self, with: SharedMembers) {
         self.shared = Some(with);
     }
 
     /// Replaces the seeds, and updates `members` to what a quorum of them has reported.
-    pub fn set_seeds(&mut self, members: &mut Registry, seeds: &[Addr], quorum: usize) -> Changes {
+    pub(crate) fn set_seeds(
+        &mut self,
+        members: &mut Registry,
+        seeds: &[Addr],
+        quorum: usize,
+    ) -> Changes {
         let views = Arc::make_mut(&mut self.views);
         views.set_seeds(seeds, quorum);
 
@@ -49,13 +54,13 @@ impl QuorumView {
     }
 
     /// A number that rises with each change of a member's incarnation or status.
-    pub fn version(&self) -> u64 {
+    pub(crate) fn version(&self) -> u64 {
         self.version
     }
 
     /// A seed's report about a peer: `None` if there is no report, `Some(None)` if the seed has no
     /// record.
-    pub fn reported_by<'a>(
+    pub(crate) fn reported_by<'a>(
         &'a self,
         members: &'a Registry,
         seed: &Addr,
@@ -66,26 +71,26 @@ impl QuorumView {
 
     /// The checksum of a seed's records ([`Registry::sum`]). `None` if it has not sent its whole
     /// list.
-    pub fn sum_of(&self, members: &Registry, seed: &Addr) -> Option<u64> {
+    pub(crate) fn sum_of(&self, members: &Registry, seed: &Addr) -> Option<u64> {
         self.views.sum_of(members, seed)
     }
 
     /// Whether some seed reports a living member that `members` lacks so far.
-    pub fn has_unconfirmed(&self, members: &Registry) -> bool {
+    pub(crate) fn has_unconfirmed(&self, members: &Registry) -> bool {
         self.views.has_unconfirmed(members)
     }
 
     /// The members that the seeds lack, or have in an earlier state.
-    pub fn forgotten(&self) -> impl Iterator<Item = Addr> {
+    pub(crate) fn forgotten(&self) -> impl Iterator<Item = Addr> {
         self.views.forgotten.keys()
     }
 
-    pub fn is_forgotten(&self, peer: &Addr) -> bool {
+    pub(crate) fn is_forgotten(&self, peer: &Addr) -> bool {
         self.views.forgotten.contains_key(peer)
     }
 
     /// Takes the result of a probe, which may settle a member that the seeds have forgotten.
-    pub fn probed(&mut self, members: &mut Registry, peer: Addr, result: Probed) -> Changes {
+    pub(crate) fn probed(&mut self, members: &mut Registry, peer: Addr, result: Probed) -> Changes {
         let changes = Arc::make_mut(&mut self.views).probed(members, peer, result);
         self.version += changes.members.len() as u64;
         changes
@@ -93,7 +98,7 @@ impl QuorumView {
 
     /// Replaces reported records by equal ones that are already in memory. All seeds send a
     /// newcomer the same list, so a hundred thousand members are kept only once.
-    pub fn reuse(&self, members: &Registry, reported: &mut Records) {
+    pub(crate) fn reuse(&self, members: &Registry, reported: &mut Records) {
         // `get_mut` fails if simulated peers share this report. Its records are then stored only
         // once anyway.
         let Some(records) = Arc::get_mut(reported) else { return };
@@ -106,7 +111,7 @@ impl QuorumView {
     }
 
     /// Adds a seed's report, and updates `members` to what a quorum reports now.
-    pub fn apply(
+    pub(crate) fn apply(
         &mut self,
         members: &mut Registry,
         seed: Addr,

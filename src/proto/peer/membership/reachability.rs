@@ -2,18 +2,17 @@
 //!
 //! The links that a peer opens show that it runs, but not that its address still leads to it. So a
 //! peer that no other one has dialled for a while requests a probe from a neighbour. If all its
-//! neighbours fail for a suspect timeout, it ends its own membership (`seedless`). No other peer
-//! could do that, since a running peer refutes each report of its death.
+//! neighbours fail for a suspect timeout, it ends its own membership (`list_exchange`). No other
+//! peer could do that, since a running peer refutes each report of its death.
 
 use rand::seq::IndexedRandom;
 
 use crate::proto::base::address::Addr;
-use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::machine::OpenResult;
 use crate::proto::machine::log_dedup::RateLimit;
-use crate::proto::message::{Detection, Envelope, Purpose};
+use crate::proto::message::{Envelope, Purpose};
 use crate::proto::peer::connections::Dial;
 use crate::proto::peer::context::Context;
 use crate::proto::peer::event::PeerEvent;
@@ -23,7 +22,7 @@ use crate::proto::peer::event::PeerEvent;
 const PROBES_A_MINUTE: u32 = 1_000;
 
 #[derive(Debug, Default)]
-pub struct Reachability {
+pub(crate) struct Reachability {
     /// Time of the last connection to this peer's address.
     reached: Time,
     /// Time of the first failed probe since then.
@@ -35,7 +34,7 @@ pub struct Reachability {
 
 impl Reachability {
     /// Discards all failures: a connection has arrived, or none could be expected until now.
-    pub fn reset(&mut self, now: Time) {
+    pub(crate) fn reset(&mut self, now: Time) {
         self.reached = now;
         self.failing_since = None;
         self.witnesses.clear();
@@ -43,7 +42,7 @@ impl Reachability {
 
     /// Requests a probe if no connection has arrived for a suspect timeout: from one neighbour, and
     /// after a failure from all. Runs once in a ping interval.
-    pub fn check(&mut self, cx: &mut Context) {
+    pub(crate) fn check(&mut self, cx: &mut Context) {
         let mut links = cx.links();
         if links.is_empty() {
             self.reset(cx.now());
@@ -62,7 +61,7 @@ impl Reachability {
     }
 
     /// Handles a neighbour's request for a probe.
-    pub fn probe(&mut self, cx: &mut Context, peer: Addr) {
+    pub(crate) fn probe(&mut self, cx: &mut Context, peer: Addr) {
         let dial = Dial::Back(peer);
         let is_due = cx.members.alive(&peer).is_some() && !cx.connections.is_dialling(dial);
         if is_due && self.probes.allows(cx.now(), PROBES_A_MINUTE) {
@@ -72,28 +71,21 @@ impl Reachability {
 
     /// Reports a failed probe to the neighbour that has requested it. A probe that arrives needs no
     /// report.
-    pub fn probe_ended(cx: &mut Context, peer: Addr, result: &OpenResult) {
+    pub(crate) fn probe_ended(cx: &mut Context, peer: Addr, result: &OpenResult) {
         let Err(error) = result else { return };
         let Some(neighbour) = cx.neighbours.get(&peer) else { return };
         if error.proves_nothing() {
             return;
         }
 
-        // A neighbour of an earlier release gets the same report as a `Witness` about itself.
-        let conn = neighbour.conn;
-        let incarnation = neighbour.incarnation;
-        let report = if cx.connections.has(conn, Ability::ReportsNotReached) {
-            Envelope::NotReached { address: peer, incarnation }
-        } else {
-            Detection::Witness { peer, incarnation }.into()
-        };
-        cx.turn().send(conn, report);
+        let (conn, incarnation) = (neighbour.conn, neighbour.incarnation);
+        cx.turn().send(conn, Envelope::NotReached { address: peer, incarnation });
     }
 
     /// Handles a neighbour's report that its probe of this peer has failed. Reports `AddressLost`
     /// once probes have failed for a suspect timeout, and each present neighbour has had such a
     /// failure.
-    pub fn failed(&mut self, cx: &mut Context, witness: Addr) {
+    pub(crate) fn failed(&mut self, cx: &mut Context, witness: Addr) {
         // A recent connection has shown that the address works.
         let now = cx.now();
         let timeout = cx.config.detection.suspect_timeout;

@@ -1,9 +1,8 @@
 //! The reports of the seeds about members, and the changes of the accepted list that follow from
 //! them.
 //!
-//! The *accepted list* is this peer's member list. It has the records that a quorum of seeds has
-//! reported. Only the differences between each seed's list and the accepted list are kept. So this
-//! costs nothing while all agree.
+//! Only the differences between each seed's list and the [accepted list](SeedViews) are kept. So
+//! this costs nothing while all agree.
 //!
 //! A report is handled in three steps. It is added to the differences of its seed. Each member that
 //! it may affect gets a [`Verdict`] from the reports of all seeds. Then the verdicts change the
@@ -26,7 +25,7 @@ const MAX_DIFFERENCES: usize = 1 << 20;
 
 /// A seed's report about members.
 #[derive(Clone, Debug)]
-pub enum SeedReport {
+pub(crate) enum SeedReport {
     /// Some records.
     Records(Records),
     /// The complete list of its records, in frames.
@@ -39,7 +38,7 @@ pub enum SeedReport {
 
 impl SeedReport {
     /// Compares by pointer, so equal data in separate allocations counts as different.
-    pub fn is_same(&self, other: &Self) -> bool {
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
             (SeedReport::Records(one), SeedReport::Records(other)) => Arc::ptr_eq(one, other),
             (SeedReport::List(one), SeedReport::List(other)) => {
@@ -55,7 +54,7 @@ impl SeedReport {
 
 /// A change of the accepted list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MemberChange {
+pub(crate) enum MemberChange {
     /// A quorum of the seeds reports this record.
     Accepted(Addr, Record),
     /// The seeds lack this member, and it does not run. Carries its last accepted record.
@@ -63,7 +62,7 @@ pub enum MemberChange {
 }
 
 impl MemberChange {
-    pub fn peer(&self) -> Addr {
+    pub(crate) fn peer(&self) -> Addr {
         match self {
             MemberChange::Accepted(peer, _) | MemberChange::Dropped(peer, _) => *peer,
         }
@@ -72,7 +71,7 @@ impl MemberChange {
 
 /// The changes that follow from a seed's report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Changes {
+pub(crate) struct Changes {
     /// Sorted by address. Each address occurs once.
     pub members: Vec<MemberChange>,
     /// Whether a member's time of joining has changed, which may change the order of joining.
@@ -83,7 +82,7 @@ pub struct Changes {
 
 /// An identity that a member no longer has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PreviousIdentity {
+pub(crate) struct PreviousIdentity {
     pub peer: Addr,
     /// The last incarnation that may have used the identity.
     pub last: Incarnation,
@@ -91,18 +90,18 @@ pub struct PreviousIdentity {
 }
 
 impl Changes {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         !self.reordered && self.members.is_empty()
     }
 
     /// The change of one member.
-    pub fn of(&self, peer: &Addr) -> Option<&MemberChange> {
+    pub(crate) fn of(&self, peer: &Addr) -> Option<&MemberChange> {
         self.members.get(self.members.binary_search_by_key(peer, MemberChange::peer).ok()?)
     }
 
     /// The changes of the members in a table, by address. The smaller side sets the cost, so that
     /// a peer with a small table does little when ten thousand members change.
-    pub fn among<T>(&self, table: &SortedMap<Addr, T>) -> Vec<&MemberChange> {
+    pub(crate) fn among<T>(&self, table: &SortedMap<Addr, T>) -> Vec<&MemberChange> {
         if table.len() < self.members.len() {
             table.keys().filter_map(|peer| self.of(peer)).collect()
         } else {
@@ -186,7 +185,7 @@ enum Verdict {
 
 /// The result of a probe of a member.
 #[derive(Clone, Copy, Debug)]
-pub enum Probed {
+pub(crate) enum Probed {
     Answered(Incarnation),
     NotFound,
 }
@@ -200,9 +199,10 @@ fn is_same_transition(one: Option<&Record>, other: Option<&Record>) -> bool {
     }
 }
 
-/// The reports of all seeds.
+/// The reports of all seeds. The *accepted list* has the records that a quorum of them has
+/// reported. It is this peer's member list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SeedViews {
+pub(crate) struct SeedViews {
     quorum: usize,
     seeds: usize,
     by_seed: SortedMap<Addr, SeedReports>,
@@ -211,25 +211,25 @@ pub struct SeedViews {
 }
 
 impl SeedViews {
-    pub fn new(seeds: usize, quorum: usize) -> Self {
+    pub(crate) fn new(seeds: usize, quorum: usize) -> Self {
         Self { quorum, seeds, ..Self::default() }
     }
 
     /// Replaces the seeds. Reports of removed seeds no longer count.
-    pub fn set_seeds(&mut self, seeds: &[Addr], quorum: usize) {
+    pub(crate) fn set_seeds(&mut self, seeds: &[Addr], quorum: usize) {
         self.by_seed.retain(|seed, _| seeds.contains(seed));
         self.seeds = seeds.len();
         self.quorum = quorum;
     }
 
     /// Whether no seed has reported yet.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.by_seed.is_empty()
     }
 
     /// A seed's report about a peer: `None` if there is no report, `Some(None)` if the seed has no
     /// record.
-    pub fn reported_by<'a>(
+    pub(crate) fn reported_by<'a>(
         &'a self,
         accepted: &'a Registry,
         seed: &Addr,
@@ -239,13 +239,13 @@ impl SeedViews {
     }
 
     /// Members for which some seed's report differs from the accepted record.
-    pub fn disputed(&self) -> SortedSet<Addr> {
+    pub(crate) fn disputed(&self) -> SortedSet<Addr> {
         let differing = self.by_seed.values().flat_map(|view| view.differs.keys());
         differing.chain(self.forgotten.keys()).collect()
     }
 
     /// Whether some seed reports a living member that the accepted list lacks so far.
-    pub fn has_unconfirmed(&self, accepted: &Registry) -> bool {
+    pub(crate) fn has_unconfirmed(&self, accepted: &Registry) -> bool {
         let mut reports = self.by_seed.values().flat_map(|view| view.differs.iter());
         reports.any(|(peer, record)| {
             record.as_ref().is_some_and(|record| is_unconfirmed(accepted, peer, record))
@@ -253,7 +253,7 @@ impl SeedViews {
     }
 
     /// Finds an accepted or reported record that is equal to this one.
-    pub fn find_equal<'a>(
+    pub(crate) fn find_equal<'a>(
         &'a self,
         accepted: &'a Registry,
         peer: &Addr,
@@ -423,7 +423,7 @@ impl SeedViews {
 
     /// Settles a member of which the seeds have only an earlier record or none, if a probe of that
     /// member shows that they are right.
-    pub fn probed(&mut self, members: &mut Registry, peer: Addr, result: Probed) -> Changes {
+    pub(crate) fn probed(&mut self, members: &mut Registry, peer: Addr, result: Probed) -> Changes {
         let Verdict::Forgotten(theirs) = self.verdict(members, &peer) else {
             return Changes::default();
         };
@@ -442,7 +442,7 @@ impl SeedViews {
 
     /// The checksum of a seed's records ([`Registry::sum`]). `None` if it has not sent its whole
     /// list.
-    pub fn sum_of(&self, accepted: &Registry, seed: &Addr) -> Option<u64> {
+    pub(crate) fn sum_of(&self, accepted: &Registry, seed: &Addr) -> Option<u64> {
         let view = self.by_seed.get(seed).filter(|view| view.complete)?;
 
         // The checksum adds up one number for each record. So only the numbers of the differing
@@ -461,7 +461,12 @@ impl SeedViews {
     /// A change of incarnation or status needs a quorum. A record that takes precedence only by a
     /// detail, such as an earlier time of joining, is taken from one seed: it can only change the
     /// order of joining.
-    pub fn apply(&mut self, members: &mut Registry, seed: Addr, report: &SeedReport) -> Changes {
+    pub(crate) fn apply(
+        &mut self,
+        members: &mut Registry,
+        seed: Addr,
+        report: &SeedReport,
+    ) -> Changes {
         // The members whose records have to be decided anew.
         let mut touched = Vec::new();
         let mut reordered = false;
@@ -506,7 +511,7 @@ impl SeedViews {
 
     /// Updates `members` to what a quorum reports about the `touched` ones. `reordered` is passed
     /// on to the result.
-    pub fn settle(
+    pub(crate) fn settle(
         &mut self,
         members: &mut Registry,
         mut touched: Vec<Addr>,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::authority::Authority;
 use super::own_state::SeedQuorum;
 use crate::proto::base::address::Addr;
-use crate::proto::base::advice;
+use crate::proto::base::advice::{self, Advice};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
 use crate::proto::peer::context::Context;
@@ -23,7 +23,7 @@ const VOTE_PROBES: u32 = 5;
 
 /// The part of the network from which nothing arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Silent {
+pub(crate) enum Silent {
     /// Neither seeds nor neighbours send anything.
     Everything,
     /// The seeds answer, and have other members.
@@ -34,20 +34,22 @@ pub enum Silent {
 
 impl Silent {
     /// The reason for `GET /ready`.
-    pub fn words(self) -> &'static str {
+    pub(crate) fn advice(self) -> Advice {
         match self {
             Self::Everything => advice::CUT_OFF_NOT_READY,
-            Self::Members => {
-                "only the seeds answer, so no message arrives; do the members reach each other's ports?"
+            Self::Members => Advice::plain(
+                "only the seeds answer, so no message arrives; do the members reach each other's ports?",
+            ),
+            Self::Alone => {
+                Advice::plain("alone: no member answers, so the list of members may be outdated")
             }
-            Self::Alone => "alone: no member answers, so the list of members may be outdated",
         }
     }
 }
 
 /// The times at which messages have last arrived, and the silence that follows from them.
 #[derive(Debug, Default)]
-pub struct SilenceWatch {
+pub(crate) struct SilenceWatch {
     /// Time of the last message of a seed or a neighbour.
     last_received: Time,
     /// Time of the last message of a neighbour, or the last time at which none could be expected.
@@ -57,27 +59,27 @@ pub struct SilenceWatch {
 }
 
 impl SilenceWatch {
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.next_check.next()
     }
 
-    pub fn wake(&mut self, cx: &mut Context, authority: &Authority) {
+    pub(crate) fn wake(&mut self, cx: &mut Context, authority: &Authority) {
         self.next_check.cancel();
         self.check(cx, authority);
     }
 
-    pub fn silent(&self) -> Option<Silent> {
+    pub(crate) fn silent(&self) -> Option<Silent> {
         self.silent
     }
 
     /// Notes a message of a seed.
-    pub fn seed_answered(&mut self, now: Time) {
+    pub(crate) fn seed_answered(&mut self, now: Time) {
         self.last_received = now;
         self.silent.take_if(|silent| *silent == Silent::Everything);
     }
 
     /// Ends all silences: a neighbour has sent something, or nothing could be expected until now.
-    pub fn reset(&mut self, now: Time) {
+    pub(crate) fn reset(&mut self, now: Time) {
         self.last_received = now;
         self.members_quiet_since = now;
         self.silent = None;
@@ -88,7 +90,7 @@ impl SilenceWatch {
     ///
     /// While all neighbours are quiet, this also reports `NeighboursSilent`, so that the seeds are
     /// pinged, and plans the next check.
-    pub fn check(&mut self, cx: &mut Context, authority: &Authority) {
+    pub(crate) fn check(&mut self, cx: &mut Context, authority: &Authority) {
         let now = cx.now();
         // None if this peer can expect no messages, as before its registration.
         let Some(total_silence) = meaning_of_total_silence(cx, authority) else {
@@ -166,11 +168,17 @@ fn warn(cx: &mut Context, silent: Silent) {
     let (what, advice) = match silent {
         // All seeds and all members that this peer knows may have been replaced. Then it needs a
         // new CONFIG.
-        Silent::Everything => ("cut off from the network", advice::CUT_OFF),
-        Silent::Members => ("cut off from the members", silent.words()),
+        Silent::Everything => ("cut off from the network", advice::CUT_OFF.words(cx.config.reader)),
+        Silent::Members => ("cut off from the members", silent.advice().words(cx.config.reader)),
         Silent::Alone => {
             let members = cx.members.size().to_string();
-            cx.warn_once("alone", vec![("members", members), ("advice", advice::ALONE.to_owned())]);
+            cx.warn_once(
+                "alone",
+                vec![
+                    ("members", members),
+                    ("advice", advice::ALONE.words(cx.config.reader).to_owned()),
+                ],
+            );
             return;
         }
     };

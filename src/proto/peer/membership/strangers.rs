@@ -5,9 +5,9 @@
 //! refusal means that its member no longer runs there.
 //!
 //! Members that have restarted without their data have lost the foundings too. So the refusal has
-//! an *origin*: the first founding of the refusing peer's network, and the addresses that this peer
-//! knows. If its network is the younger one, and knows no address that the caller's does not, the
-//! caller dials again and joins it (docs/design/without-seeds.md).
+//! an [origin](Origin), with the first founding of the refusing peer's network, and the addresses
+//! that this peer knows. If its network is the younger one, and knows no address that the caller's
+//! does not, the caller dials again and joins it (docs/design/without-seeds.md).
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ use crate::proto::machine::interface::OpenFailure;
 use crate::proto::machine::log_dedup::RateLimit;
 use crate::proto::machine::{Conn, OpenError};
 use crate::proto::message::lineage::{Founding, Introduction, Origin};
-use crate::proto::message::{Envelope, Greeting, Members, Refused};
+use crate::proto::message::{Envelope, Hello, Members, Refused};
 use crate::proto::peer::connections::Dial;
 use crate::proto::peer::context::Context;
 
@@ -82,7 +82,8 @@ struct Past {
     until: Time,
 }
 
-/// What this peer knows about other networks at the addresses of its members and contacts.
+/// What this peer knows about other networks at the addresses of its members and contacts. A
+/// *stranger* is a peer of another network without seeds.
 #[derive(Debug, Default)]
 pub(super) struct Strangers {
     redials: RateLimit,
@@ -95,11 +96,11 @@ pub(super) struct Strangers {
 impl Strangers {
     /// Handles a failed dial in a network without seeds. If a peer of another network has refused
     /// it, decides whether the two networks join or stay apart. `is_named` is whether an address is
-    /// one of this peer's *contacts*: those in its settings, or added by an operator.
+    /// one of this peer's [contacts](super::seedless::Seedless).
     ///
     /// Returns the error that the dial ends with. For another network's refusal that is `Garbage`,
     /// even if the networks join: the member that this peer knew does not run there any more.
-    pub fn dial_failed(
+    pub(crate) fn dial_failed(
         &mut self,
         cx: &mut Context,
         is_named: impl Fn(&Addr) -> bool,
@@ -116,8 +117,8 @@ impl Strangers {
             failure => return self.failed_otherwise(cx, peer, failure.into_error()),
         };
 
-        // The refusal has the addresses that the refusing peer knows, and the *founding* that
-        // identifies its network, unless it belongs to none yet.
+        // The refusal has the addresses that the refusing peer knows, and the `Founding` of its
+        // network, unless it belongs to none yet.
         let (founding, known) = match &origin {
             // That peer has just started, and still waits for its own contacts.
             Origin::Undecided => return OpenError::Garbage,
@@ -125,8 +126,8 @@ impl Strangers {
             Origin::Founded { founding, known } => (Some(*founding), known),
         };
 
-        // The networks join if the other one consists of former members, or if its peer is
-        // *invited*: an operator has named its address, and no member has run there since.
+        // The networks join if the other one consists of former members, or if its peer is still
+        // invited (see `Lineage`).
         let should_join = self.are_former_members(cx, is_named, peer, founding, known)
             || cx.lineage.is_invited(&peer);
         if !should_join {
@@ -168,8 +169,8 @@ impl Strangers {
         // A peer without a founding counts as the younger network.
         if let Some(theirs) = founding {
             let is_younger = cx.lineage.foundings().next() < Some(theirs);
-            // A peer of an earlier release does not list its members, and so not even itself.
-            // `known` then proves nothing, and the peer is trusted only if it was named here.
+            // If the peer does not list even itself, `known` proves nothing. It is then trusted
+            // only if it was named here.
             let is_credible = known.contains(&peer) || is_named(&peer);
             if !is_younger || !is_credible || !is_ours(&theirs.by) {
                 return false;
@@ -231,23 +232,23 @@ impl Strangers {
     }
 
     /// Notes that no other network is at this address.
-    pub fn forget(&mut self, peer: &Addr) {
+    pub(crate) fn forget(&mut self, peer: &Addr) {
         self.apart.remove(peer);
     }
 
     /// The addresses at which another network has answered last.
-    pub fn apart(&self, cx: &Context) -> impl Iterator<Item = &Addr> {
+    pub(crate) fn apart(&self, cx: &Context) -> impl Iterator<Item = &Addr> {
         let apart = self.apart.iter().filter(|(peer, apart)| apart.last_run == last_run(cx, peer));
         apart.map(|(peer, _)| peer)
     }
 
-    pub fn warn_at(&self) -> Option<Time> {
+    pub(crate) fn warn_at(&self) -> Option<Time> {
         self.apart.values().filter_map(Apart::warn_at).min()
     }
 
     /// Logs the warnings that are due about addresses which another network has taken. Each is
     /// logged once, but repeated if an operator has named that address as a peer (`is_named`).
-    pub fn warn(&mut self, cx: &mut Context, is_named: impl Fn(&Addr) -> bool) {
+    pub(crate) fn warn(&mut self, cx: &mut Context, is_named: impl Fn(&Addr) -> bool) {
         let now = cx.now();
         self.forget_regained(cx);
 
@@ -260,18 +261,17 @@ impl Strangers {
                 if is_named(peer) { Warning::Due(now + WARN_AGAIN) } else { Warning::Logged };
 
             let advice = if apart.has_other_settings {
-                advice::OTHER_SETTINGS
+                advice::OTHER_SETTINGS.words(cx.config.reader)
             } else {
-                advice::NETWORKS_APART
+                advice::NETWORKS_APART.words(cx.config.reader)
             };
             let keys = vec![("peer", peer.to_string()), ("advice", advice.to_owned())];
             cx.turn().note(Severity::Warn, "address taken by another network", keys);
         }
     }
 
-    /// Adopts the foundings that a neighbour has sent, and forwards the new ones. A *founding* is
-    /// the time and address of a network's first start, and identifies that network. Two networks
-    /// that have joined have the foundings of both.
+    /// Adopts the [foundings](Founding) that a neighbour has sent, and forwards the new ones. Two
+    /// networks that have joined have the foundings of both.
     pub(super) fn learn(&mut self, cx: &mut Context, conn: Conn, foundings: Vec<Founding>) {
         // A founding is invalid if no peer can have its address, as with port 0.
         let theirs: SortedSet<Founding> =
@@ -296,11 +296,11 @@ impl Strangers {
             // warning if the two stores turn out to be unrelated.
             self.has_joined = true;
         } else {
-            // This peer has found its first network. An address that an operator has named is
-            // *invited* to link from any network, until this peer first meets a process there. That
-            // process may be gone by now, for example because it was stopping when the two met.
-            // This peer had no network then, so the two have no founding in common. Without a new
-            // invitation they would stay apart when that peer returns.
+            // This peer has found its first network. An invitation (see `Lineage`) ends when this
+            // peer first meets a process at the address. That process may be gone by now, for
+            // example because it was stopping when the two met. This peer had no network then, so
+            // the two have no founding in common. Without a new invitation they would stay apart
+            // when that peer returns.
             cx.lineage.renew_invitations(&cx.members);
         }
 
@@ -343,7 +343,10 @@ impl Strangers {
 
         // Each join causes one warning at most.
         self.past = None;
-        let keys = vec![("peer", peer.to_string()), ("advice", advice::NETWORKS_JOINED.to_owned())];
+        let keys = vec![
+            ("peer", peer.to_string()),
+            ("advice", advice::NETWORKS_JOINED.words(cx.config.reader).to_owned()),
+        ];
         cx.turn().note(Severity::Warn, "stores with different pasts joined", keys);
     }
 }
@@ -357,16 +360,16 @@ pub(super) fn found_network(cx: &mut Context) {
     }
 }
 
-/// Whether a caller belongs to another network, and no operator wants the two joined. A caller of
-/// an earlier release names no network, and is accepted.
-pub fn is_stranger(cx: &Context, hello: &Greeting) -> bool {
+/// Whether a caller belongs to another network, and no operator wants the two joined. A caller
+/// without an introduction names no network, and is accepted.
+pub(crate) fn is_stranger(cx: &Context, hello: &Hello) -> bool {
     let Some(Introduction { joins, foundings, .. }) = &hello.introduction else {
         return false;
     };
 
     // A caller without a founding belongs to no network yet.
     let may_join = *joins || foundings.is_empty() || cx.lineage.is_invited(&hello.from);
-    // Peers of earlier releases forward no foundings, so two members may have none in common.
+    // A member is no stranger, even if its foundings have not arrived yet.
     let is_listed =
         cx.members.get(&hello.from).is_some_and(|record| record.incarnation == hello.incarnation);
     if may_join || is_listed {
@@ -397,9 +400,9 @@ pub(super) fn origin(
     let mut listed = SortedSet::new();
     let known: Vec<Addr> = all.filter(|peer| listed.insert(*peer)).take(MAX_KNOWN).collect();
 
-    // A *founding*, the first start of a network, identifies it. It counts only if this peer has
-    // writes, or has been in a network with another peer. Otherwise this peer is `Blank`. A record
-    // with incarnation 0 does not show that: its peer is listed, but has not been seen to run.
+    // A `Founding` counts only if this peer has writes, or has been in a network with another peer.
+    // Otherwise this peer is `Blank`. A record with incarnation 0 does not show that: its peer is
+    // listed, but has not been seen to run.
     let has_past = !store.context().is_empty()
         || cx.lineage.foundings().any(|founding| founding.by != me)
         || cx.members.iter().any(|(peer, record)| *peer != me && record.incarnation > 0);
@@ -420,7 +423,7 @@ pub(super) fn origin(
 
 /// Logs that a stranger was refused. A peer without a past logs nothing, because its own network
 /// may be the caller.
-pub fn log_refusal(cx: &mut Context, from: Addr, origin: &Origin) {
+pub(crate) fn log_refusal(cx: &mut Context, from: Addr, origin: &Origin) {
     if matches!(origin, Origin::Founded { .. }) && cx.allow_line_about(&from) {
         let reason = "the caller belongs to another network, which had a member at this address";
         cx.log_reason(Severity::Info, "link refused", "from", from, reason.to_owned());

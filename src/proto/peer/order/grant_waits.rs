@@ -19,14 +19,14 @@ use crate::proto::peer::event::WonName;
 
 impl DeliveryOrder {
     /// Notes that the replica has all writes that the network had at this peer's start.
-    pub fn mark_synced(&mut self, store: &StoreState) {
+    pub(crate) fn mark_synced(&mut self, store: &StoreState) {
         self.caught_up
             .get_or_insert_with(|| CaughtUp { at: self.started, writes: store.cover().clone() });
     }
 
     /// Takes a lock for which the seeds have voted, and begins the wait for the writes of its last
     /// holders. The wait ends with a `Due::Grant`.
-    pub fn add_grant(&mut self, cx: &mut Context, sources: Sources<'_>, mut won: WonName) {
+    pub(crate) fn add_grant(&mut self, cx: &mut Context, sources: Sources<'_>, mut won: WonName) {
         // Only tests plant flaws, to show that the checkers find them.
         if self.planted_flaw == OrderFlaw::AwaitsStrangers && !won.needed.lost_holders.is_empty() {
             won.needed.all = true;
@@ -62,7 +62,7 @@ impl DeliveryOrder {
         grant: DataWaiter,
         mut stalled: Duration,
     ) {
-        // Some waits are only to find out which writes the members have (a *poll*). That is known
+        // Some waits are only to find out which writes the members have (a `Poll`). That is known
         // by now.
         if grant.only_polls() {
             return self.end_grant(cx, sources.replica.store(), grant);
@@ -91,7 +91,7 @@ impl DeliveryOrder {
     }
 
     /// Ends the wait of a grant that no claim needs any more.
-    pub fn remove_grant(&mut self, token: FencingToken) {
+    pub(crate) fn remove_grant(&mut self, token: FencingToken) {
         self.poll.retain(|grant| grant.held.token != token);
         if let Some(queue) = self.queues.remove(&QueueId::Grant(token)) {
             self.bytes -= queue.waiting.values().map(|waiting| waiting.item.bytes()).sum::<usize>();
@@ -99,7 +99,7 @@ impl DeliveryOrder {
     }
 
     /// The writes for which a grant still waits.
-    pub fn missing_for(
+    pub(crate) fn missing_for(
         &self,
         cx: &Context,
         store: &StoreState,
@@ -119,7 +119,7 @@ impl DeliveryOrder {
         }
     }
 
-    pub fn count_incomplete_grant(&mut self, cx: &mut Context, lacks_writes: bool) {
+    pub(crate) fn count_incomplete_grant(&mut self, cx: &mut Context, lacks_writes: bool) {
         let silence = "a member that may have writes of the last holder does not answer";
         let reason = if lacks_writes { LACKS_WRITES } else { silence };
         self.count_incomplete(cx, Kind::Grant, Some(reason));
@@ -127,7 +127,7 @@ impl DeliveryOrder {
 
     /// Handles the answer of a member that was asked for its writes. `writes` is None if the member
     /// has failed to answer.
-    pub fn answered(
+    pub(crate) fn answered(
         &mut self,
         cx: &mut Context,
         sources: Sources<'_>,

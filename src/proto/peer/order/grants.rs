@@ -2,7 +2,7 @@
 //! (docs/design/order.md).
 //!
 //! A replica applies a write only after the writes that it depends on. So a past names only the
-//! latest writes, and each of them *stands for* the earlier ones. If such a write is lost, nothing
+//! latest writes, and each of them stands for the earlier ones. If such a write is lost, nothing
 //! names those earlier ones any more.
 
 use std::time::Duration;
@@ -40,24 +40,24 @@ pub(crate) struct Inherited {
 
 impl Inherited {
     /// The state of a holder at the peer `me` that has not asked the members yet.
-    pub fn unasked(me: Addr, needed: NeededWrites) -> Self {
+    pub(crate) fn unasked(me: Addr, needed: NeededWrites) -> Self {
         let missing = MissingWrites { silent: vec![me], ..MissingWrites::default() };
         let had = needed.past.clone();
         Self { had, missing, given: needed.clone(), accepted: needed, ..Self::default() }
     }
 
     /// What this peer may lack. None if the grant is complete.
-    pub fn missing(&self) -> Option<&MissingWrites> {
+    pub(crate) fn missing(&self) -> Option<&MissingWrites> {
         (!self.lacks.is_empty() || !self.missing.silent.is_empty()).then_some(&self.missing)
     }
 
     /// Whether the store may still lack needed writes.
-    pub fn is_behind(&self, store: &StoreState) -> bool {
+    pub(crate) fn is_behind(&self, store: &StoreState) -> bool {
         self.has_silent() || !store.covers(&self.lacks)
     }
 
     /// Whether a member that may have needed writes has not answered.
-    pub fn has_silent(&self) -> bool {
+    pub(crate) fn has_silent(&self) -> bool {
         !self.missing.silent.is_empty()
     }
 }
@@ -103,8 +103,8 @@ pub(crate) struct DataWaiter {
 }
 
 impl DataWaiter {
-    /// Works out which writes the new holder of a lock has to get first: its *past*. It starts from
-    /// the seeds' record of the last holders, and adjusts that to what this replica has.
+    /// Works out the [past](NeededWrites) that the new holder of a lock has to get first. It starts
+    /// from the seeds' record of the last holders, and adjusts that to what this replica has.
     pub(super) fn new(
         cx: &Context,
         store: &StoreState,
@@ -113,9 +113,8 @@ impl DataWaiter {
     ) -> Self {
         let WonName { held, mut needed, gap, patience } = won;
 
-        // An operator may have given up the lost writes of all locks since the last holder's
-        // release (a *write-off*). Then the missing writes are not waited for, but each write that
-        // a member has is.
+        // An operator may have made a write-off (`kv::write_off`) since the last holder's release.
+        // Then the missing writes are not waited for, but each write that a member has is.
         if !store.covers(&needed.past) && needed.is_written_off(store.write_off().as_ref()) {
             needed = NeededWrites::of_all_members(VersionVector::new());
         }
@@ -193,9 +192,9 @@ impl DataWaiter {
         is_needed
     }
 
-    /// Stops a lock's new holder from waiting for *unconfirmed* writes that no member has. These
-    /// still waited for their writer's disk at the last release, and may never have reached it. It
-    /// is called only if all members have reported their writes.
+    /// Stops a lock's new holder from waiting for [unconfirmed](NeededWrites::unconfirmed) writes
+    /// that no member has, because they may never have reached their writer's disk. It is called
+    /// only if all members have reported their writes.
     fn drop_unconfirmed(&mut self, store: &StoreState, findings: &Findings) {
         let NeededWrites { past, unconfirmed, all, .. } = &mut self.needed;
         for (replica, first) in unconfirmed.clone().iter() {
@@ -223,8 +222,8 @@ impl DataWaiter {
         }
     }
 
-    /// Updates the writes that a lock's new holder needs (its *past*) with the `findings` of a
-    /// poll, in which the members have reported their writes.
+    /// Updates the [past](NeededWrites) that a lock's new holder needs with the `findings` of a
+    /// [poll](super::poll::Poll).
     ///
     /// Returns the time for which the missing writes are known to have made no progress, because
     /// their writers have ended and no member has them. The wait for them is shorter by that time.
@@ -235,8 +234,8 @@ impl DataWaiter {
         findings: &Findings,
     ) -> Duration {
         // A write is certainly at no member only if all have answered, and no answer may hide it.
-        // An answer may if it has a *seal* that this store lacks: that write replaces the entries
-        // of stopped replicas.
+        // An answer may if it has a seal (see `Seals`) that this store lacks, because that replaces
+        // the entries of stopped replicas.
         let is_certain = findings.silent.is_empty()
             && !findings
                 .writes
@@ -257,7 +256,7 @@ impl DataWaiter {
 
         self.add_found_writes(store, findings);
 
-        // A *lost* holder has ended without a release, so its writes were unknown. If it is back
+        // The writes of a lost holder were unknown, because it has left no release. If it is back
         // with its disk and has answered, it has named them all, whichever other members are
         // silent.
         let needed = &mut self.needed;
@@ -377,7 +376,7 @@ impl DataWaiter {
         }
         let accepted = self.needed_if_accepted(store, had, &lacks, &still_given_up, &silent);
 
-        // All members may have been asked because the seeds may have forgotten holders (a *gap*).
+        // All members may have been asked because the seeds may have forgotten holders (a `Gap`).
         // If all their writes have arrived, this is remembered, so that other locks need not ask
         // again.
         let is_complete = lacks.is_empty() && silent.is_empty();
@@ -405,8 +404,7 @@ impl DataWaiter {
     }
 
     /// The writes that a lock's next holder needs if this holder runs with the writes that it
-    /// `had`, and without those that it `lacks`. These are then *given up*: needed only if some
-    /// member has them.
+    /// `had`, and without those that it `lacks`. These are then [given up](NeededWrites::given_up).
     ///
     /// `still_given_up` are the missing writes that earlier holders have given up. The `silent`
     /// members have not reported their writes.
@@ -435,9 +433,9 @@ impl DataWaiter {
             accepted.given_up.merge(still_given_up);
         }
 
-        // A silent member may also have writes of *lost* holders, which ended without a release, or
-        // of unknown ones (`all`). So the next holder asks for those again too, unless only the
-        // lost holders themselves are silent. The writes that only they have are given up.
+        // A silent member may also have writes of lost holders (`lost_holders`), or of unknown ones
+        // (`all`). So the next holder asks for those again too, unless only the lost holders
+        // themselves are silent. The writes that only they have are given up.
         let NeededWrites { lost_holders, all, .. } = &self.needed;
         if silent.iter().any(|peer| *all || !lost_holders.contains(peer)) {
             accepted.lost_holders = lost_holders.clone();

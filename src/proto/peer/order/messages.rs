@@ -9,7 +9,6 @@ use super::{
     REPAIR_AFTER, Sources, Waiting, wait_limit,
 };
 use crate::proto::base::planted::OrderFlaw;
-use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::{SortedMap, sort};
 use crate::proto::base::time::Time;
 use crate::proto::flow::Flow;
@@ -35,9 +34,14 @@ const OUT_OF_TURN: &str = "a message of its publisher has not arrived in its tur
 
 impl DeliveryOrder {
     /// Takes a message that has just entered the message list. It is delivered once this peer has
-    /// its publisher's earlier messages and its *past*, the writes that it depends on. Own messages
-    /// do not wait, and nor do unordered ones, whose past is None.
-    pub fn add_message(&mut self, cx: &mut Context, sources: Sources<'_>, mut arrival: Arrival) {
+    /// its publisher's earlier messages and its [past](Ordered). Own messages do not wait, and nor
+    /// do unordered ones, whose past is None.
+    pub(crate) fn add_message(
+        &mut self,
+        cx: &mut Context,
+        sources: Sources<'_>,
+        mut arrival: Arrival,
+    ) {
         let tag = arrival.tag;
         let past = arrival.past.take();
         self.unchecked_bytes += share_of(arrival.gossip.payload.len());
@@ -82,7 +86,7 @@ impl DeliveryOrder {
 
     /// The publishers whose messages wait. The senders are slowed down for those that make
     /// progress.
-    pub fn undelivered(
+    pub(crate) fn undelivered(
         &self,
         cx: &Context,
         gossip: &Plumtree,
@@ -127,8 +131,8 @@ impl DeliveryOrder {
     /// Only that list shows which numbers belong to unordered messages. Once it has dropped one,
     /// that number looks like a gap, and each such gap would cost a whole wait.
     fn release_at_risk(&mut self, cx: &mut Context, sources: Sources<'_>) {
-        // Each publisher's messages wait in one queue. Its *share* is the bytes that the list needs
-        // to keep the first waiting message and all later ones of that publisher.
+        // Each publisher's messages wait in one queue. The list has to keep the first waiting
+        // message and all later ones of that publisher, so their bytes are the queue's share.
         let list = sources.gossip.list();
         let share_from =
             |first: &Arrival| list.share_between(&first.tag, first.gossip.number..u64::MAX);
@@ -175,7 +179,7 @@ impl DeliveryOrder {
             if audience == Audience::All { self.new.audience_of(&arrival) } else { audience };
 
         // This peer is owed the messages that were published since its start. Older ones are
-        // *history*. Only tests plant flaws, to show that the checkers find them.
+        // history (see `HistoryEnd`). Only tests plant flaws, to show that the checkers find them.
         let is_owed = self.started <= arrival.published();
         let is_in_turn = self.is_in_turn(&arrival, is_owed);
         let flag = if lacks_writes {
@@ -211,12 +215,18 @@ impl DeliveryOrder {
     }
 
     /// Handles a neighbour's question where the messages of an origin start.
-    pub fn start_asked(&mut self, cx: &mut Context, sources: Sources<'_>, tag: Tag, conn: Conn) {
+    pub(crate) fn start_asked(
+        &mut self,
+        cx: &mut Context,
+        sources: Sources<'_>,
+        tag: Tag,
+        conn: Conn,
+    ) {
         self.sequences.asked(cx, sources.gossip, tag, conn);
     }
 
     /// Handles a neighbour's answer that the messages of an origin start at `number`.
-    pub fn start_received(
+    pub(crate) fn start_received(
         &mut self,
         cx: &mut Context,
         sources: Sources<'_>,
@@ -236,7 +246,7 @@ impl DeliveryOrder {
     /// by it. A stream that resumes from an earlier time gets all messages in their turn. Nor does
     /// it move on while a history is fetched, so a stream that breaks meanwhile does not have to
     /// wait for that.
-    pub fn set_new_since(&mut self, cx: &mut Context, time: Time) {
+    pub(crate) fn set_new_since(&mut self, cx: &mut Context, time: Time) {
         let is_later = self.new.since < Some(time);
         if !is_later || self.is_fetching_history() {
             return;
@@ -258,13 +268,12 @@ impl DeliveryOrder {
     }
 
     /// Lets these neighbours offer new messages without a wait for the old ones.
-    pub fn request_new_first(&self, cx: &mut Context, mut links: Vec<Conn>) {
+    pub(crate) fn request_new_first(&self, cx: &mut Context, links: Vec<Conn>) {
         let Some(since) = self.new.since else { return };
         if self.planted_flaw == OrderFlaw::AwaitsHistory {
             return;
         }
 
-        links.retain(|conn| cx.connections.has(*conn, Ability::OffersNewFirst));
         let age = cx.now().since(since) + REQUEST_DELAY;
         cx.turn().send_many(links, Ordered::WantsNew(age));
     }
@@ -272,14 +281,14 @@ impl DeliveryOrder {
     /// Handles a neighbour's report that a publisher's messages below `number` are old. The later
     /// ones may then go to the subscribers that want only new messages, without a wait for the old
     /// ones.
-    pub fn first_new_received(
+    pub(crate) fn first_new_received(
         &mut self,
         cx: &mut Context,
         sources: Sources<'_>,
         tag: Tag,
         number: u64,
     ) {
-        // A neighbour of an earlier release may name too high a number, if this peer's request
+        // A neighbour may name too high a number, if this peer's request
         // reached it late. The subscribers would then silently skip new messages. So the number is
         // lowered to that of the first new message that is here.
         let lowest_new_here =

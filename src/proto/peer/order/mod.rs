@@ -1,9 +1,9 @@
 //! Holds deliveries back until this peer has what came before them (docs/design/order.md).
 //!
 //! The rule is the same for messages, requests, replies, tags and grants. A delivery waits for its
-//! *past*, which is the writes that it depends on. It also waits for the earlier deliveries in its
-//! *queue*, such as the earlier messages of the same publisher. The wait goes on while it makes
-//! progress. Otherwise the delivery is made all the same, and flagged as incomplete.
+//! [past](crate::proto::message::order::Ordered). It also waits for the earlier deliveries in its
+//! [queue](QueueId), such as the earlier messages of the same publisher. The wait goes on while it
+//! makes progress. Otherwise the delivery is made all the same, and flagged as incomplete.
 //!
 //! This file has the queues and that rule. `messages` and `grant_waits` add what only one kind
 //! needs.
@@ -26,7 +26,7 @@ use self::notices::Notices;
 use self::poll::Poll;
 use self::sequences::Sequences;
 use super::context::Context;
-use super::copies::Copies;
+use super::copies::KnownCopies;
 use super::event::PeerEvent;
 use crate::proto::base::address::Addr;
 use crate::proto::base::bound::Bound;
@@ -122,7 +122,7 @@ pub(super) enum Due {
     Grant(HeldName, Box<Inherited>),
 }
 
-/// The name of a queue of deliveries that keep their order among each other.
+/// The name of a *queue*: the deliveries that keep their order among each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum QueueId {
     Publisher(Tag),
@@ -208,7 +208,7 @@ impl DeliveryQueue {
         }
 
         // Other peers may wait for the same snapshot at its sender, or for this peer to pass it on.
-        // They see no progress of their own, so they get a *notice* that this slow fetch is moving.
+        // They see no progress of their own, so they get a `Notice` that this slow fetch is moving.
         if is_store_moving && sources.replica.is_fetching(past) && now.since(*since) >= SLOW {
             for (replica, needed) in past.iter() {
                 let count = store.count(replica);
@@ -237,7 +237,7 @@ impl DeliveryQueue {
         let EarlierMessages { tag, numbers } = earlier;
 
         // It is progress if a neighbour offers or sends the first missing message. If that is slow,
-        // the peers nearby get a *notice* that it is moving, because they see no progress of their
+        // the peers nearby get a `Notice` that it is moving, because they see no progress of their
         // own.
         if !numbers.is_empty() && sources.gossip.is_coming(now, sources.flow, *tag, numbers.start) {
             self.progress = now;
@@ -266,7 +266,7 @@ pub(super) struct Sources<'a> {
     pub flow: &'a Flow,
     pub gossip: &'a Plumtree,
     pub replica: &'a Replication,
-    pub copies: &'a Copies,
+    pub copies: &'a KnownCopies,
     pub has_member_list: bool,
 }
 
@@ -305,12 +305,12 @@ pub(super) struct DeliveryOrder {
 
 /// Inputs.
 impl DeliveryOrder {
-    pub fn start(&mut self, now: Time) {
+    pub(crate) fn start(&mut self, now: Time) {
         self.started = now;
     }
 
     /// Adds a request or a reply. It waits for its past, and for no other delivery.
-    pub fn add_call(
+    pub(crate) fn add_call(
         &mut self,
         cx: &mut Context,
         sources: Sources<'_>,
@@ -323,7 +323,7 @@ impl DeliveryOrder {
 
     /// Adds a change of a member's tags. It waits for its past, and for that member's earlier
     /// changes.
-    pub fn add_tags(
+    pub(crate) fn add_tags(
         &mut self,
         cx: &mut Context,
         sources: Sources<'_>,
@@ -336,7 +336,7 @@ impl DeliveryOrder {
 
     /// Counts tags that were shown without a wait as incomplete, if a read can miss their past. A
     /// replica on hold lets the read wait instead.
-    pub fn count_early_tags(
+    pub(crate) fn count_early_tags(
         &mut self,
         cx: &mut Context,
         sources: Sources<'_>,
@@ -361,7 +361,7 @@ impl DeliveryOrder {
     }
 
     /// Handles a neighbour's notices of slow transfers.
-    pub fn notices_received(
+    pub(crate) fn notices_received(
         &mut self,
         cx: &mut Context,
         sources: Sources<'_>,
@@ -425,35 +425,35 @@ impl DeliveryOrder {
 
 /// Outputs.
 impl DeliveryOrder {
-    pub fn next_due(&mut self) -> Option<Due> {
+    pub(crate) fn next_due(&mut self) -> Option<Due> {
         self.due.pop_front()
     }
 
     /// Bytes of the deliveries that wait.
-    pub fn waiting_bytes(&self) -> usize {
+    pub(crate) fn waiting_bytes(&self) -> usize {
         self.bytes
     }
 
     /// Number of incomplete deliveries of each kind.
-    pub fn incomplete(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
+    pub(crate) fn incomplete(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
         KINDS.into_iter().zip(self.incomplete)
     }
 }
 
 /// The waits.
 impl DeliveryOrder {
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         earliest([self.next_check.next(), self.poll.wake_at(), self.notices.wake_at()])
     }
 
     /// Lets waiting deliveries go on at the end of a turn, in which writes or the list of members
     /// may have arrived.
-    pub fn end_turn(&mut self, cx: &mut Context, sources: Sources<'_>) {
+    pub(crate) fn end_turn(&mut self, cx: &mut Context, sources: Sources<'_>) {
         // A new holder of a lock may have waited for that list, to ask the members for their
         // writes.
         self.advance_poll(cx, sources);
 
-        // The peers nearby may wait for the writes that this replica fetches slowly. A *notice*
+        // The peers nearby may wait for the writes that this replica fetches slowly. A `Notice`
         // shows them that the transfer is moving, so that they go on waiting.
         let now = cx.now();
         if now.since(self.last_fetch_check) >= CHECK_INTERVAL {
@@ -474,7 +474,7 @@ impl DeliveryOrder {
 
     /// Handles the timers. Finds out which waits have made progress, and ends those that have made
     /// none for too long.
-    pub fn wake(&mut self, cx: &mut Context, sources: Sources<'_>) {
+    pub(crate) fn wake(&mut self, cx: &mut Context, sources: Sources<'_>) {
         self.advance_poll(cx, sources);
         self.notices.send(cx);
 
@@ -542,14 +542,14 @@ impl DeliveryOrder {
     }
 
     /// Restarts all waits after this process was asleep, so that the sleep ends none of them.
-    pub fn mark_awake(&mut self, now: Time) {
+    pub(crate) fn mark_awake(&mut self, now: Time) {
         for queue in self.queues.values_mut() {
             queue.progress = now;
         }
     }
 
     /// Ends all waits, because this peer stops.
-    pub fn stop(&mut self, cx: &mut Context, sources: Sources<'_>) {
+    pub(crate) fn stop(&mut self, cx: &mut Context, sources: Sources<'_>) {
         while let Some(id) = self.queues.keys().next().copied() {
             self.release_first(cx, sources, id);
         }

@@ -14,7 +14,8 @@ pub(super) struct NewMessages {
     pub origins: SortedMap<Tag, HistoryEnd>,
 }
 
-/// The border between the old and the new messages of one publisher.
+/// The border between the old and the new messages of one publisher. The old ones, which were
+/// published before this peer's start, are its *history*.
 #[derive(Debug, Default)]
 pub(super) struct HistoryEnd {
     /// The number of the first new message. The lower numbers are old.
@@ -28,7 +29,7 @@ impl NewMessages {
     /// want the history.
     ///
     /// The age of the message cannot decide that, because it leaves out the time on slow links.
-    pub fn audience_of(&self, message: &Arrival) -> Audience {
+    pub(crate) fn audience_of(&self, message: &Arrival) -> Audience {
         if let Some(since) = self.since
             && let Some(end) = self.origins.get(&message.tag)
             && message.gossip.number < end.first_new

@@ -2,12 +2,10 @@
 //!
 //! A large write or message is forwarded only once it is whole. So a peer that is some links away,
 //! or that waits in line at the same sender, sees no progress of its own for many seconds. A
-//! *notice* gives it that sign of progress. It names a *cargo*: the write or the message that is
-//! moving.
+//! [notice](Notice) gives it that sign of progress, and names the [cargo](Cargo) that is moving.
 
 use std::time::Duration;
 
-use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::message::order::{Cargo, MAX_HOPS, MAX_NOTICES, Notice, Ordered};
@@ -36,12 +34,12 @@ pub(super) struct Notices {
 }
 
 impl Notices {
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         (!self.unsent.is_empty()).then(|| self.last_sent + SEND_INTERVAL)
     }
 
     /// Notes that a cargo is arriving at this peer.
-    pub fn add_own(&mut self, now: Time, cargo: Cargo) {
+    pub(crate) fn add_own(&mut self, now: Time, cargo: Cargo) {
         self.note(now, cargo, Some(0));
     }
 
@@ -49,7 +47,7 @@ impl Notices {
     ///
     /// It also passes the direct neighbours of the transfer's receiver. One of them is the sender,
     /// at which other peers wait in line.
-    pub fn received(&mut self, now: Time, Notice { cargo, hops }: Notice, is_lacking: bool) {
+    pub(crate) fn received(&mut self, now: Time, Notice { cargo, hops }: Notice, is_lacking: bool) {
         let is_from_receiver = hops == 0;
         let has_hops_left = hops < MAX_HOPS - 1;
         let spreads = (is_lacking || is_from_receiver) && has_hops_left;
@@ -57,16 +55,15 @@ impl Notices {
     }
 
     /// The last time at which one of these cargoes was known to move.
-    pub fn last_of(&self, is_wanted: impl Fn(&Cargo) -> bool) -> Option<Time> {
+    pub(crate) fn last_of(&self, is_wanted: impl Fn(&Cargo) -> bool) -> Option<Time> {
         self.recent.iter().filter(|(cargo, _)| is_wanted(cargo)).map(|(_, last)| last.at).max()
     }
 
     /// Sends the notices, if it is time for that.
-    pub fn send(&mut self, cx: &mut Context) {
+    pub(crate) fn send(&mut self, cx: &mut Context) {
         if self.wake_at().is_some_and(|at| at <= cx.now()) {
             self.last_sent = cx.now();
-            let mut links = cx.links();
-            links.retain(|conn| cx.connections.has(*conn, Ability::KeepsOrder));
+            let links = cx.links();
             cx.turn().send_many(links, Ordered::Moving(std::mem::take(&mut self.unsent)));
         }
     }

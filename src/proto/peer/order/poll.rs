@@ -1,5 +1,4 @@
-//! A *poll* asks all members for their writes, because some writes that a lock's next holder needs
-//! are unknown, or may be lost.
+//! Runs the [polls](Poll) for the next holders of locks.
 //!
 //! One poll runs at a time. So a holder of many names that crashes costs each member only a few
 //! questions. A member that does not answer soon is also asked over the links (`poll_relay`).
@@ -33,7 +32,8 @@ pub(super) struct EndedPoll {
     pub findings: Findings,
 }
 
-/// A poll, and the grants that wait for it.
+/// A poll, and the grants that wait for it. A *poll* asks all members for their writes, because
+/// some writes that a lock's next holder needs are unknown, or may be lost.
 #[derive(Debug, Default)]
 pub(in crate::proto::peer) struct Poll {
     began: Time,
@@ -52,17 +52,17 @@ pub(in crate::proto::peer) struct Poll {
 }
 
 impl Poll {
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.open.values().copied().chain(self.list_awaited).chain(self.relay_at).min()
     }
 
-    pub fn began(&self) -> Time {
+    pub(crate) fn began(&self) -> Time {
         self.began
     }
 
     /// Adds a waiter to the running poll if that has just begun, and otherwise to the next one.
     /// `advance` has to follow.
-    pub fn add(&mut self, now: Time, waiter: DataWaiter) {
+    pub(crate) fn add(&mut self, now: Time, waiter: DataWaiter) {
         let is_running = !self.open.is_empty();
         if is_running && now.since(self.began) < FRESH {
             self.waiters.push(waiter);
@@ -72,14 +72,14 @@ impl Poll {
     }
 
     /// The waiters, with the members whose answers are missing so far.
-    pub fn waiters(&self) -> impl Iterator<Item = (&DataWaiter, Vec<Addr>)> {
+    pub(crate) fn waiters(&self) -> impl Iterator<Item = (&DataWaiter, Vec<Addr>)> {
         let unanswered = || self.findings.silent.iter().chain(self.open.keys()).copied().collect();
         let later = self.next_waiters.iter().map(|waiter| (waiter, Vec::new()));
         self.waiters.iter().map(move |waiter| (waiter, unanswered())).chain(later)
     }
 
     /// Removes the waiters that have gone. A poll that has begun goes on.
-    pub fn retain(&mut self, is_kept: impl Fn(&DataWaiter) -> bool) {
+    pub(crate) fn retain(&mut self, is_kept: impl Fn(&DataWaiter) -> bool) {
         self.waiters.retain(&is_kept);
         self.next_waiters.retain(&is_kept);
         if self.next_waiters.is_empty() {
@@ -88,7 +88,7 @@ impl Poll {
     }
 
     /// Notes the first writes that wait for the disk of a member. Its answer follows.
-    pub fn unconfirmed_reported(&mut self, peer: Addr, firsts: &VersionVector) {
+    pub(crate) fn unconfirmed_reported(&mut self, peer: Addr, firsts: &VersionVector) {
         for (replica, count) in firsts.iter() {
             if self.open.contains_key(&peer) && self.findings.unconfirmed.has_room_for(replica) {
                 self.findings.unconfirmed.raise(replica, count);
@@ -97,14 +97,14 @@ impl Poll {
     }
 
     /// Notes that a member has started with its disk. Its answer follows.
-    pub fn recovery_reported(&mut self, peer: Addr) {
+    pub(crate) fn recovery_reported(&mut self, peer: Addr) {
         if self.open.contains_key(&peer) && self.findings.recovered.last() != Some(&peer) {
             self.findings.recovered.push(peer);
         }
     }
 
     /// Handles the answer of a member. `writes` is None if the member has failed to answer.
-    pub fn answered(&mut self, peer: Addr, writes: Option<&VersionVector>) {
+    pub(crate) fn answered(&mut self, peer: Addr, writes: Option<&VersionVector>) {
         if self.open.remove(&peer).is_none() {
             return;
         }
@@ -117,8 +117,8 @@ impl Poll {
         }
     }
 
-    /// Advances the *poll*, which asks all members for their writes on behalf of the waiters: new
-    /// holders of locks. Begins one if needed, gives up on late members, and asks further ones.
+    /// Advances the [poll](Poll) on behalf of the waiters: new holders of locks. Begins one if
+    /// needed, gives up on late members, and asks further ones.
     ///
     /// Returns the poll once each member has answered or counts as silent. The caller then calls
     /// again, because further waiters may need the next poll.

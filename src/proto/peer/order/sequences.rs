@@ -4,7 +4,6 @@
 //! may be gone. So this peer asks its sender where to start. A sender that does not know that yet
 //! itself answers once it does.
 
-use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::gossip::delivered::Arrival;
 use crate::proto::gossip::plumtree::Plumtree;
@@ -19,6 +18,8 @@ const FEW_ORIGINS: usize = 64;
 /// The answer of a neighbour that has no message of an origin.
 const NO_START: u64 = u64::MAX;
 
+/// The order of one publisher's messages. Its *start* is the number from which this peer delivers
+/// them.
 #[derive(Debug, Default)]
 struct Sequence {
     /// The number of the next message. None until the start is known.
@@ -42,19 +43,18 @@ pub(super) struct Sequences {
 
 impl Sequences {
     /// The number of an origin's next message, if that is known.
-    pub fn next(&self, tag: &Tag) -> Option<u64> {
+    pub(crate) fn next(&self, tag: &Tag) -> Option<u64> {
         self.origins.get(tag)?.next
     }
 
-    pub fn has_delivered(&self, tag: &Tag) -> bool {
+    pub(crate) fn has_delivered(&self, tag: &Tag) -> bool {
         self.origins.get(tag).is_some_and(|sequence| sequence.has_delivered)
     }
 
-    /// Notes a message that has arrived, and finds the *start* of its publisher: the number from
-    /// which this peer delivers that publisher's messages. A peer that joins late cannot get all of
-    /// them, so it asks a neighbour. `is_later_run` is set if the publisher started after this
-    /// peer.
-    pub fn arrived(
+    /// Notes a message that has arrived, and finds the [start](Sequence) of its publisher. A peer
+    /// that joins late cannot get all of that publisher's messages, so it asks a neighbour.
+    /// `is_later_run` is set if the publisher started after this peer.
+    pub(crate) fn arrived(
         &mut self,
         cx: &mut Context,
         gossip: &Plumtree,
@@ -117,7 +117,7 @@ impl Sequences {
 
     /// Handles a neighbour's answer where to start. If that neighbour has no message of the origin
     /// yet, the sender of the first message is asked instead.
-    pub fn answered(&mut self, cx: &mut Context, gossip: &Plumtree, tag: Tag, number: u64) {
+    pub(crate) fn answered(&mut self, cx: &mut Context, gossip: &Plumtree, tag: Tag, number: u64) {
         let sender = self.origins.get_mut(&tag).and_then(|sequence| sequence.unasked_sender.take());
         let is_asked_again =
             number == NO_START && sender.is_some_and(|conn| self.ask(cx, tag, conn));
@@ -127,19 +127,16 @@ impl Sequences {
     }
 
     /// Asks a neighbour at which number the messages of an origin start, unless one was delivered.
-    /// Returns false if the neighbour's release cannot answer, so that the caller should not wait.
-    pub fn ask(&self, cx: &mut Context, tag: Tag, conn: Conn) -> bool {
+    /// Returns false if the connection is of another kind, so that the caller should not wait.
+    pub(crate) fn ask(&self, cx: &mut Context, tag: Tag, conn: Conn) -> bool {
         // If that link has ended, any other one is asked. Without a link the start stays unknown,
         // and the stalled wait asks again.
         let is_open = cx.connections.get(conn).is_some();
         let open_link = if is_open { Some(conn) } else { cx.links().first().copied() };
         let Some(conn) = open_link else { return true };
 
-        let can_answer = match cx.connections.get(conn) {
-            Some(Session::Neighbour(_)) => cx.connections.has(conn, Ability::KeepsOrder),
-            Some(Session::Sync { .. }) => cx.connections.has(conn, Ability::AnswersGuests),
-            _ => false,
-        };
+        let can_answer =
+            matches!(cx.connections.get(conn), Some(Session::Neighbour(_) | Session::Sync { .. }));
         let can_wait = !cx.config.delivery_wait.is_zero();
         let needs_start = self.origins.get(&tag).is_some_and(|sequence| !sequence.has_delivered);
         if can_answer && can_wait && needs_start {
@@ -150,7 +147,7 @@ impl Sequences {
 
     /// Handles a neighbour's question where to start. The answer is the lowest number that this
     /// peer can pass on.
-    pub fn asked(&mut self, cx: &mut Context, gossip: &Plumtree, tag: Tag, conn: Conn) {
+    pub(crate) fn asked(&mut self, cx: &mut Context, gossip: &Plumtree, tag: Tag, conn: Conn) {
         let next = match self.origins.get_mut(&tag) {
             // This peer does not know the start itself, and answers once it does.
             Some(Sequence { next: None, askers, .. }) => {
@@ -176,7 +173,7 @@ impl Sequences {
     }
 
     /// Notes a delivery. A late message does not move the next number back.
-    pub fn delivered(&mut self, cx: &mut Context, gossip: &Plumtree, message: &Arrival) {
+    pub(crate) fn delivered(&mut self, cx: &mut Context, gossip: &Plumtree, message: &Arrival) {
         let tag = message.tag;
         let after = message.gossip.number.saturating_add(1);
         let sequence = self.origins.entry(tag).or_default();

@@ -25,8 +25,7 @@ const MAX_BLOCKED: usize = 32;
 /// Number of links that this peer has to dial, in addition to those that are being opened. It is
 /// the most that any of three rules requires, as far as there is room.
 pub(super) fn missing_links(cx: &Context) -> usize {
-    // A *near link* is an extra one to a member close by, which a peer opens if all its older
-    // neighbours are distant. It does not count towards `--links`.
+    // The near link (see `NearSearch`) does not count towards `--links`.
     let links = cx.config.topology.links;
     let opened =
         cx.neighbours.values().filter(|link| link.opened_here && !link.is_near_link).count();
@@ -136,10 +135,10 @@ fn older_dead_ends(cx: &Context) -> Option<usize> {
             continue;
         }
 
-        // A neighbour whose disk takes no writes is *blocked*. It counts as working all the same in
-        // two cases, so that this peer stops dialling. If this peer is blocked too, a further link
-        // does not help. And after `MAX_BLOCKED` dead ends nearly all disks may be full, and more
-        // links would use up the room that other peers need for theirs.
+        // A blocked neighbour counts as working all the same in two cases, so that this peer stops
+        // dialling. If this peer is blocked too, a further link does not help. And after
+        // `MAX_BLOCKED` dead ends nearly all disks may be full, and more links would use up the
+        // room that other peers need for theirs.
         let may_avoid_blocked = !cx.is_blocked && dead_ends < MAX_BLOCKED;
         let is_dead_end = neighbour.is_hanging
             || (neighbour.is_blocked && may_avoid_blocked)
@@ -152,12 +151,12 @@ fn older_dead_ends(cx: &Context) -> Option<usize> {
     Some(dead_ends)
 }
 
-/// Whether an older neighbour is taken to *limp*: it runs, but passes data on too slowly. This peer
-/// then looks for a further link. `dead_ends` is the number of older neighbours that were found
-/// broken before this one.
+/// Whether an older neighbour is taken to [limp](crate::proto::message::slowness::Slowness). This
+/// peer then looks for a further link. `dead_ends` is the number of older neighbours that were
+/// found broken before this one.
 ///
-/// A member is *older* if it has joined before this peer. The overlay stays connected because each
-/// peer keeps a working link to one, so only those neighbours are judged.
+/// The overlay stays connected because each peer keeps a working link to an [older](super::Overlay)
+/// member, so only those neighbours are judged.
 fn may_limp(cx: &Context, peer: &Addr, dead_ends: usize) -> bool {
     // A peer whose own disk is slow blames no neighbour. If all disks are slow, each peer would
     // otherwise link to all others.

@@ -77,6 +77,8 @@ struct BriefLinks {
 }
 
 /// The links of a peer.
+///
+/// A member is *older* if it has joined before this peer.
 #[derive(Debug, Default)]
 pub(super) struct Overlay {
     /// Whether this peer has ever had a link.
@@ -90,12 +92,12 @@ pub(super) struct Overlay {
 }
 
 impl Overlay {
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.timers.next()
     }
 
     /// Handles the timer that is due first.
-    pub fn wake(&mut self, cx: &mut Context, detector: &FailureDetector) {
+    pub(crate) fn wake(&mut self, cx: &mut Context, detector: &FailureDetector) {
         match self.timers.due(cx.now()) {
             Some((_, Timer::FillLinks | Timer::NearSearch)) => self.fill(cx, detector),
             Some((_, Timer::Farewell(peer))) => self.farewell_over(cx, peer),
@@ -104,7 +106,7 @@ impl Overlay {
     }
 
     /// The members that are not dialled for a while.
-    pub fn avoided(&self) -> impl Iterator<Item = &Addr> {
+    pub(crate) fn avoided(&self) -> impl Iterator<Item = &Addr> {
         self.avoided.keys()
     }
 
@@ -113,7 +115,7 @@ impl Overlay {
     /// Decides on a caller's request for a link. Returns None to accept it, or else the reason for
     /// the refusal and other peers that the caller may try. At `max_links`, a calling member may
     /// evict a neighbour that is not a member.
-    pub fn objection(&mut self, cx: &mut Context, hello: &Hello) -> Option<Refusal> {
+    pub(crate) fn objection(&mut self, cx: &mut Context, hello: &Hello) -> Option<Refusal> {
         let plain = |reason| Some(Refusal { reason, others: Vec::new() });
         if cx.own.is_leaving() {
             return plain(Refused::Leaving);
@@ -181,7 +183,7 @@ impl Overlay {
 
     /// Adds a link, which either side may have opened. Reports it to the log, to the application
     /// and to the other parts.
-    pub fn link_up(
+    pub(crate) fn link_up(
         &mut self,
         cx: &mut Context,
         conn: Conn,
@@ -236,7 +238,7 @@ impl Overlay {
 
     /// Handles the end of a link. `unexpected` is set if the connection broke without a `Parting`
     /// message, and the peer has not announced its leave.
-    pub fn link_down(&mut self, cx: &mut Context, link: Remote, unexpected: bool) {
+    pub(crate) fn link_down(&mut self, cx: &mut Context, link: Remote, unexpected: bool) {
         // The connection may have been replaced by a newer link with the same peer.
         if cx.neighbours.get(&link.addr).is_none_or(|neighbour| neighbour.conn != link.conn) {
             return;
@@ -249,7 +251,7 @@ impl Overlay {
 
     /// Keeps a member from being dialled after its link broke, until the failure detector has
     /// probed it. `since` is the time at which that link came up.
-    pub fn link_lost(&mut self, cx: &Context, member: MemberId, since: Time) {
+    pub(crate) fn link_lost(&mut self, cx: &Context, member: MemberId, since: Time) {
         if cx.members.alive(&member.peer).is_some() {
             self.avoid(cx.now(), member.peer);
             self.count_broken(cx.now(), member, since);
@@ -258,7 +260,7 @@ impl Overlay {
 
     /// Closes the link to a neighbour. Sends `Parting::Unlink` first, so that the neighbour does
     /// not suspect this peer.
-    pub fn unlink(&mut self, cx: &mut Context, peer: Addr) {
+    pub(crate) fn unlink(&mut self, cx: &mut Context, peer: Addr) {
         if let Some(conn) = cx.neighbours.get(&peer).map(|neighbour| neighbour.conn) {
             cx.turn().send(conn, Parting::Unlink);
             cx.turn().close(conn);
@@ -268,7 +270,7 @@ impl Overlay {
     }
 
     /// Closes all links.
-    pub fn unlink_all(&mut self, cx: &mut Context) {
+    pub(crate) fn unlink_all(&mut self, cx: &mut Context) {
         for peer in cx.neighbours.keys().copied().collect::<Vec<_>>() {
             self.unlink(cx, peer);
         }
@@ -276,7 +278,7 @@ impl Overlay {
 
     /// Closes links to neighbours that are not members although they had enough time to register.
     /// Otherwise processes that never register could use up all `max_links` slots.
-    pub fn unlink_unregistered(&mut self, cx: &mut Context) {
+    pub(crate) fn unlink_unregistered(&mut self, cx: &mut Context) {
         let unregistered = cx.neighbours.iter().filter(|(peer, neighbour)| {
             cx.now().since(neighbour.unregistered_since) > REGISTRATION_TIME
                 && cx.members.alive(peer).is_none()
@@ -293,7 +295,7 @@ impl Overlay {
 
     /// Handles the record of a member's death or leave. After a leave, the link stays open for up
     /// to `FAREWELL`. Writes that the member acknowledged to its clients may still be in transit.
-    pub fn member_gone(&mut self, cx: &mut Context, peer: Addr, record: &Record) {
+    pub(crate) fn member_gone(&mut self, cx: &mut Context, peer: Addr, record: &Record) {
         let now = cx.now();
         let Some(neighbour) = cx.neighbours.edit().get_mut(&peer) else { return };
 
@@ -309,7 +311,7 @@ impl Overlay {
 
     /// Gives the link of a member whose record is gone a newcomer's grace period. The member may be
     /// registering again.
-    pub fn member_forgotten(&mut self, cx: &mut Context, peer: &Addr) {
+    pub(crate) fn member_forgotten(&mut self, cx: &mut Context, peer: &Addr) {
         let now = cx.now();
         if let Some(neighbour) = cx.neighbours.edit().get_mut(peer) {
             neighbour.unregistered_since = now;
@@ -317,7 +319,7 @@ impl Overlay {
     }
 
     /// Ends a link that was accepted only to exchange records, because one side is no member.
-    pub fn records_exchanged(&mut self, cx: &mut Context, peer: Addr) {
+    pub(crate) fn records_exchanged(&mut self, cx: &mut Context, peer: Addr) {
         if !cx.own.is_registered() {
             self.unlink(cx, peer);
         } else if cx.members.get(&peer).is_some_and(|record| record.status == Status::Left) {
@@ -340,7 +342,7 @@ impl Overlay {
     }
 
     /// Handles the refutation of a suspicion: the neighbour is alive in this incarnation.
-    pub fn refuted(&mut self, cx: &mut Context, MemberId { peer, incarnation }: MemberId) {
+    pub(crate) fn refuted(&mut self, cx: &mut Context, MemberId { peer, incarnation }: MemberId) {
         let Some(neighbour) = cx.neighbours.edit().get_mut(&peer) else { return };
 
         // Ignore an implausibly large jump. Compare with the neighbour's previous incarnation, not
@@ -354,7 +356,7 @@ impl Overlay {
 
     /// Closes the link to a member that is known to run, if that link was silent for the whole
     /// suspect timeout.
-    pub fn unlink_if_broken(&mut self, cx: &mut Context, peer: Addr) {
+    pub(crate) fn unlink_if_broken(&mut self, cx: &mut Context, peer: Addr) {
         let Some(neighbour) = cx.neighbours.get(&peer) else { return };
         if cx.now().since(neighbour.last_received) >= cx.config.detection.suspect_timeout {
             self.unlink(cx, peer);
@@ -364,7 +366,7 @@ impl Overlay {
     // Signs of life.
 
     /// Notes that a message of a neighbour has arrived.
-    pub fn mark_received(&mut self, cx: &mut Context, peer: &Addr) {
+    pub(crate) fn mark_received(&mut self, cx: &mut Context, peer: &Addr) {
         let now = cx.now();
         let Some(neighbour) = cx.neighbours.edit().get_mut(peer) else { return };
         neighbour.last_received = now;
@@ -378,7 +380,7 @@ impl Overlay {
     }
 
     /// Restarts the silence of all neighbours, because this process could not receive.
-    pub fn mark_all_received(&mut self, cx: &mut Context) {
+    pub(crate) fn mark_all_received(&mut self, cx: &mut Context) {
         let now = cx.now();
         for neighbour in cx.neighbours.edit().values_mut() {
             neighbour.last_received = now;
@@ -387,7 +389,7 @@ impl Overlay {
 
     /// Notes that a neighbour has stalled. It is not chosen as the gossip parent until it sends a
     /// message.
-    pub fn mark_hanging(&mut self, cx: &mut Context, conn: Conn) {
+    pub(crate) fn mark_hanging(&mut self, cx: &mut Context, conn: Conn) {
         let of_link = cx.neighbours.edit().values_mut().find(|neighbour| neighbour.conn == conn);
         if let Some(neighbour) = of_link {
             neighbour.is_hanging = true;
@@ -396,7 +398,7 @@ impl Overlay {
     }
 
     /// Notes whether a neighbour's disk takes no writes.
-    pub fn set_blocked(&mut self, cx: &mut Context, peer: &Addr, is_blocked: bool) {
+    pub(crate) fn set_blocked(&mut self, cx: &mut Context, peer: &Addr, is_blocked: bool) {
         if let Some(neighbour) = cx.neighbours.edit().get_mut(peer) {
             neighbour.is_blocked = is_blocked;
         }
@@ -406,7 +408,7 @@ impl Overlay {
 
     /// Stores the measurements of a link. Reports `DistanceChanged` if its distance has become
     /// known, or has changed.
-    pub fn set_round_trip(&mut self, cx: &mut Context, peer: Addr, measured: RoundTrip) {
+    pub(crate) fn set_round_trip(&mut self, cx: &mut Context, peer: Addr, measured: RoundTrip) {
         let Some(neighbour) = cx.neighbours.edit().get_mut(&peer) else { return };
         let before = neighbour.measured.distance();
         let after = measured.distance();
@@ -420,13 +422,13 @@ impl Overlay {
     }
 
     /// Plans the first search for a near member. The round trips of a start may not show distances.
-    pub fn mark_started(&mut self, cx: &mut Context) {
+    pub(crate) fn mark_started(&mut self, cx: &mut Context) {
         self.near.postpone(cx);
         self.plan_near_search(cx);
     }
 
-    /// Maintains the *near link*: one further link, to an older member that is much nearer than all
-    /// other older neighbours. Searches for one if it is needed, and closes one that is not.
+    /// Maintains the [near link](NearSearch). Searches for one if it is needed, and closes one that
+    /// is not.
     fn keep_near_link(&mut self, cx: &mut Context, detector: &FailureDetector) {
         if let Some(peer) = near::needless_link(cx) {
             self.unlink(cx, peer);
@@ -463,7 +465,7 @@ impl Overlay {
     }
 
     /// Handles the result of a probe for a near member.
-    pub fn near_probe_ended(
+    pub(crate) fn near_probe_ended(
         &mut self,
         cx: &mut Context,
         detector: &FailureDetector,
@@ -506,12 +508,12 @@ impl Overlay {
     }
 
     /// Allows a member to be dialled again, because it has answered.
-    pub fn mark_reachable(&mut self, peer: &Addr) {
+    pub(crate) fn mark_reachable(&mut self, peer: &Addr) {
         self.avoided.remove(peer);
     }
 
     /// Whether a member must not be dialled now.
-    pub fn is_avoided(&self, now: Time, peer: &Addr) -> bool {
+    pub(crate) fn is_avoided(&self, now: Time, peer: &Addr) -> bool {
         self.avoided.get(peer).is_some_and(|until| *until > now) || self.is_brief(now, peer, 0)
     }
 
@@ -533,7 +535,7 @@ impl Overlay {
 
     /// Dials one member for each missing link. It is called whenever the links or the members
     /// change, and by a timer while links are missing.
-    pub fn fill(&mut self, cx: &mut Context, detector: &FailureDetector) {
+    pub(crate) fn fill(&mut self, cx: &mut Context, detector: &FailureDetector) {
         if cx.own.is_leaving() || !cx.own.is_registered() {
             return;
         }
@@ -630,7 +632,7 @@ impl Overlay {
     /// Handles the result of dialling a link. An open connection becomes a link, unless one side is
     /// leaving or this peer has no room any more. It is then closed with `Unlink`, so that the
     /// other side does not suspect this peer.
-    pub fn dial_ended(
+    pub(crate) fn dial_ended(
         &mut self,
         cx: &mut Context,
         Remote { conn, addr: peer }: Remote,
@@ -716,7 +718,7 @@ impl Overlay {
     /// Reacts to a failed attempt to link. A refusal may reveal the state of either peer, and
     /// suggest other peers to dial. If there was no valid answer, the failure detector gets a
     /// report.
-    pub fn dial_failed(
+    pub(crate) fn dial_failed(
         &mut self,
         cx: &mut Context,
         detector: &FailureDetector,

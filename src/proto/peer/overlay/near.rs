@@ -1,5 +1,5 @@
-//! The near link: a link to an older member that is much nearer than all other older neighbours. It
-//! makes the peers of a region one branch of the tree (docs/design/distance.md).
+//! The [near link](NearSearch), which makes the peers of a region one branch of the tree
+//! (docs/design/distance.md).
 //!
 //! A peer whose older neighbours are all distant probes older members. The time limit of these
 //! probes is so short that only a much nearer member answers.
@@ -39,7 +39,8 @@ const CALM: Range<f64> = 1.0..2.0;
 /// Time without a need for a search after which the pause is the initial one again.
 const PAUSE_RESET_AFTER: Duration = Duration::from_secs(60);
 
-/// The search for a near member.
+/// The search for a near member. The *near link* is one further link, to an older member that is
+/// much nearer than all other older neighbours.
 #[derive(Debug, Default)]
 pub(super) struct NearSearch {
     /// The members that the present search has still to probe, the next one last.
@@ -97,8 +98,8 @@ fn probe_time(cx: &Context) -> Option<Duration> {
 /// that joined just before this peer, and those with similar addresses, are often in its region.
 /// The rest are drawn at random.
 fn candidates(cx: &mut Context) -> Vec<Addr> {
-    // A *rank* is a position in the order of joining, and an *index* one in the order of addresses.
-    // The oldest member has rank 0, and no candidates.
+    // Ranks count in the order of joining, and indices in the order of addresses. The oldest member
+    // has rank 0, and no candidates.
     let mine = seniority(&cx.members, &cx.me());
     let ranking = cx.members.ranking();
     let Some(own_rank) = ranking.rank(&mine).filter(|rank| *rank > 0) else { return Vec::new() };
@@ -135,14 +136,14 @@ fn candidates(cx: &mut Context) -> Vec<Addr> {
 
 impl NearSearch {
     /// Lets no search begin for a random pause.
-    pub fn postpone(&mut self, cx: &mut Context) {
+    pub(crate) fn postpone(&mut self, cx: &mut Context) {
         let pause = cx.config.detection.ping_interval.mul_f64(cx.rng.random_range(CALM));
         self.next_search = self.next_search.max(cx.now() + pause);
     }
 
     /// Begins a search for an older member with a short round trip, if one is due: chooses the
     /// candidates to probe, and plans the next search.
-    pub fn begin(&mut self, cx: &mut Context) {
+    pub(crate) fn begin(&mut self, cx: &mut Context) {
         let is_due = self.next_search(cx).is_some_and(|at| at <= cx.now());
         if !is_due {
             return;
@@ -172,13 +173,13 @@ impl NearSearch {
 
     /// Takes the next batch of candidates, the most promising one last. It is empty while a probe
     /// is under way.
-    pub fn take_candidates(&mut self) -> Vec<Addr> {
+    pub(crate) fn take_candidates(&mut self) -> Vec<Addr> {
         let count = if self.probes == 0 { AT_ONCE } else { 0 };
         self.candidates.split_off(self.candidates.len().saturating_sub(count))
     }
 
     /// Probes a candidate, with a time limit that only a much nearer member meets.
-    pub fn probe(&mut self, cx: &mut Context, peer: Addr) {
+    pub(crate) fn probe(&mut self, cx: &mut Context, peer: Addr) {
         if let Some(within) = probe_time(cx) {
             cx.dial_within(peer, Purpose::Probe, Dial::Near(peer), within);
             self.probes += 1;
@@ -187,7 +188,7 @@ impl NearSearch {
 
     /// Handles the end of a probe. `answered` is its member, if that has answered and may be
     /// linked.
-    pub fn probe_ended(&mut self, cx: &mut Context, answered: Option<Addr>) {
+    pub(crate) fn probe_ended(&mut self, cx: &mut Context, answered: Option<Addr>) {
         self.probes = self.probes.saturating_sub(1);
 
         // The first member that answers ends the search, if a near link is still needed.
@@ -202,12 +203,12 @@ impl NearSearch {
     }
 
     /// Handles the end of the dial of a link. Returns whether that was the near link.
-    pub fn dial_ended(&mut self, peer: Addr) -> bool {
+    pub(crate) fn dial_ended(&mut self, peer: Addr) -> bool {
         self.found.take_if(|found| *found == peer).is_some()
     }
 
     /// The time of the next search, if one is needed.
-    pub fn next_search(&self, cx: &Context) -> Option<Time> {
+    pub(crate) fn next_search(&self, cx: &Context) -> Option<Time> {
         let is_needed = !cx.is_starting && self.is_idle() && probe_time(cx).is_some();
         is_needed.then_some(self.next_search)
     }

@@ -10,13 +10,13 @@ use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 
 /// Whether a round trip leads to another region than the `nearest` one does.
-pub fn is_far(round_trip: Duration, nearest: Duration) -> bool {
+pub(crate) fn is_far(round_trip: Duration, nearest: Duration) -> bool {
     round_trip > 2 * nearest + LOCAL
 }
 
 /// A peer with which this one is linked.
 #[derive(Clone, Debug)]
-pub struct Neighbour {
+pub(crate) struct Neighbour {
     pub conn: Conn,
     pub incarnation: Incarnation,
     /// When the neighbour's last message arrived.
@@ -27,10 +27,11 @@ pub struct Neighbour {
     pub unregistered_since: Time,
     /// Whether this peer opened the link.
     pub opened_here: bool,
-    /// Whether this neighbour stalled while it was the tree parent, and has sent nothing since.
+    /// Whether this neighbour *hangs*: it stalled while it was the tree parent, and has sent
+    /// nothing since.
     pub is_hanging: bool,
-    /// Whether the neighbour has reported that its disk takes no writes, so that none arrive
-    /// through it.
+    /// Whether the neighbour has reported that it is *blocked*: its disk takes no writes, so that
+    /// none arrive through it.
     pub is_blocked: bool,
     /// Whether this peer opened the link because the neighbour is near. It is none of the
     /// `--links`.
@@ -40,18 +41,18 @@ pub struct Neighbour {
 
 impl Neighbour {
     /// The round trip without waits in queues. None until it is known.
-    pub fn round_trip(&self) -> Option<Duration> {
+    pub(crate) fn round_trip(&self) -> Option<Duration> {
         self.measured.distance()
     }
 }
 
 /// The links of the overlay that are up.
 #[derive(Debug, Default)]
-pub struct Neighbours(SortedMap<Addr, Neighbour>);
+pub(crate) struct Neighbours(SortedMap<Addr, Neighbour>);
 
 impl Neighbours {
     /// The links that lead to another region than the nearest neighbour's.
-    pub fn far_links(&self) -> Vec<Conn> {
+    pub(crate) fn far_links(&self) -> Vec<Conn> {
         let nearest = self.values().filter_map(Neighbour::round_trip).min().unwrap_or_default();
         let far =
             self.values().filter(|link| link.round_trip().is_some_and(|own| is_far(own, nearest)));

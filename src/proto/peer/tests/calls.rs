@@ -1,18 +1,22 @@
 //! Direct requests: their connections, timeouts and flow control.
 
 use super::*;
-use crate::proto::base::protocol_version::VERSION_10;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::calls::{CallCommand, CallReply, ReplyTo};
 use crate::proto::message::call::{Call, CallKind, REPLY_TIMEOUT};
 
 const SECOND: Duration = Duration::from_secs(1);
 
+fn call_command(token: u64, to: Addr, payload: Bytes) -> PeerCommand {
+    let (request, kind, limit) = (RequestId(token), CallKind::Program, REPLY_TIMEOUT);
+    CallCommand::Call { request, to, kind, payload, limit, is_ordered: true }.into()
+}
+
 /// Sends a request, and accepts the connection if the peer opens one for it.
 fn call(stage: &mut Stage, token: u64, to: u16, bytes: usize) -> Option<Conn> {
     stage.effects.clear();
     let (to, payload) = (addr(to), vec![0; bytes].into());
-    stage.give(Input::Command(PeerCommand::Call { token, to, payload }.into()));
+    stage.give(Input::Command(call_command(token, to, payload)));
     let conn = stage.opened(|at, purpose| (at, purpose) == (to, Purpose::Ask))?;
     stage.welcome(conn, to, Role::Peer, 1);
     Some(conn)
@@ -96,9 +100,9 @@ fn large_requests_wait_for_a_congested_connection_and_leave_in_bursts() {
 #[test]
 fn a_request_to_the_own_program_times_out() {
     let mut stage = Stage::new(3, 0);
-    stage.give(Input::Command(PeerCommand::TakeCalls.into()));
+    stage.give(Input::Command(CallCommand::Serve.into()));
     let (to, payload) = (stage.peer.cx.me(), "?".into());
-    stage.give(Input::Command(PeerCommand::Call { token: 1, to, payload }.into()));
+    stage.give(Input::Command(call_command(1, to, payload)));
     assert_eq!(ended(&stage), []);
     stage.pass(SECOND * 6);
     assert_eq!(ended(&stage), [(1, false)]);
@@ -120,9 +124,9 @@ fn idle_connections_make_room_and_a_suspension_ends_them() {
 
 /// Lets a member connect and send a request. Returns where the reply goes.
 fn called_by(stage: &mut Stage, from: u16, conn: Conn) -> ReplyTo {
-    stage.give(Input::Command(PeerCommand::TakeCalls.into()));
+    stage.give(Input::Command(CallCommand::Serve.into()));
     let hello = stage.peer.network().hello(Role::Peer, addr(from), 1, Purpose::Ask);
-    stage.give(Input::Incoming { conn, hello: hello.into(), version: VERSION_10 });
+    stage.give(Input::Incoming { conn, hello, version: HIGHEST });
     stage.hear(conn, request(1));
     ReplyTo { conn: Some(conn), number: 1, limit: REPLY_TIMEOUT }
 }
@@ -135,7 +139,7 @@ fn a_caller_that_does_not_read_loses_only_its_own_replies() {
         let to = called_by(&mut stage, from, conn);
         stage.give(Input::Congested { conn });
         for _ in 0..replies {
-            stage.give(Input::Command(PeerCommand::Reply { to, payload: payload.clone() }.into()));
+            stage.give(Input::Command(CallCommand::Reply { to, payload: payload.clone() }.into()));
         }
     }
     assert!(stage.effects.contains(&Effect::Close { conn: 903 }));
@@ -148,8 +152,8 @@ fn a_leaving_peer_refuses_new_requests_and_sends_its_last_replies() {
     let (mut stage, conn) = (Stage::new(3, 0), 901);
     let to = called_by(&mut stage, 1, conn);
     stage.give(Input::Congested { conn });
-    stage.give(Input::Command(PeerCommand::Reply { to, payload: "yes".into() }.into()));
-    stage.give(Input::Command(PeerCommand::Leave.into()));
+    stage.give(Input::Command(CallCommand::Reply { to, payload: "yes".into() }.into()));
+    stage.give(Input::Command(LEAVE));
     stage.hear(conn, request(2));
     stage.pass(SECOND * 2);
     assert_eq!(sent(&stage), 2);

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::proto::base::identity::Identity;
-use crate::proto::base::protocol_version::VERSION_10;
 use crate::proto::base::signature::toy::Toy;
 use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::event::Severity;
@@ -35,8 +34,8 @@ fn an_impostor_cannot_connect_as_a_member() {
             let hello = network.hello(Role::Peer, addr(0), 1, purpose);
             stage.give(Input::Incoming {
                 conn: 91,
-                hello: Hello { identity, ..hello }.into(),
-                version: VERSION_10,
+                hello: Hello { identity, ..hello },
+                version: HIGHEST,
             });
             let answered = stage.effects.iter().any(|effect| {
                 matches!(effect, Effect::Answer { conn: 91, answer: Response::Base(Answer::Refused(refusal)) }
@@ -52,9 +51,9 @@ fn another_identity_is_a_warning_only_if_the_member_keeps_its_address() {
     // Returns the level at which the refusal of a new process at the address of member 0 is logged.
     let refuse = |stage: &mut Stage, identity| {
         let hello = stage.peer.cx.config.network.hello(Role::Peer, addr(0), 9, Purpose::Ask);
-        let hello = Hello { identity, ..hello }.into();
+        let hello = Hello { identity, ..hello };
         stage.effects.clear();
-        stage.give(Input::Incoming { conn: 91, hello, version: VERSION_10 });
+        stage.give(Input::Incoming { conn: 91, hello, version: HIGHEST });
         stage.effects.iter().find_map(|effect| match effect {
             Effect::Log(Event::Note { what: "link refused", severity, .. }) => Some(*severity),
             _ => None,
@@ -82,16 +81,16 @@ fn a_link_proves_a_neighbours_identity_before_any_seed_reports_it() {
     let link = network.hello(Role::Peer, addr(8), 1, Purpose::Link);
     stage.give(Input::Incoming {
         conn: 91,
-        hello: Hello { identity: OWNER, ..link.clone() }.into(),
-        version: VERSION_10,
+        hello: Hello { identity: OWNER, ..link.clone() },
+        version: HIGHEST,
     });
     assert!(stage.peer.neighbours().contains(&addr(8)));
     for (conn, purpose) in [(93, Purpose::Link), (95, Purpose::Errand), (97, Purpose::Ask)] {
         let hello = network.hello(Role::Peer, addr(8), 2, purpose);
         stage.give(Input::Incoming {
             conn,
-            hello: Hello { identity: OTHER, ..hello }.into(),
-            version: VERSION_10,
+            hello: Hello { identity: OTHER, ..hello },
+            version: HIGHEST,
         });
         let refused = stage.effects.iter().any(|effect| {
             matches!(effect, Effect::Answer { conn: c, answer: Response::Base(Answer::Refused(refusal)) }
@@ -103,8 +102,8 @@ fn a_link_proves_a_neighbours_identity_before_any_seed_reports_it() {
     stage.give(Input::Closed { conn: 91 });
     stage.give(Input::Incoming {
         conn: 99,
-        hello: Hello { identity: OTHER, ..link }.into(),
-        version: VERSION_10,
+        hello: Hello { identity: OTHER, ..link },
+        version: HIGHEST,
     });
     assert!(stage.peer.neighbours().contains(&addr(8)));
 }
@@ -116,7 +115,7 @@ fn a_process_with_another_identity_is_not_the_dialled_member() {
         let conn = stage.dialled(addr(0)).expect("it links to member 0");
         let (role, from) = (Role::Peer, addr(0));
         let welcome = Welcome { role, from, incarnation: 1, leaving: false, clock: 0, identity };
-        stage.give(Input::Opened { conn, welcome, version: VERSION_10 });
+        stage.give(Input::Opened { conn, welcome, version: HIGHEST });
         assert_eq!(stage.peer.neighbours().contains(&addr(0)), linked, "{identity:?}");
     }
 }
@@ -150,7 +149,7 @@ fn spread(stage: &Stage) -> (Vec<u64>, usize) {
 #[test]
 fn a_message_forged_for_a_member_is_refused() {
     let mut stage = Stage::new(4, 0);
-    (0..3).for_each(|number| _ = stage.link_in(VERSION_13, number));
+    (0..3).for_each(|number| _ = stage.link(number));
     stage.peer.gossip.author.sign_with(Some(Arc::new(Toy(5))));
     let network = stage.peer.cx.config.network.clone();
     stage.peer.cx.members.replace(addr(0), alive(0).with(|facts| facts.identity = OWNER));
@@ -213,7 +212,7 @@ fn a_message_of_an_unknown_member_waits_for_its_record() {
 fn a_message_whose_link_has_ended_before_its_record_still_waits_for_earlier_ones() {
     let mut stage = Stage::with(4, |config| config);
     let seed = stage.dialled(seed_addr()).expect("it is connected to its seed");
-    let [lost, other] = [1, 2].map(|number| stage.link_in(VERSION_13, number));
+    let [lost, other] = [1, 2].map(|number| stage.link(number));
     stage.peer.gossip.author.sign_with(Some(Arc::new(Toy(5))));
     let network = stage.peer.cx.config.network.clone();
     stage.peer.cx.members.remove(&addr(0));
@@ -234,7 +233,7 @@ fn a_moved_member_is_not_suspected_at_its_old_address() {
         let conn = stage.dialled(addr(0)).expect("it links to member 0");
         let (role, from, identity) = (Role::Peer, addr(0), OWNER);
         let welcome = Welcome { role, from, incarnation: 1, leaving: false, clock: 0, identity };
-        stage.give(Input::Opened { conn, welcome, version: VERSION_10 });
+        stage.give(Input::Opened { conn, welcome, version: HIGHEST });
         if has_moved {
             let record = alive(8).with(|facts| (facts.incarnation, facts.identity) = (2, OWNER));
             stage.peer.cx.members.merge(addr(8), record);

@@ -2,7 +2,6 @@
 //! tests act as the sender.
 
 use super::*;
-use crate::proto::base::protocol_version::VERSION_10;
 use crate::proto::machine::config::Membership;
 use crate::proto::message::Members;
 
@@ -91,7 +90,7 @@ fn a_neighbour_voted_dead_loses_its_link_despite_any_claimed_incarnation() {
     let mut stage = Stage::new(5, 0);
     let network = stage.peer.cx.config.network.clone();
     let hello = network.hello(Role::Peer, addr(0), u64::MAX, Purpose::Link);
-    stage.give(Input::Incoming { conn: 901, hello: hello.into(), version: VERSION_10 });
+    stage.give(Input::Incoming { conn: 901, hello, version: HIGHEST });
     assert!(stage.peer.cx.neighbours.contains_key(&addr(0)));
     let seed =
         stage.peer.cx.connections.matching(|session| session == Session::Seed(seed_addr()))[0];
@@ -215,7 +214,7 @@ fn repeated_requests_for_all_members_are_rate_limited() {
     let conn = shake_hands(&mut stage, 1);
     stage.effects.clear();
     for _ in 0..1_000 {
-        stage.hear(conn, Message::Members(Members::Digest([9; 32])));
+        stage.hear(conn, Envelope::MemberSum(9));
         stage.hear(conn, Message::Members(Members::Handshake(Vec::new())));
     }
     let lists =
@@ -224,7 +223,7 @@ fn repeated_requests_for_all_members_are_rate_limited() {
     stage.pass(Duration::from_secs(1));
     let conn = shake_hands(&mut stage, 2);
     stage.effects.clear();
-    stage.hear(conn, Message::Members(Members::Digest([9; 32])));
+    stage.hear(conn, Envelope::MemberSum(9));
     assert_eq!(stage.sent(lists), 1, "others are answered");
 }
 

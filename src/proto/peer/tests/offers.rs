@@ -11,13 +11,6 @@ use crate::proto::message::signal::{self, Exchange, Offer, Signal};
 const LARGE: usize = 100_000;
 
 impl Stage {
-    /// Links a neighbour that understands signals.
-    fn link_with_signals(&mut self, number: u16) -> Conn {
-        let conn = self.link_in(VERSION_11, number);
-        self.hear(conn, Signal::Hello);
-        conn
-    }
-
     /// Takes the messages that were sent since the last call.
     fn take_sent(&mut self) -> Vec<(Conn, Envelope)> {
         let sent = self.effects.drain(..).flat_map(|effect| match effect {
@@ -56,19 +49,16 @@ impl Stage {
 }
 
 #[test]
-fn a_large_message_is_offered_to_one_neighbour_at_a_time_and_pushed_to_an_earlier_release() {
+fn a_large_message_is_offered_to_one_neighbour_at_a_time() {
     let mut stage = Stage::new(4, 0);
-    let (earlier, one, other) =
-        (stage.link(1), stage.link_with_signals(2), stage.link_with_signals(3));
+    let (one, other) = (stage.link(2), stage.link(3));
     stage.effects.clear();
-    stage.give(Input::Command(
-        PeerCommand::Publish { token: 1, payload: vec![0; LARGE].into() }.into(),
-    ));
+    stage.give(Input::Command(PeerCommand::Publish { token: 1, payload: vec![0; LARGE].into() }));
     let (pushes, offers): (Vec<_>, Vec<_>) =
         (stage.take_sent().into_iter()).partition(|(_, message)| {
             matches!(message, Envelope::Base(Message::Broadcast(Broadcast::Gossip(_))))
         });
-    assert!(matches!(pushes[..], [(conn, _)] if conn == earlier));
+    assert_eq!(pushes, []);
     assert!(matches!(offers[..], [(conn, _)] if conn == one), "{offers:?}");
     // The first one does not answer.
     stage.pass(Duration::from_millis(60));
@@ -78,7 +68,7 @@ fn a_large_message_is_offered_to_one_neighbour_at_a_time_and_pushed_to_an_earlie
 #[test]
 fn a_message_is_requested_again_only_when_its_link_has_fallen_silent() {
     let mut stage = Stage::new(4, 0);
-    let (one, other) = (stage.link_with_signals(1), stage.link_with_signals(2));
+    let (one, other) = (stage.link(1), stage.link(2));
     let is_want = |message: &Envelope| {
         matches!(message, Envelope::Base(Message::Broadcast(Broadcast::Want(_))))
     };
@@ -99,7 +89,7 @@ fn a_message_is_requested_again_only_when_its_link_has_fallen_silent() {
 #[test]
 fn an_offer_is_taken_although_a_neighbour_that_sends_other_messages_was_asked_before() {
     let mut stage = Stage::new(4, 0);
-    let (one, other) = (stage.link_with_signals(1), stage.link_with_signals(2));
+    let (one, other) = (stage.link(1), stage.link(2));
     stage.hear(one, Message::Broadcast(Broadcast::Have(vec![(tag(&addr(9), 7), vec![(2, 1)])])));
     stage.pass(Duration::from_millis(160));
     assert!(stage.offer(one));
@@ -111,7 +101,7 @@ fn an_offer_is_taken_although_a_neighbour_that_sends_other_messages_was_asked_be
 #[test]
 fn messages_that_a_new_neighbour_has_dropped_are_not_missed_while_another_one_offers_them() {
     let mut stage = Stage::new(4, 0);
-    let (old, new) = (stage.link_with_signals(1), stage.link_with_signals(2));
+    let (old, new) = (stage.link(1), stage.link(2));
     let groups = vec![(1, Duration::ZERO)];
     stage.hear(
         new,
@@ -132,7 +122,7 @@ fn messages_that_a_new_neighbour_has_dropped_are_not_missed_while_another_one_of
 fn only_the_first_gap_of_a_peer_that_is_left_behind_slows_its_senders() {
     let mut stage = Stage::new(4, 0);
     stage.skip_data();
-    let conn = stage.link_with_signals(1);
+    let conn = stage.link(1);
     stage.hear(conn, StoreSync::Context { context: VersionVector::new(), answer: false });
     let sets_pace = |Stage { peer, .. }: &Stage| {
         let undelivered = peer.order.undelivered(&peer.cx, &peer.gossip, &peer.flow);
@@ -172,7 +162,7 @@ fn answer(stage: &mut Stage, conn: Conn) -> Option<Exchange> {
 fn a_replica_fetches_beside_a_slow_source_only_if_its_own_link_has_no_queue() {
     for (answer_millis, is_accepted) in [(1, true), (300, false)] {
         let mut stage = Stage::new(4, 0);
-        let (slow, other) = (stage.link_with_signals(1), stage.link_with_signals(2));
+        let (slow, other) = (stage.link(1), stage.link(2));
         assert!(matches!(answer(&mut stage, slow), Some(Exchange::Accept(_))));
         stage.pass(Duration::from_millis(500));
         assert!(matches!(answer(&mut stage, other), Some(Exchange::Decline(_))));
@@ -223,8 +213,8 @@ const PING_ANSWERS: [(Duration, bool); 2] =
 fn a_slow_snapshot_gives_way_only_if_the_own_link_has_no_queue() {
     for (delay, gives_way) in PING_ANSWERS {
         let mut stage = Stage::new(4, 0);
-        let slow = stage.link_with_signals(1);
-        let rival = stage.link_with_signals(2);
+        let slow = stage.link(1);
+        let rival = stage.link(2);
         stage.answer_ping(rival, Duration::ZERO);
 
         assert!(stage.offer_snapshot(slow));
@@ -238,8 +228,8 @@ fn a_slow_snapshot_gives_way_only_if_the_own_link_has_no_queue() {
 #[test]
 fn an_unmeasured_neighbour_outruns_writes_at_4_mbit_but_no_snapshot_at_800_kbit() {
     let mut stage = Stage::new(4, 0);
-    let source = stage.link_with_signals(1);
-    let rival = stage.link_with_signals(2);
+    let source = stage.link(1);
+    let rival = stage.link(2);
     assert!(matches!(answer(&mut stage, source), Some(Exchange::Accept(_))));
     stage.trickle(source, Duration::from_millis(400), 4_000);
     answer(&mut stage, rival);
@@ -256,8 +246,8 @@ fn an_unmeasured_neighbour_outruns_writes_at_4_mbit_but_no_snapshot_at_800_kbit(
 #[test]
 fn each_restart_of_a_snapshot_doubles_the_time_of_its_sender() {
     let mut stage = Stage::new(4, 0);
-    let mut source = stage.link_with_signals(1);
-    let mut rival = stage.link_with_signals(2);
+    let mut source = stage.link(1);
+    let mut rival = stage.link(2);
     assert!(stage.offer_snapshot(source));
 
     let mut restarts = 0;
@@ -278,8 +268,8 @@ fn each_restart_of_a_snapshot_doubles_the_time_of_its_sender() {
 fn a_message_that_arrives_slowly_is_requested_again_only_if_the_own_link_has_no_queue() {
     for (delay, is_requested) in PING_ANSWERS {
         let mut stage = Stage::new(4, 0);
-        let slow = stage.link_with_signals(1);
-        let rival = stage.link_with_signals(2);
+        let slow = stage.link(1);
+        let rival = stage.link(2);
         stage.answer_ping(rival, Duration::ZERO);
         assert!(stage.offer(slow) && !stage.offer(rival));
 
@@ -299,7 +289,7 @@ fn a_message_that_arrives_slowly_is_requested_again_only_if_the_own_link_has_no_
 fn long_fetches_defer_a_further_one_only_if_the_own_link_has_a_queue() {
     for (delay, is_accepted) in PING_ANSWERS {
         let mut stage = Stage::new(4, 0);
-        let [one, other, rival] = [1, 2, 3].map(|number| stage.link_with_signals(number));
+        let [one, other, rival] = [1, 2, 3].map(|number| stage.link(number));
         stage.answer_ping(rival, Duration::ZERO);
         assert!(stage.offer_number(one, 1) && stage.offer_number(other, 2));
 
@@ -315,7 +305,7 @@ fn long_fetches_defer_a_further_one_only_if_the_own_link_has_a_queue() {
 #[test]
 fn a_replica_accepts_the_writes_of_one_neighbour_at_a_time() {
     let mut stage = Stage::new(4, 0);
-    let (one, other) = (stage.link_with_signals(1), stage.link_with_signals(2));
+    let (one, other) = (stage.link(1), stage.link(2));
     let (accept, decline) =
         (Exchange::Accept(VersionVector::new()), Exchange::Decline(VersionVector::new()));
     assert_eq!(answer(&mut stage, one), Some(accept.clone()));
@@ -331,13 +321,13 @@ fn a_replica_that_keeps_nothing_of_a_stream_does_not_get_all_of_it_again() {
     const WRITES: usize = 20;
     let mut stage = Stage::new(4, 0);
     stage.skip_data();
-    let conn = stage.link_with_signals(1);
+    let conn = stage.link(1);
     let empty = || StoreSync::Context { context: VersionVector::new(), answer: true };
     stage.hear(conn, empty());
     for token in 0..WRITES as u64 {
         let request =
             Request::put(token.to_string(), Value::new(&"x".repeat(LARGE).into()).unwrap());
-        stage.give(Input::Command(PeerCommand::Store { token, request, seen: None }.into()));
+        stage.give(Input::Command(PeerCommand::store(token, request, None)));
     }
     stage.give(Input::Persisted { batch: u64::MAX });
     stage.hear(conn, Signal::Stream(true));
@@ -369,13 +359,13 @@ fn a_replica_that_keeps_nothing_of_a_stream_does_not_get_all_of_it_again() {
 fn a_snapshot_whose_receiver_requests_no_further_part_stops_after_one_window() {
     let mut stage = Stage::new(4, 0);
     stage.skip_data();
-    let conn = stage.link_with_signals(1);
+    let conn = stage.link(1);
     stage.hear(conn, StoreSync::Context { context: VersionVector::new(), answer: true });
     stage.answer_ping(conn, Duration::from_millis(50));
     for token in 0..200 {
         let value = Value::new(&"x".repeat(LARGE).into()).unwrap();
         let request = Request::put(token.to_string(), value);
-        stage.give(Input::Command(PeerCommand::Store { token, request, seen: None }.into()));
+        stage.give(Input::Command(PeerCommand::store(token, request, None)));
     }
     stage.give(Input::Persisted { batch: u64::MAX });
 
@@ -397,37 +387,16 @@ fn a_snapshot_whose_receiver_requests_no_further_part_stops_after_one_window() {
     assert!((2..=16).contains(&parts), "{parts} of 100 parts");
 }
 
-#[test]
-fn a_peer_that_stops_warns_unless_a_neighbour_of_an_earlier_release_confirms_its_messages() {
-    for (has_receipt, warnings) in [(true, 0), (false, 1)] {
-        let mut stage = Stage::new(4, 0);
-        let conn = stage.link_with_signals(1);
-        for token in 0..10 {
-            stage.give(Input::Command(PeerCommand::Publish { token, payload: "hi".into() }.into()));
-        }
-        stage.pass(Duration::from_millis(1));
-        stage.give(Input::Command(PeerCommand::Leave.into()));
-        if has_receipt {
-            stage.hear(conn, Signal::Receipt(u64::MAX, Default::default()));
-            stage.hear(conn, Message::Pong(stage.now.micros()));
-        }
-        stage.pass(Duration::from_secs(2));
-        let warned =
-            stage.events(|it| matches!(it, Event::Note { what: "gossip may be lost", .. }));
-        assert_eq!(warned, warnings);
-    }
-}
-
 impl Stage {
     /// A peer that has just begun to stop, with a message for a silent neighbour at this round
     /// trip.
     fn stopping(round_trip: Duration) -> Self {
         let mut stage = Stage::new(4, 0);
-        stage.link_with_signals(1);
+        stage.link(1);
         stage.peer.cx.limits.set_round_trip(stage.now, addr(1), round_trip);
-        stage.give(Input::Command(PeerCommand::Publish { token: 1, payload: "hi".into() }.into()));
+        stage.give(Input::Command(PeerCommand::Publish { token: 1, payload: "hi".into() }));
         stage.pass(Duration::from_millis(1));
-        stage.give(Input::Command(PeerCommand::Leave.into()));
+        stage.give(Input::Command(LEAVE));
         stage
     }
 
@@ -506,16 +475,31 @@ fn the_drain_timeout_ends_the_stop_of_a_far_peer_that_is_paused_again_and_again(
 #[test]
 fn a_message_that_was_handed_over_is_not_sent_again_for_a_late_answer() {
     let mut stage = Stage::new(4, 0);
-    let conn = stage.link_with_signals(1);
-    stage.give(Input::Command(
-        PeerCommand::Publish { token: 1, payload: vec![0; LARGE].into() }.into(),
-    ));
-    stage.give(Input::Command(PeerCommand::Leave.into()));
+    let conn = stage.link(1);
+    stage.give(Input::Command(PeerCommand::Publish { token: 1, payload: vec![0; LARGE].into() }));
+    stage.give(Input::Command(LEAVE));
     let tag = tag(&stage.peer.cx.me(), stage.peer.incarnation());
     let (wanted, intake) = (vec![(1, 1)], signal::Intake::default());
     let answer = signal::Answer { tag, serial: 1, intake, wanted, declined: Vec::new() };
     stage.hear(conn, Signal::Answer(answer));
     assert_eq!(stage.sent(|it| matches!(it, Message::Broadcast(Broadcast::Gossip(_)))), 1);
+}
+
+/// A signal of this kind, whose fields are these numbers. Missing ones are 0.
+fn signal_of(kind: u8, mut words: impl Iterator<Item = u64>) -> Signal {
+    let mut word = || words.next().unwrap_or(0);
+    let (tag, one, other, third) = (word().to_be_bytes(), word(), word(), word());
+    let intake = signal::Intake { rate: other, is_backlogged: third % 2 == 1 };
+    let [runs, declined] = [(); 2].map(|()| (0..word() % 3).map(|_| (word(), word())).collect());
+    match kind {
+        0 => Signal::Mark { serial: one, served: other },
+        1 => Signal::Receipt(one, intake),
+        2 => Signal::Stream(one % 2 == 1),
+        3 | 4 => {
+            Signal::Offer(Offer { tag, held_from: one, dropped_from: other, bytes: third, runs })
+        }
+        _ => Signal::Answer(signal::Answer { tag, serial: one, intake, wanted: runs, declined }),
+    }
 }
 
 proptest! {
@@ -528,7 +512,7 @@ proptest! {
         ),
     ) {
         let mut stage = Stage::new(4, 0);
-        let (conn, _) = (stage.link_with_signals(1), stage.link_with_signals(2));
+        let (conn, _) = (stage.link(1), stage.link(2));
         let gossip = Gossip { payload: vec![0; LARGE].into(), ..stage.gossip(2) };
         let known = u64::from_be_bytes(tag(&gossip.origin, gossip.life));
         stage.hear(conn, Broadcast::Gossip(gossip));
@@ -536,12 +520,7 @@ proptest! {
             let word = |(choice, small): (usize, u64)| {
                 [known, known, u64::MAX - small, 1 << 40].get(choice).copied().unwrap_or(small)
             };
-            let mut head = *b"signal:\0";
-            head[7] = kind;
-            let words = [head].into_iter().chain(words.into_iter().map(word).map(u64::to_be_bytes));
-            // The form of version 10 yields every kind of signal from a list of numbers.
-            let have = Broadcast::Have(words.map(|word| (word, Vec::new())).collect());
-            stage.hear(conn, crate::compat::version_10::read(have.into(), None));
+            stage.hear(conn, signal_of(kind, words.into_iter().map(word)));
             stage.pass(Duration::from_millis(pause));
         }
     }

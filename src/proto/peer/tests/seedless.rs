@@ -1,7 +1,6 @@
 //! Membership without seeds, input by input. The tests act as the other peers.
 
 use super::*;
-use crate::proto::base::protocol_version::{VERSION_10, VERSION_12};
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::commands::{MemberEvent, ToHost};
 use crate::proto::machine::config::Membership;
@@ -10,7 +9,7 @@ use crate::proto::machine::operator::{OperatorCommand, OperatorReply};
 use crate::proto::message::custody::{Custody, PeerState, ReplicaState};
 use crate::proto::message::lineage::{Founding, Introduction, Origin};
 use crate::proto::message::{
-    Answer, Detection, Envelope, Greeting, Members, Message, Parting, Response, StoreSync,
+    Answer, Detection, Envelope, Hello, Members, Message, Parting, Response, StoreSync,
 };
 
 /// Peer 5 in a network without seeds.
@@ -49,7 +48,7 @@ impl Stage {
     }
 
     fn order(&mut self, order: OperatorCommand) -> OperatorReply {
-        self.give(Input::Command(PeerCommand::Operate { token: 1, order }.into()));
+        self.give(Input::Command(PeerCommand::Operate { token: 1, order }));
         let outcome = self.effects.iter().rev().find_map(|effect| match effect {
             Effect::Reply(ToHost::Operated { outcome, .. }) => Some(outcome.clone()),
             _ => None,
@@ -260,10 +259,15 @@ fn a_replica_is_ready_once_it_has_caught_up_with_another() {
     let records = vec![told(1, 7, Status::Alive)];
     let peers = |caught_up| {
         let (records, context) = (records.clone(), context.clone());
-        Message::Members(Members::Peers { records, context, caught_up })
+        // A peer belongs to a network once it has caught up, and names that network with its list.
+        let foundings = if caught_up { vec![Founding { at: 1, by: addr(1) }] } else { Vec::new() };
+        Envelope::members(Members::Peers { records, context, caught_up }, foundings)
     };
+    let state = |replica| Custody::State(PeerState { is_stopping: false, replica });
+    stage.hear(link, state(ReplicaState::Fetching));
     stage.hear(link, peers(false));
     assert!(!stage.peer.is_ready(), "that one has not caught up itself, and is older");
+    stage.hear(link, state(ReplicaState::Synced(context.clone())));
     stage.hear(link, peers(true));
     assert!(!stage.peer.is_ready());
     stage.give(Input::Persisted { batch: 1 });
@@ -472,8 +476,8 @@ impl Stage {
         self.effects.clear();
         self.give(Input::Incoming {
             conn: self.incoming,
-            hello: Greeting { base: hello, introduction },
-            version: VERSION_10,
+            hello: Hello { introduction, ..hello },
+            version: HIGHEST,
         });
         self.effects.iter().any(|it| {
             matches!(it, Effect::Answer { answer: Response::Base(Answer::Welcome(_)), .. })
@@ -488,7 +492,7 @@ fn peers_of_earlier_releases_and_members_behind_them_are_no_strangers() {
     stage.shake_hands(1, &[told(2, 9, Status::Alive)]);
     let other = [Founding { at: 1, by: addr(2) }];
     let of_other = || Some(Introduction::new(addr(5), false, other.into_iter()));
-    assert!(stage.probed(3, 9, None), "an earlier release names no network");
+    assert!(stage.probed(3, 9, None), "it names no network");
     assert!(stage.probed(2, 9, of_other()), "this run is a member");
     assert!(!stage.probed(2, 10, of_other()), "only its address is known");
 }
@@ -496,7 +500,7 @@ fn peers_of_earlier_releases_and_members_behind_them_are_no_strangers() {
 #[test]
 fn a_newcomer_founds_no_network_while_the_list_of_a_synced_neighbour_is_late() {
     let mut stage = stage(&[]);
-    let link = stage.link_in(VERSION_12, 1);
+    let link = stage.link(1);
     let replica = ReplicaState::Synced(VersionVector::new());
     stage.hear(link, Custody::State(PeerState { is_stopping: false, replica }));
     stage.pass(Duration::from_secs(4));
@@ -512,7 +516,7 @@ fn a_newcomer_founds_no_network_while_the_list_of_a_synced_neighbour_is_late() {
 #[test]
 fn a_newcomer_waits_for_the_writes_of_a_contact_whose_link_ends_before_its_list() {
     let mut stage = stage(&[1]);
-    let link = stage.link_in(VERSION_12, 1);
+    let link = stage.link(1);
     let replica = ReplicaState::Synced([("127.0.0.1:6001@1".into(), 3)].into_iter().collect());
     stage.hear(link, Custody::State(PeerState { is_stopping: false, replica }));
     stage.pass(Duration::from_secs(2));
@@ -526,7 +530,7 @@ fn a_join_of_stores_is_logged_whichever_link_brings_the_founding() {
     let mut stage = stage(&[]);
     stage.pass(Duration::from_secs(1));
     let request = Request::put("key", Value::new(&1.into()).unwrap());
-    stage.give(Input::Command(PeerCommand::Store { token: 1, request, seen: None }.into()));
+    stage.give(Input::Command(PeerCommand::store(1, request, None)));
     let (link, founding) = (stage.link(2), Founding { at: 1, by: addr(2) });
     let (first, message) = (stage.link(1), Members::Handshake(vec![told(1, 7, Status::Alive)]));
     stage.hear(first, Envelope::members(message, vec![founding]));
@@ -543,10 +547,10 @@ fn a_join_of_stores_is_logged_whichever_link_brings_the_founding() {
 fn a_probe_that_was_sent_to_a_host_name_does_not_show_that_the_address_works() {
     let mut stage = stage(&[]);
     let link = stage.shake_hands(1, &[]);
-    let witness = Detection::Witness { peer: addr(5), incarnation: stage.peer.incarnation() };
+    let report = Envelope::NotReached { address: addr(5), incarnation: stage.peer.incarnation() };
     for _ in 0..7 {
         stage.pass(Duration::from_secs(5));
-        stage.hear(link, witness.clone());
+        stage.hear(link, report.clone());
     }
     let sent_to = |to| Some(Introduction::new(to, true, std::iter::empty()));
     assert!(stage.probed(1, 7, sent_to(named())));

@@ -1,13 +1,13 @@
 //! Membership with three seeds. The tests act as the seeds.
 
-use crate::proto::base::protocol_version::{VERSION_10, VERSION_13};
-use crate::proto::machine::commands::ToHost;
+use crate::proto::machine::commands::{AboutSeeds, ToHost};
 use crate::proto::message::{Detection, Envelope, Message, ToPeer, ToSeed};
 
 use super::connections::MAX_SHORT_SESSION;
 use super::*;
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::machine::claims::ClaimRequest;
+use crate::proto::machine::RequestId;
+use crate::proto::machine::claims::{ClaimCommand, ClaimRequest, ClaimTerm, DataWait};
 use crate::proto::machine::commands::{ConfiguredSeeds, MemberEvent};
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::message::claims::{
@@ -75,7 +75,7 @@ impl Voted {
                         inputs.push(Input::Opened {
                             conn: *conn,
                             welcome: welcome_of_seed(*to),
-                            version: VERSION_10,
+                            version: HIGHEST,
                         });
                     }
                     Effect::Send { conn, message } => {
@@ -372,7 +372,7 @@ fn a_replaced_link_is_reported_as_down_and_up() {
     stage.now = stage.now + Duration::from_secs(11);
     stage.incoming += 2;
     let hello = stage.peer.cx.config.network.hello(Role::Peer, addr(1), 2, Purpose::Link);
-    stage.give(Input::Incoming { conn: stage.incoming, hello: hello.into(), version: VERSION_10 });
+    stage.give(Input::Incoming { conn: stage.incoming, hello, version: HIGHEST });
     let told: Vec<(Addr, bool)> = stage
         .effects
         .iter()
@@ -395,11 +395,7 @@ fn an_idle_caller_is_disconnected_regardless_of_the_ping_interval() {
         let network = stage.peer.cx.config.network.clone();
         let hello = network.hello(Role::Peer, addr(0), 1, Purpose::Ask);
         stage.effects.clear();
-        stage.give(Input::Incoming {
-            conn: stage.incoming,
-            hello: hello.into(),
-            version: VERSION_10,
-        });
+        stage.give(Input::Incoming { conn: stage.incoming, hello, version: HIGHEST });
         let welcomed = |e: &Effect| {
             matches!(
                 e,
@@ -503,7 +499,7 @@ fn newcomer() -> (Stage, Addr, Conn) {
         _ => None,
     };
     let (conn, first) = stage.effects.iter().find_map(call).expect("it dials a seed");
-    stage.give(Input::Opened { conn, welcome: welcome_of_seed(first), version: VERSION_10 });
+    stage.give(Input::Opened { conn, welcome: welcome_of_seed(first), version: HIGHEST });
     let lists = vec![SeedList::first((0..3).map(seed))];
     stage.hear(conn, ToPeer::SeedLists(lists));
     (stage, first, conn)
@@ -555,7 +551,7 @@ fn a_config_that_names_only_seeds_that_have_accepted_makes_a_member_at_once() {
     stage.hear(conn, ToPeer::Granted { request: 1, votes: 2 });
     assert!(!stage.peer.is_registered(), "one of three is no quorum");
     let read = ConfiguredSeeds { seeds: vec![first], written: 1 };
-    stage.give(Input::Command(PeerCommand::Configure(read).into()));
+    stage.give(Input::Command(PeerCommand::Seeds(AboutSeeds::Config { read, identities: None })));
     assert!(stage.peer.is_registered());
 }
 
@@ -567,7 +563,9 @@ fn a_reloaded_config_raises_a_warning_only_if_the_seeds_do_not_adopt_it() {
         voted.stage.hear(*conn, ToPeer::SeedLists(vec![list.clone()]));
     }
     let read = ConfiguredSeeds { seeds: (0..4).map(seed).collect(), written: 1 };
-    voted.stage.give(Input::Command(PeerCommand::Configure(read).into()));
+    voted
+        .stage
+        .give(Input::Command(PeerCommand::Seeds(AboutSeeds::Config { read, identities: None })));
     let is_warning = |event: &Event| event.words() == "CONFIG is behind";
     voted.stage.pass(Duration::from_secs(9));
     assert_eq!(voted.stage.events(is_warning), 0);
@@ -599,15 +597,15 @@ fn a_seed_that_reports_ever_new_addresses_of_another_does_not_prevent_the_connec
     assert_eq!(stage.peer.cx.connections.get(dials[1]), Some(Session::Seed(named)));
 }
 
-/// Lets all seeds fail until the peer requests the lists of a member, which speaks this version.
-fn next_list_request(stage: &mut Stage, version: ProtocolVersion) -> Conn {
+/// Lets all seeds fail until the peer requests the lists of a member.
+fn next_list_request(stage: &mut Stage) -> Conn {
     for _ in 0..600 {
         stage.pass(Duration::from_millis(100));
         for (conn, dial) in stage.peer.cx.connections.dials() {
             if let Dial::Lists(member) = dial {
                 let welcome =
                     Welcome { role: Role::Peer, incarnation: 1, ..welcome_of_seed(member) };
-                stage.give(Input::Opened { conn, welcome, version });
+                stage.give(Input::Opened { conn, welcome, version: HIGHEST });
                 return conn;
             } else if matches!(dial, Dial::Seed(_)) {
                 stage.give(Input::OpenFailed { conn, error: OpenError::Unreachable.into() });
@@ -627,14 +625,12 @@ fn a_peer_without_its_seeds_takes_only_those_lists_of_a_member_that_continue_its
     for conn in seed_conns.into_values() {
         stage.give(Input::Closed { conn });
     }
-    let to_earlier_release = next_list_request(&mut stage, VERSION_10);
-    assert_eq!(stage.peer.cx.connections.get(to_earlier_release), None);
     let next = SeedList { number: 2, ..SeedList::first((0..4).map(seed)) };
     let foreign = SeedList::first((5..8).map(seed));
     let too_many = [vec![first.clone(); 100], vec![next.clone()]].concat();
     for (lists, number) in [(vec![foreign, next.clone()], 1), (too_many, 1), (vec![first, next], 2)]
     {
-        let conn = next_list_request(&mut stage, VERSION_13);
+        let conn = next_list_request(&mut stage);
         stage.hear(conn, ListLookup::Lists(lists));
         assert_eq!(stage.peer.network().told_number(), number);
         assert_eq!(stage.peer.cx.connections.get(conn), None);
@@ -677,7 +673,7 @@ fn a_peer_that_started_with_a_wrong_clock_joins_once_the_clock_is_set() {
                     voted.stage.give(Input::Opened {
                         conn,
                         welcome: welcome_of_seed(to),
-                        version: VERSION_10,
+                        version: HIGHEST,
                     });
                 }
                 Effect::Send { conn, message } => {
@@ -736,7 +732,7 @@ fn a_peer_without_tags_requests_them_only_once() {
         let conn = stage.link(0);
         let inputs = [
             Input::Received { conn, message: Tags::Sum(7).into() },
-            Input::Command(PeerCommand::Tag([("role".into(), "web".into())].into()).into()),
+            Input::Command(PeerCommand::Tag([("role".into(), "web".into())].into())),
         ];
         for next in order {
             stage.give(inputs[next].clone());
@@ -779,16 +775,21 @@ fn a_name_is_held_once_a_quorum_has_confirmed_its_votes() {
     assert_eq!(rounds_until_held(false), Some(4), "after a ticket and a turn");
 }
 
-/// Lets two seeds agree to all that a claim requests. Earlier releases do not answer a try.
+/// Lets two seeds agree to all that a claim requests. They do not answer a try.
 fn rounds_until_held(answers_try: bool) -> Option<u32> {
     let mut voted = Voted::new();
     let (lease, wait) = (Duration::from_secs(5), Duration::ZERO);
     let request = ClaimRequest { name: "leader".into(), lease, wait };
-    voted.stage.give(Input::Command(PeerCommand::Claim { token: 1, request }.into()));
+    let (term, data) = (ClaimTerm::Program, Some(DataWait::default()));
+    let claim = ClaimCommand::Claim { request: RequestId(1), claim: request, term, data };
+    voted.stage.give(Input::Command(claim.into()));
     let agree = |request| match request {
-        ToVoter::Read { name, number, .. } => {
-            Some(ToClaimant::Report(Report::of_holder(number, name, None)))
-        }
+        ToVoter::Read { name, number, .. } => Some(ToClaimant::Report(Report {
+            number,
+            free: Some(name),
+            last_ticket: 0,
+            votes: Vec::new(),
+        })),
         ToVoter::Wait { name, ticket, .. } => {
             Some(ToClaimant::Line { name, ticket, state: LineState::Turn { least: 1 } })
         }
@@ -798,7 +799,6 @@ fn rounds_until_held(answers_try: bool) -> Option<u32> {
             Some(ToClaimant::Vote { name, token, sent, vote: ClaimVote::Granted })
         }
         ToVoter::Release { .. }
-        | ToVoter::ReleaseAfter { .. }
         | ToVoter::ReleaseWith { .. }
         | ToVoter::ReleaseUnconfirmed { .. }
         | ToVoter::List { .. } => None,
@@ -845,7 +845,7 @@ fn a_starting_peer_knows_the_members_once_a_neighbour_has_sent_its_tags_or_has_n
         (vec![], (false, false)),
         (vec![pong()], (true, true)),
         (vec![sum(), pong(), end], (true, true)),
-        (vec![sum(), pong()], (false, true)), // an earlier release marks no end
+        (vec![sum(), pong()], (false, false)),
     ] {
         let mut stage = Stage::new(1, 0);
         stage.skip_data();

@@ -20,13 +20,13 @@ pub(super) struct FormerNames {
 }
 
 impl FormerNames {
-    pub fn insert(&mut self, name: Arc<str>, holders: LastHolders) {
+    pub(crate) fn insert(&mut self, name: Arc<str>, holders: LastHolders) {
         debug_assert!(!self.records.contains_key(&name), "a name is forgotten twice");
         self.bytes += bytes_of(&name, &holders);
         self.records.insert(name, holders);
     }
 
-    pub fn take(&mut self, name: &str) -> Option<LastHolders> {
+    pub(crate) fn take(&mut self, name: &str) -> Option<LastHolders> {
         let holders = self.records.remove(name)?;
         self.bytes -= bytes_of(name, &holders);
         Some(holders)
@@ -37,7 +37,7 @@ impl FormerNames {
     ///
     /// Each peer then asks all members for their writes once, so the records are not dropped one by
     /// one.
-    pub fn drop_oldest(&mut self) -> Vec<(u64, Arc<str>)> {
+    pub(crate) fn drop_oldest(&mut self) -> Vec<(u64, Arc<str>)> {
         if !Bound::FormerNames.is_exceeded(self.bytes, MAX_BYTES) {
             return Vec::new();
         }

@@ -60,13 +60,11 @@ struct Line {
     called: Option<Rank>,
     /// The watchers, each with the time of its last message.
     watchers: SortedMap<Watcher, Time>,
-    /// Waiting peers that take no tickets, in the order of their requests.
-    without_ticket: Vec<Conn>,
 }
 
 impl Line {
     fn len(&self) -> usize {
-        self.order.len() + self.watchers.len() + self.without_ticket.len()
+        self.order.len() + self.watchers.len()
     }
 
     fn remove(&mut self, conn: Conn) {
@@ -87,8 +85,8 @@ impl Line {
         }
     }
 
-    /// Calls the first waiter in this queue if the lock is free. It is then that waiter's *turn*:
-    /// it may request this seed's vote. The turn of any other waiter ends.
+    /// Calls the first waiter in this line if the lock is free. It is then that waiter's turn to
+    /// request this seed's vote. The turn of any other waiter ends.
     ///
     /// `state` is the state of the lock, and is `LineState::Turn` if it is free. The waiter
     /// `asking` has just sent a request, and is answered in any case. The parameter `turn` only has
@@ -122,14 +120,6 @@ impl Line {
             self.send_state(turn, name, state, rank);
         }
 
-        // Peers that take no tickets have no place in the queue. They are all notified once that
-        // the lock is free, each with its position among them.
-        if is_free {
-            for (place, conn) in (0..).zip(std::mem::take(&mut self.without_ticket)) {
-                turn.send(conn, ToClaimant::Free { name: Arc::clone(name), place });
-            }
-        }
-
         first.map(|first| first.silent_at)
     }
 
@@ -156,6 +146,8 @@ fn has_vote(state: LineState, peer: Addr) -> bool {
 }
 
 /// The lines of all names.
+///
+/// A *line* is the queue of the waiters for one lock, in the order of their tickets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Lines {
     lines: SortedMap<Arc<str>, Line>,
@@ -166,25 +158,23 @@ pub(super) struct Lines {
 }
 
 impl Lines {
-    pub fn last_ticket(&self) -> Ticket {
+    pub(crate) fn last_ticket(&self) -> Ticket {
         self.last_ticket
     }
 
     /// Number of peers in all lines.
-    pub fn waiters(&self) -> usize {
-        self.lines.values().map(|line| line.order.len() + line.without_ticket.len()).sum()
+    pub(crate) fn waiters(&self) -> usize {
+        self.lines.values().map(|line| line.order.len()).sum()
     }
 
-    pub fn has_waiters(&self, name: &str) -> bool {
+    pub(crate) fn has_waiters(&self, name: &str) -> bool {
         self.lines.get(name).is_some_and(|line| !line.order.is_empty())
     }
 
     /// Whether a peer waits for the name over another connection than this one.
-    pub fn has_other_waiters(&self, name: &str, conn: Conn) -> bool {
+    pub(crate) fn has_other_waiters(&self, name: &str, conn: Conn) -> bool {
         let line = self.lines.get(name);
-        line.is_some_and(|line| {
-            line.ranks.keys().chain(&line.without_ticket).any(|other| *other != conn)
-        })
+        line.is_some_and(|line| line.ranks.keys().any(|other| *other != conn))
     }
 
     /// Changes a line, and keeps the count of entries. `change` may add an entry only if its second
@@ -202,7 +192,7 @@ impl Lines {
     }
 
     /// Puts a peer into the line, instead of its earlier ticket. Returns false if there is no room.
-    pub fn enter(&mut self, now: Time, name: &Arc<str>, rank: Rank) -> bool {
+    pub(crate) fn enter(&mut self, now: Time, name: &Arc<str>, rank: Rank) -> bool {
         self.last_ticket = self.last_ticket.max(rank.ticket);
         self.change(name, |line, has_room| {
             let fits = has_room || line.ranks.contains_key(&rank.conn);
@@ -216,7 +206,7 @@ impl Lines {
     }
 
     /// Takes a peer out of the line, if it stands there with this ticket.
-    pub fn leave(&mut self, name: &Arc<str>, rank: Rank) {
+    pub(crate) fn leave(&mut self, name: &Arc<str>, rank: Rank) {
         self.last_ticket = self.last_ticket.max(rank.ticket);
         self.change(name, |line, _| {
             if line.order.contains_key(&rank) {
@@ -225,17 +215,8 @@ impl Lines {
         });
     }
 
-    /// Notes a waiting peer that takes no tickets. It is notified once, when the name is free.
-    pub fn enter_without_ticket(&mut self, name: &Arc<str>, conn: Conn) {
-        self.change(name, |line, has_room| {
-            if has_room && !line.without_ticket.contains(&conn) {
-                line.without_ticket.push(conn);
-            }
-        });
-    }
-
     /// Adds or renews a watcher.
-    pub fn watch(&mut self, now: Time, name: &Arc<str>, watcher: Watcher) {
+    pub(crate) fn watch(&mut self, now: Time, name: &Arc<str>, watcher: Watcher) {
         self.change(name, |line, has_room| {
             if has_room || line.watchers.contains_key(&watcher) {
                 line.watchers.insert(watcher, now);
@@ -244,7 +225,7 @@ impl Lines {
     }
 
     /// Sends each watcher of a name the report with its request number.
-    pub fn notify_watchers(&self, turn: &mut SeedTurn<'_>, name: &str, report: &Report) {
+    pub(crate) fn notify_watchers(&self, turn: &mut SeedTurn<'_>, name: &str, report: &Report) {
         let Some(line) = self.lines.get(name) else { return };
         for &Watcher { conn, number } in line.watchers.keys() {
             turn.send(conn, ToClaimant::Report(Report { number, ..report.clone() }));
@@ -253,7 +234,7 @@ impl Lines {
 
     /// Notifies the waiters whose turn begins or ends, and answers `asking`. `state` is the state
     /// for the first waiter. Returns the time at which the turn ends if that waiter stays silent.
-    pub fn call(
+    pub(crate) fn call(
         &mut self,
         turn: &mut SeedTurn<'_>,
         name: &Arc<str>,
@@ -266,7 +247,7 @@ impl Lines {
     /// Removes the peers that have fallen silent, and the one on the connection `closed`, from the
     /// waiters and watchers of all locks. Returns the locks that have lost a waiter, so that the
     /// caller can call the next one.
-    pub fn drop_absent(&mut self, now: Time, closed: Option<Conn>) -> Vec<Arc<str>> {
+    pub(crate) fn drop_absent(&mut self, now: Time, closed: Option<Conn>) -> Vec<Arc<str>> {
         let stays = |conn, silent_at| Some(conn) != closed && now < silent_at;
         let mut changed = Vec::new();
         self.lines.retain(|name, line| {
@@ -279,9 +260,6 @@ impl Lines {
             line.watchers.retain(|watcher, last_message| {
                 stays(watcher.conn, *last_message + WATCHER_SILENCE)
             });
-            // Peers that wait without a ticket have no time of their last message, so only the end
-            // of their connection removes them.
-            line.without_ticket.retain(|conn| Some(*conn) != closed);
 
             self.entries -= entries_before - line.len();
             if line.order.len() < waiters_before {

@@ -111,7 +111,7 @@ pub(super) struct ClaimVotes {
 
 impl ClaimVotes {
     /// Restores the votes that were on disk.
-    pub fn recover(&mut self, claims: impl IntoIterator<Item = StoredClaim>) {
+    pub(crate) fn recover(&mut self, claims: impl IntoIterator<Item = StoredClaim>) {
         for claim in claims {
             self.greatest = self.greatest.max(claim.token);
             if claim.name.is_empty() {
@@ -125,7 +125,7 @@ impl ClaimVotes {
     }
 
     /// Restores the last holders that were on disk, after the votes.
-    pub fn recover_holders(
+    pub(crate) fn recover_holders(
         &mut self,
         holders: impl IntoIterator<Item = (Arc<str>, LastHolders)>,
         missed: MissedHolders,
@@ -141,17 +141,8 @@ impl ClaimVotes {
 
     /// Begins the leases of all restored votes on locks anew at the start of the process, because
     /// the time of their last renewal is unknown.
-    pub fn start(&mut self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn start(&mut self, cx: &mut SeedContext<'_>) {
         let now = cx.turn.now;
-
-        // Version 0.1.3 stored one record with an empty name for all locks that it had forgotten.
-        // That record is deleted. Instead this seed notes that it may lack the releases of all
-        // holders so far, and reports that with its grants.
-        let merged = self.former.take("");
-        if merged.is_some() {
-            let missed = self.note_missed_releases(cx, self.greatest);
-            cx.persist(vec![missed, PendingWrite::LastHolders("".into(), None)]);
-        }
 
         for (name, votes) in &mut self.names {
             votes.restart(now);
@@ -171,25 +162,25 @@ impl ClaimVotes {
     }
 
     /// Lets the holders come first, because this seed may have forgotten its votes for them.
-    pub fn await_holders(&mut self, now: Time) {
+    pub(crate) fn await_holders(&mut self, now: Time) {
         self.no_turn_until = now + OPENING_AFTER_LOSS;
     }
 
     /// Number of names for which this seed has voted, and of the peers in its lines.
-    pub fn counts(&self) -> (usize, usize) {
+    pub(crate) fn counts(&self) -> (usize, usize) {
         (self.names.len() - self.free.len(), self.lines.waiters())
     }
 
     // Peers.
 
-    /// Handles a peer's message about a lock: a lookup, a request to wait in the lock's queue (its
-    /// *line*), a request for this seed's vote, or a release. Fails if the message exceeds the
-    /// limits of the protocol.
+    /// Handles a peer's message about a lock: a lookup, a request to wait in the lock's
+    /// [line](Lines), a request for this seed's vote, or a release. Fails if the message exceeds
+    /// the limits of the protocol.
     ///
     /// `is_member` is whether the peer is the member at its address, and `founded` the time at
     /// which the seeds have founded the network. `list` is the number of the seed list by which the
     /// peer counts its quorum.
-    pub fn peer_message(
+    pub(crate) fn peer_message(
         &mut self,
         cx: &mut SeedContext<'_>,
         from: Remote,
@@ -251,16 +242,11 @@ impl ClaimVotes {
                 self.answer(cx, conn, request, decision, founded);
             }
 
-            // The forms of a release in several protocol versions.
             ToVoter::Release { name, token, held } => {
-                // A peer before protocol version 13 does not name the writes that the next holder
-                // needs.
+                // This form does not name the writes that the next holder needs.
                 let needed = NeededWrites::of_all_members(Default::default());
                 let release = held.then_some(Release { token, needed, is_finished: Some(true) });
                 self.release(cx, from, name, token, release);
-            }
-            ToVoter::ReleaseAfter { name, release } => {
-                self.release(cx, from, name, release.token, Some(release.into()));
             }
             ToVoter::ReleaseUnconfirmed { name, mut release, unconfirmed } => {
                 release.needed.unconfirmed = unconfirmed;
@@ -311,9 +297,9 @@ impl ClaimVotes {
         }
     }
 
-    /// Handles a peer's message about the *line* of a lock, which is the queue of its waiters. With
-    /// `stands` the peer enters the line or stays in it, and otherwise it leaves. It is answered
-    /// with the state of the lock, such as its holder or that it may request the vote now.
+    /// Handles a peer's message about the [line](Lines) of a lock. With `stands` the peer enters
+    /// the line or stays in it, and otherwise it leaves. It is answered with the state of the lock,
+    /// such as its holder or that it may request the vote now.
     ///
     /// `is_ready` is whether this seed could vote for that peer now. If not, the peer gets no
     /// place, because a waiter that cannot win must not be first.
@@ -387,7 +373,7 @@ impl ClaimVotes {
         &mut self,
         cx: &mut SeedContext<'_>,
         conn: Conn,
-        VoteRequest { name, token, sent, holds, waits, .. }: VoteRequest,
+        VoteRequest { name, token, sent, holds, .. }: VoteRequest,
         decision: Decision,
         founded: Option<Time>,
     ) {
@@ -410,11 +396,6 @@ impl ClaimVotes {
 
         match decision {
             Decision::Answer(_) => {
-                // Only a peer that takes no tickets sets `waits`. It is notified when the name is
-                // free.
-                if waits && matches!(vote, ClaimVote::Held { .. }) {
-                    self.lines.enter_without_ticket(&name, conn);
-                }
                 cx.turn.send(conn, answer);
             }
             Decision::Write => {
@@ -480,7 +461,7 @@ impl ClaimVotes {
     }
 
     /// Takes the peer of a closed connection out of all lines. Without one it drops silent peers.
-    pub fn drop_absent(&mut self, cx: &mut SeedContext<'_>, closed: Option<Conn>) {
+    pub(crate) fn drop_absent(&mut self, cx: &mut SeedContext<'_>, closed: Option<Conn>) {
         for name in self.lines.drop_absent(cx.turn.now, closed) {
             self.call_next(cx, &name, None);
         }
@@ -697,7 +678,7 @@ impl ClaimVotes {
     }
 
     /// Writes all that was delayed, together with a vote or before a stop.
-    pub fn write_delayed(&mut self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn write_delayed(&mut self, cx: &mut SeedContext<'_>) {
         for name in self.delayed.keys().cloned().collect::<Vec<_>>() {
             self.write(cx, &name, None);
         }
@@ -730,7 +711,7 @@ impl ClaimVotes {
     }
 
     /// Notes that the votes of a name are on disk.
-    pub fn written(&mut self, cx: &mut SeedContext<'_>, claim: &StoredClaim) {
+    pub(crate) fn written(&mut self, cx: &mut SeedContext<'_>, claim: &StoredClaim) {
         self.writing.pop_front();
         self.busy_until = cx.turn.now + BUSY_WRITE_DELAY;
         if self.names.contains_key(&claim.name) {
@@ -742,7 +723,7 @@ impl ClaimVotes {
 
     /// All votes, for another seed. None if no name was ever claimed. Of the free names it has only
     /// the greatest token.
-    pub fn table(&self, now: Time) -> Option<Claims> {
+    pub(crate) fn table(&self, now: Time) -> Option<Claims> {
         let voted = self.names.iter().filter(|(_, votes)| votes.voted().is_some());
         let rows = voted.map(|(name, votes)| votes.row(now, name)).collect();
         (self.greatest > 0).then_some(Claims::Table { request: None, floor: self.greatest, rows })
@@ -751,10 +732,9 @@ impl ClaimVotes {
     /// Handles the table of another seed's votes on locks, which comes before each comparison of
     /// registries. Fails if the message is no such table, or exceeds the limits.
     ///
-    /// While this seed is new, or its seed list has just changed, it *adopts* those votes: it votes
-    /// for no other peer while they last. At other times it only learns which claims are over, and
-    /// the greatest fencing token.
-    pub fn seed_message(
+    /// While this seed is new, or its seed list has just changed, it [adopts](NameVotes) those
+    /// votes. At other times it only learns which claims are over, and the greatest fencing token.
+    pub(crate) fn seed_message(
         &mut self,
         cx: &mut SeedContext<'_>,
         seed: Addr,
@@ -831,7 +811,7 @@ impl ClaimVotes {
     }
 
     /// Adopts the last tables of the other seeds, because another seed list is in force.
-    pub fn list_changed(&mut self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn list_changed(&mut self, cx: &mut SeedContext<'_>) {
         for foreign in std::mem::take(&mut self.foreign).into_values() {
             self.adopt(cx, foreign);
         }
@@ -875,12 +855,12 @@ impl ClaimVotes {
 
     // Timers.
 
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.timers.next()
     }
 
     /// Drops expired votes and silent waiters, and makes the delayed writes.
-    pub fn wake(&mut self, cx: &mut SeedContext<'_>) {
+    pub(crate) fn wake(&mut self, cx: &mut SeedContext<'_>) {
         while let Some((_, name)) = self.timers.due(cx.turn.now) {
             if self.names.contains_key(&name) {
                 // Even an empty change drops the expired votes, and makes the write that is due.

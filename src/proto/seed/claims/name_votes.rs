@@ -1,7 +1,4 @@
 //! The votes that bind a seed for one name, and their form on disk.
-//!
-//! A *candidate* is a peer that requests votes for a new claim. Once it has given the name to a
-//! program, it renews the votes as the *holder*.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +18,9 @@ use crate::proto::message::last_holders::{LastHolders, Release};
 const CANDIDATE_SILENCE: Duration = Duration::from_millis(700);
 
 /// One claim of a name: the peer that makes it, and its fencing token.
+///
+/// The peer is a *candidate* while it requests votes for a new claim. Once it has given the name to
+/// a program, it renews the votes as the *holder*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Claimant {
     pub peer: Addr,
@@ -112,8 +112,8 @@ pub(super) struct NameVotes {
     pub ended: u64,
     /// This seed's own vote.
     own: Option<Vote>,
-    /// Votes of other seeds that this seed took over when it was new, or when the seed list
-    /// changed. While they last, it votes for nobody else.
+    /// Votes of other seeds that this seed has *adopted*: it took them over when it was new, or
+    /// when the seed list changed. While they last, it votes for nobody else.
     adopted: Vec<Vote>,
     pub last_holders: LastHolders,
     /// Whether `last_holders` has changed since it was last written.
@@ -122,12 +122,12 @@ pub(super) struct NameVotes {
 
 impl NameVotes {
     /// The votes of a name whose earlier votes were forgotten.
-    pub fn after(last_holders: LastHolders) -> Self {
+    pub(crate) fn after(last_holders: LastHolders) -> Self {
         Self { last_holders, ..Self::default() }
     }
 
     /// Restores the votes. `restart` has to follow.
-    pub fn recover(StoredClaim { token, holder, lease, others, .. }: StoredClaim) -> Self {
+    pub(crate) fn recover(StoredClaim { token, holder, lease, others, .. }: StoredClaim) -> Self {
         let vote = |holder, token, lease| {
             Vote::new(holder, token, Duration::from_millis(lease), Time::default())
         };
@@ -147,7 +147,7 @@ impl NameVotes {
 
     /// The form on disk. Without a vote of this seed, its `token` and `lease` have `last` and
     /// `ended`.
-    pub fn to_stored(&self, name: &Arc<str>) -> StoredClaim {
+    pub(crate) fn to_stored(&self, name: &Arc<str>) -> StoredClaim {
         let stored = |vote: &Vote| (vote.holder, vote.token, millis(vote.lease));
         StoredClaim {
             name: Arc::clone(name),
@@ -159,7 +159,7 @@ impl NameVotes {
     }
 
     /// Begins all leases anew, because the time since the last renewal is unknown.
-    pub fn restart(&mut self, now: Time) {
+    pub(crate) fn restart(&mut self, now: Time) {
         for vote in self.own.iter_mut().chain(&mut self.adopted) {
             vote.expires = now + vote.lease;
         }
@@ -170,24 +170,24 @@ impl NameVotes {
     }
 
     /// The claim of a vote that binds this seed. None if the name is free.
-    pub fn voted(&self) -> Option<Claimant> {
+    pub(crate) fn voted(&self) -> Option<Claimant> {
         self.votes().next().map(|vote| Claimant { peer: vote.holder, token: vote.token })
     }
 
     /// Whether this seed's vote is for a peer that runs, and has not given the name to a program
     /// yet.
-    pub fn has_candidate(&self, now: Time) -> bool {
+    pub(crate) fn has_candidate(&self, now: Time) -> bool {
         self.own.is_some_and(|own| {
             !own.is_renewed && own.conn.is_some() && now.since(own.requested) < CANDIDATE_SILENCE
         })
     }
 
-    pub fn next_expiry(&self) -> Option<Time> {
+    pub(crate) fn next_expiry(&self) -> Option<Time> {
         self.votes().map(|vote| vote.expires).min()
     }
 
     /// Drops the votes that have expired or ended. Returns whether there were any.
-    pub fn drop_over(&mut self, now: Time) -> bool {
+    pub(crate) fn drop_over(&mut self, now: Time) -> bool {
         let ended = self.ended;
         let is_over = |vote: &Vote| vote.expires <= now || vote.token <= ended;
 
@@ -216,7 +216,7 @@ impl NameVotes {
     /// Ends a peer's claim of this lock with this fencing token. `release` names the writes that
     /// the next holder needs. It is None if the peer only withdraws a request, and no program had
     /// the lock.
-    pub fn release(&mut self, peer: Addr, token: u64, release: Option<Release>) {
+    pub(crate) fn release(&mut self, peer: Addr, token: u64, release: Option<Release>) {
         let was_held = release.is_some();
         let is_holder = self.votes().any(|vote| vote.holder == peer && vote.token <= token);
         let has_expired = self.voted().is_none() && token <= self.last;
@@ -255,7 +255,7 @@ impl NameVotes {
     ///
     /// A new claim also has to exceed `token_bound`, which covers the tokens that this seed has
     /// forgotten or got from other seeds. The two flaws are defects that only tests plant.
-    pub fn vote(
+    pub(crate) fn vote(
         &mut self,
         now: Time,
         from: Remote,
@@ -333,12 +333,12 @@ impl NameVotes {
     }
 
     /// The least token of a new claim.
-    pub fn least(&self, token_bound: u64) -> u64 {
+    pub(crate) fn least(&self, token_bound: u64) -> u64 {
         self.last.max(self.ended).max(token_bound).saturating_add(1)
     }
 
     /// Notes that this seed's vote is on disk.
-    pub fn written(&mut self, stored: &StoredClaim) {
+    pub(crate) fn written(&mut self, stored: &StoredClaim) {
         if let Some(own) = &mut self.own
             && stored.holder == Some(own.holder)
             && stored.token == own.token
@@ -350,7 +350,7 @@ impl NameVotes {
     /// Takes over another seed's vote on this lock, because this seed is new or the seed list has
     /// changed. Until the vote `expires`, this seed votes for no other peer. Returns whether the
     /// vote has to be written, because it is new or longer than the one on disk.
-    pub fn adopt(&mut self, now: Time, claim: Claimant, expires: Time) -> bool {
+    pub(crate) fn adopt(&mut self, now: Time, claim: Claimant, expires: Time) -> bool {
         let Claimant { peer: holder, token } = claim;
         if expires <= now || token <= self.ended {
             return false;
@@ -375,7 +375,7 @@ impl NameVotes {
     }
 
     /// This seed's own vote, if it is on disk.
-    pub fn reported(&self, now: Time, name: &Arc<str>) -> Option<ReportedVote> {
+    pub(crate) fn reported(&self, now: Time, name: &Arc<str>) -> Option<ReportedVote> {
         let own = self.own.filter(|own| !own.written.is_zero())?;
         let lease = millis(own.expires.since(now));
         let claim = NamedClaim {
@@ -389,7 +389,7 @@ impl NameVotes {
 
     /// All votes, for another seed. Adopted ones are included, because a seed that joins may never
     /// meet the voter.
-    pub fn row(&self, now: Time, name: &Arc<str>) -> TableRow {
+    pub(crate) fn row(&self, now: Time, name: &Arc<str>) -> TableRow {
         let votes = self
             .votes()
             .map(|vote| (vote.holder, vote.token, millis(vote.expires.since(now))))

@@ -1,5 +1,5 @@
 use super::*;
-use crate::proto::machine::commands::{SeedChange, SeedWrite};
+use crate::proto::machine::commands::SeedChange;
 use crate::proto::machine::interface::Effect;
 use crate::proto::message::Envelope;
 use crate::proto::message::claims::VoteRequest;
@@ -69,13 +69,11 @@ impl Stage {
                 Effect::Send { message: Envelope::ToClaimant(message), .. } => sent.push(message),
                 Effect::Persist { changes, .. } => {
                     changes.into_iter().for_each(|change| match change {
-                        SeedWrite::Base(SeedChange::Claim(claim)) => {
+                        SeedChange::Claim(claim) => {
                             drop(self.disk.insert(claim.name.clone(), claim))
                         }
-                        SeedWrite::Base(SeedChange::ForgetClaim { name, .. }) => {
-                            drop(self.disk.remove(&name))
-                        }
-                        SeedWrite::LastHolders(..) | SeedWrite::HoldersMissed(_) => {}
+                        SeedChange::ForgetClaim { name, .. } => drop(self.disk.remove(&name)),
+                        SeedChange::LastHolders(..) | SeedChange::HoldersMissed(_) => {}
                         other => panic!("{other:?}"),
                     })
                 }

@@ -8,10 +8,10 @@ use crate::net::codec;
 use crate::proto::base::protocol_version::HIGHEST;
 use crate::proto::base::signature::toy::Toy;
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::machine::commands::{ConfiguredSeeds, SeedChange, SeedWrite};
+use crate::proto::machine::commands::{AboutSeeds, ConfiguredSeeds, SeedChange};
 use crate::proto::machine::interface::OpenFailure;
 use crate::proto::membership::registry::RETENTION;
-use crate::proto::message::{Council, Greeting};
+use crate::proto::message::{Council, Hello};
 
 /// Several seeds, each with a disk. Their connections deliver at once and in order.
 pub(super) struct Cluster {
@@ -20,7 +20,7 @@ pub(super) struct Cluster {
     now: Time,
     /// Maps each end of a connection to the other end. An end is (seed, connection number).
     wires: SortedMap<(usize, Conn), (usize, Conn)>,
-    inbox: VecDeque<(usize, Input<ToSeedMachine>)>,
+    inbox: VecDeque<(usize, Input<SeedCommand>)>,
     used: Conn,
     pub(super) network: Network,
     bytes: usize,
@@ -93,8 +93,11 @@ impl Cluster {
     /// The seed reads its CONFIG again, as after SIGHUP.
     pub(super) fn configure(&mut self, id: usize, seeds: &[u16], written: u64) {
         let seeds = seeds.iter().copied().map(seed_addr).collect();
-        let read = SeedCommand::Configure(ConfiguredSeeds { seeds, written });
-        self.inbox.push_back((id, Input::Command(read.into())));
+        let read = SeedCommand::Seeds(AboutSeeds::Config {
+            read: ConfiguredSeeds { seeds, written },
+            identities: None,
+        });
+        self.inbox.push_back((id, Input::Command(read)));
         self.run();
     }
 
@@ -177,7 +180,7 @@ impl Cluster {
         }
     }
 
-    fn open(&mut self, id: usize, conn: Conn, to: Addr, hello: Greeting) {
+    fn open(&mut self, id: usize, conn: Conn, to: Addr, hello: Hello) {
         let other = usize::from(to.port()) - 5000;
         let up = self.seeds.get(other).is_some_and(Option::is_some);
         if to.port() < 6000 && up {
@@ -203,10 +206,9 @@ impl Cluster {
         }
     }
 
-    fn persist(&mut self, id: usize, batch: u64, changes: Vec<SeedWrite>) {
+    fn persist(&mut self, id: usize, batch: u64, changes: Vec<SeedChange>) {
         let (stage, registry) = &mut self.disks[id];
         for change in changes {
-            let SeedWrite::Base(change) = change else { continue };
             self.lists[id].keep(&change);
             match change {
                 SeedChange::Record(peer, record) => {
@@ -226,6 +228,8 @@ impl Cluster {
                 | SeedChange::Vow(_)
                 | SeedChange::Config(_)
                 | SeedChange::Claim(_)
+                | SeedChange::LastHolders(..)
+                | SeedChange::HoldersMissed(_)
                 | SeedChange::ForgetClaim { .. } => {}
             }
         }
@@ -246,7 +250,7 @@ impl Cluster {
         self.used += 2;
         let conn = self.used;
         let hello = self.network.hello(Role::Peer, peer, 1, Purpose::Membership);
-        self.inbox.push_back((id, Input::Incoming { conn, hello: hello.into(), version: HIGHEST }));
+        self.inbox.push_back((id, Input::Incoming { conn, hello, version: HIGHEST }));
         let message = Message::ToSeed(ToSeed::Register { request: 1, incarnation: 1 });
         self.inbox.push_back((id, Input::Received { conn, message: message.into() }));
         self.run();

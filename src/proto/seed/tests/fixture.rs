@@ -38,7 +38,7 @@ pub(in super::super) fn peer(number: u16) -> Addr {
 
 impl Fixture {
     /// Seed 0 of `count`, without connections.
-    pub fn new(count: u16) -> Self {
+    pub(crate) fn new(count: u16) -> Self {
         let network = Network::new("test", (0..count).map(seed));
         Self {
             electorate: Electorate::new(SeedConfig::new(seed(0), network)),
@@ -56,7 +56,7 @@ impl Fixture {
         }
     }
 
-    pub fn context(&mut self, now: Time) -> SeedContext<'_> {
+    pub(crate) fn context(&mut self, now: Time) -> SeedContext<'_> {
         SeedContext {
             turn: SeedTurn { now, ahead: 0, effects: &mut self.effects },
             events: &mut self.events,

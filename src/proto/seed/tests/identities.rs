@@ -15,11 +15,7 @@ impl Stage {
         self.next += 2;
         let (conn, purpose) = (self.next, Purpose::Membership);
         let hello = self.seed.electorate.network().hello(Role::Peer, from, 1, purpose);
-        self.give(Input::Incoming {
-            conn,
-            hello: Hello { identity, ..hello }.into(),
-            version: HIGHEST,
-        });
+        self.give(Input::Incoming { conn, hello: Hello { identity, ..hello }, version: HIGHEST });
         conn
     }
 

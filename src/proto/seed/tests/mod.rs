@@ -87,7 +87,7 @@ impl Stage {
     }
 
     /// Hands the seed an input. Its writes are durable at once.
-    fn give(&mut self, input: Input<ToSeedMachine>) {
+    fn give(&mut self, input: Input<SeedCommand>) {
         let before = self.effects.len();
         self.seed.handle(self.now, input, &mut self.effects);
         let batches: Vec<u64> = self.effects[before..]
@@ -131,7 +131,7 @@ impl Stage {
         self.next += 2;
         let conn = self.next;
         let hello = self.seed.electorate.network().hello(role, from, 1, purpose);
-        self.give(Input::Incoming { conn, hello: hello.into(), version: HIGHEST });
+        self.give(Input::Incoming { conn, hello, version: HIGHEST });
         conn
     }
 

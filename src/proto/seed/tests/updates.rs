@@ -184,7 +184,7 @@ fn repeated_foundings_cause_a_bounded_number_of_registry_copies() {
     }
     let copies = stage.effects.iter().filter(|effect| match effect {
         Effect::Persist { changes, .. } => {
-            changes.iter().any(|change| matches!(change, SeedWrite::Base(SeedChange::SetAside(_))))
+            changes.iter().any(|change| matches!(change, SeedChange::SetAside(_)))
         }
         _ => false,
     });

@@ -4,16 +4,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
 use crate::proto::base::identity::Identity;
-use crate::proto::base::protocol_version::VERSION_10;
 use crate::proto::base::signature::toy::Toy;
 use crate::proto::base::signature::{Signature, Signer, Statement};
 use crate::proto::gossip::authenticity::KnownMembers;
 use crate::proto::message::burst::{Stamp, stamp};
 use crate::proto::message::id::message_id;
 
-/// A link to a peer of this release, and one to a peer of 0.1.1.
+/// The link over which the messages are passed on.
 const NEW: Conn = 5;
-const OLD: Conn = 6;
 /// The link over which a relay gets the messages.
 const SOURCE: Conn = 7;
 
@@ -64,10 +62,7 @@ fn peer(number: u8, links: &[Conn]) -> (TestPeer, Arc<Counting>) {
     plumtree.author.sign_with(Some(signer.clone()));
     let mut peer = TestPeer::started(plumtree);
     for conn in links {
-        peer.link_up(*conn, addr(*conn as u16), Some(VERSION_10));
-    }
-    if let Some(link) = peer.plumtree.links.get_mut(NEW) {
-        link.takes_bursts = true;
+        peer.link_up(*conn, addr(*conn as u16), LinkKind::Neighbour);
     }
     (peer, signer)
 }
@@ -129,22 +124,6 @@ fn a_burst_needs_the_signature_of_the_origin() {
     assert_eq!(relay(&[NEW], frames).0.plumtree.counters.received, 0);
 }
 
-/// Such a peer would blame the relay.
-#[test]
-fn a_peer_of_an_earlier_release_gets_no_message_with_a_wrong_signature_of_its_own() {
-    let mut frames = published(3).split_off(1);
-    gossip_of(&mut frames[1]).signature = Some(Box::new(Signature::from_bytes(&[0; 64])));
-    let stamp_of = |frame: &mut Envelope| {
-        let gossip = gossip_of(frame);
-        stamp(&message_id(gossip), gossip.signature.as_deref())
-    };
-    let burst =
-        peer(1, &[]).0.plumtree.author.sign_burst(1, frames.iter_mut().map(stamp_of).collect());
-    frames.insert(0, Envelope::Burst(burst.unwrap().into()));
-    let (relay, checks) = relay(&[NEW, OLD], frames);
-    assert_eq!((relay.pushed(NEW), relay.pushed(OLD), checks), (3, 2, 4));
-}
-
 /// The receiver would blame the relay.
 #[test]
 fn a_message_with_a_wrong_signature_of_its_own_is_not_sent_once_another_burst_hides_its_own() {
@@ -176,22 +155,4 @@ fn a_message_with_a_wrong_signature_of_its_own_is_not_sent_once_another_burst_hi
         });
     }
     assert_eq!(relay.pushed(NEW), 3);
-}
-
-#[test]
-fn a_peer_of_an_earlier_release_is_pushed_no_more_than_it_accepts() {
-    let (mut origin, _) = peer(1, &[NEW, OLD]);
-    origin.flow.uplink.add(OLD);
-    (0..3_200).for_each(|_| origin.publish(10));
-    assert_eq!(origin.pushed(NEW), 3_200);
-    assert!((100..500).contains(&origin.pushed(OLD)), "{}", origin.pushed(OLD));
-}
-
-#[test]
-fn a_publisher_keeps_to_the_rate_of_a_neighbour_that_takes_no_offers() {
-    let (mut origin, _) = peer(1, &[NEW, OLD]);
-    (0..501).for_each(|_| origin.publish(10));
-    assert!(origin.plumtree.is_over_rate(origin.now, &origin.flow.uplink));
-    origin.flow.uplink.add(OLD);
-    assert!(!origin.plumtree.is_over_rate(origin.now, &origin.flow.uplink));
 }

@@ -12,7 +12,7 @@ impl TestReplica {
     /// Sends a request with the metadata `seen`. Returns the answer once all writes are on disk.
     fn ask(&mut self, request: Request, seen: Option<Seen>) -> Reply {
         let turn = &mut PeerTurn { now: self.now, ahead: 0, effects: &mut self.effects };
-        self.replica.on_request(turn, 1, request, seen, &Self::paths());
+        self.replica.on_request(turn, one_copy(1, request, seen), &Self::paths());
         self.persisted();
         self.last_reply().expect("an answer").clone()
     }
@@ -128,9 +128,7 @@ fn changes_are_reported_once_durable_and_only_while_watched() {
     let turn = &mut PeerTurn { now: NOW, ahead: 0, effects: &mut stage.effects };
     stage.replica.on_request(
         turn,
-        1,
-        Request::put("mine", value(json!(1))),
-        None,
+        one_copy(1, Request::put("mine", value(json!(1))), None),
         &TestReplica::paths(),
     );
     assert!(stage.told().is_empty(), "a crash could still undo it");

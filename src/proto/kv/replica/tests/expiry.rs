@@ -51,7 +51,7 @@ fn a_value_whose_writer_is_silent_is_deleted_by_another_replica() {
     let turn = &mut PeerTurn { now: stage.now, ahead: 0, effects: &mut stage.effects };
     let request = Request::put("session", value(json!("beside")));
     let seen = Some(Seen::default());
-    stage.replica.on_request(turn, 1, request, seen, &TestReplica::paths());
+    stage.replica.on_request(turn, one_copy(1, request, seen), &TestReplica::paths());
     stage.pass(TTL);
     assert_eq!(stage.replica.store().get("session").len(), 2, "the writer may still delete it");
     stage.pass(Duration::from_secs(3));
@@ -60,16 +60,17 @@ fn a_value_whose_writer_is_silent_is_deleted_by_another_replica() {
     assert_eq!(left, [json!("beside")]);
 }
 
-/// A replica that starts at the same address with these versions of the key `session`.
+/// A replica that starts at the same address with these versions of the key `session`, and is
+/// synced without a neighbour.
 fn restarted(before: &TestReplica, versions: Vec<Version>) -> TestReplica {
     let context = before.replica.store().context().clone();
     let kept = [("session".into(), versions)];
     let store = StoreState::recovered("127.0.0.1:1@7".into(), context, 1, [], kept);
     let replica = Replication::new(store, StoreConfig::default());
-    let mut again =
-        TestReplica { flow: Flow::default(), replica, now: before.now, effects: Vec::new() };
+    let mut again = TestReplica::linked(replica, before.now);
     let turn = &mut PeerTurn { now: again.now, ahead: 0, effects: &mut again.effects };
     again.replica.start(turn, "127.0.0.1:1@8".into());
+    again.replica.end_downtime(turn, &[]);
     again.persisted();
     again
 }
@@ -106,7 +107,7 @@ fn a_repair_carries_the_whole_time_to_live_and_then_the_time_that_is_left() {
     stage.put("session", value(json!("on")).with_ttl(TTL));
     stage.pass(TTL / 3);
     stage.effects.clear();
-    stage.hear(StoreSync::Context { context: VersionVector::new(), answer: false });
+    stage.is_asked_for_all();
     let ttls = stage.effects.iter().find_map(|effect| match effect {
         Effect::Send {
             message: Envelope::Base(Message::StoreSync(it @ StoreSync::Writes(_))),
@@ -130,7 +131,11 @@ fn a_sibling_keeps_its_deadline_when_another_one_expires() {
     for ttl in [TTL, TTL * 2] {
         let turn = &mut PeerTurn { now: stage.now, ahead: 0, effects: &mut stage.effects };
         let request = Request::put("session", value(json!(ttl.as_secs())).with_ttl(ttl));
-        stage.replica.on_request(turn, 1, request, Some(Seen::default()), &TestReplica::paths());
+        stage.replica.on_request(
+            turn,
+            one_copy(1, request, Some(Seen::default())),
+            &TestReplica::paths(),
+        );
     }
     stage.pass(TTL);
     assert_eq!(stage.replica.store().get("session").len(), 1);
@@ -145,7 +150,11 @@ fn write_batch(stage: &mut TestReplica, batch: usize) {
     let edits =
         (0..1_000).map(|key| Edit { key: format!("{batch}/{key}").into(), value: value.clone() });
     let turn = &mut PeerTurn { now: stage.now, ahead: 0, effects: &mut stage.effects };
-    stage.replica.on_request(turn, 1, Request::All(edits.collect()), None, &TestReplica::paths());
+    stage.replica.on_request(
+        turn,
+        one_copy(1, Request::All(edits.collect()), None),
+        &TestReplica::paths(),
+    );
 }
 
 #[test]
@@ -171,7 +180,11 @@ fn a_read_shows_no_expired_value_while_earlier_ones_wait_for_their_deletes() {
     stage.pass(Duration::from_secs(2));
     assert!(stage.has("token"), "one step deletes only half of the batch");
     let turn = &mut PeerTurn { now: stage.now, ahead: 0, effects: &mut stage.effects };
-    stage.replica.on_request(turn, 2, Request::Get("token".into()), None, &TestReplica::paths());
+    stage.replica.on_request(
+        turn,
+        one_copy(2, Request::Get("token".into()), None),
+        &TestReplica::paths(),
+    );
     stage.persisted();
     assert!(matches!(stage.last_reply(), Some(Err(StoreError::NotFound(_)))));
 }

@@ -14,6 +14,9 @@ const TICK: Duration = Duration::from_millis(1);
 struct Mesh {
     replicas: Vec<Replication>,
     flows: Vec<Flow>,
+    /// The links of each replica whose offer is neither declined nor served. An uplink allows one
+    /// such offer for each link.
+    open_offers: Vec<SortedSet<Conn>>,
     now: Time,
     /// Sender, receiver and message. Each takes one tick.
     messages: VecDeque<(usize, usize, Envelope)>,
@@ -21,21 +24,39 @@ struct Mesh {
     disks: Vec<(Vec<Vec<StoreChange>>, usize)>,
     /// The most keys that a replica has changed in one turn.
     most_changed: usize,
+    /// The most writes that a replica has made or applied in one turn.
+    most_applied: usize,
 }
 
 impl Mesh {
     fn of(stores: Vec<StoreState>) -> Self {
         let disks = stores.iter().map(|_| Default::default()).collect();
         let flows = stores.iter().map(|_| Flow::default()).collect();
+        let open_offers = stores.iter().map(|_| SortedSet::default()).collect();
         let replica = |store| Replication::new(store, StoreConfig::default());
         let replicas = stores.into_iter().map(replica).collect();
-        let mut mesh =
-            Self { replicas, flows, now: NOW, messages: VecDeque::new(), disks, most_changed: 0 };
+        let mut mesh = Self {
+            replicas,
+            flows,
+            open_offers,
+            now: NOW,
+            messages: VecDeque::new(),
+            disks,
+            most_changed: 0,
+            most_applied: 0,
+        };
         for at in 0..mesh.replicas.len() {
             mesh.replicas[at].disk.set_room(DiskRoom::UNLIMITED);
+            for conn in mesh.links_of(at) {
+                mesh.replicas[at].feeds.link_up(conn);
+            }
             mesh.turn(at, |it, turn, _, _| it.start(turn, format!("127.0.0.1:{at}@8").into()));
         }
         mesh
+    }
+
+    fn links_of(&self, at: usize) -> Vec<Conn> {
+        (0..self.replicas.len() as Conn).filter(|conn| *conn != at as Conn).collect()
     }
 
     fn turn(
@@ -43,9 +64,8 @@ impl Mesh {
         at: usize,
         work: impl FnOnce(&mut Replication, &mut PeerTurn<'_>, &mut Flow, &OpenPaths),
     ) {
-        let all: Vec<Conn> =
-            (0..self.replicas.len() as Conn).filter(|it| *it != at as Conn).collect();
-        let (mut effects, mut changed) = (Vec::new(), 0);
+        let all = self.links_of(at);
+        let (mut effects, mut changed, mut applied) = (Vec::new(), 0, 0);
         let turn = &mut PeerTurn { now: self.now, ahead: 0, effects: &mut effects };
         work(
             &mut self.replicas[at],
@@ -53,6 +73,8 @@ impl Mesh {
             &mut self.flows[at],
             &OpenPaths { eager: all.clone(), all },
         );
+        make_offers(&mut self.replicas[at], turn, &mut self.flows[at], &self.open_offers[at]);
+
         for effect in effects {
             let (conns, message) = match effect {
                 Effect::Send { conn, message } => (vec![conn], message),
@@ -60,28 +82,32 @@ impl Mesh {
                 Effect::Persist { changes, .. } => {
                     changed +=
                         changes.iter().filter(|it| matches!(it, StoreChange::Versions(..))).count();
+                    applied +=
+                        changes.iter().filter(|it| matches!(it, StoreChange::Write(_))).count();
                     self.disks[at].0.push(changes);
                     continue;
                 }
                 _ => continue,
             };
+            match message {
+                Envelope::Exchange(Exchange::Offer(_)) => _ = self.open_offers[at].insert(conns[0]),
+                Envelope::Exchange(Exchange::End) => _ = self.open_offers[at].remove(&conns[0]),
+                _ => {}
+            }
             self.messages.extend(conns.into_iter().map(|to| (at, to as usize, message.clone())));
         }
         self.most_changed = self.most_changed.max(changed);
+        self.most_applied = self.most_applied.max(applied);
     }
 
     fn tick(&mut self) {
         self.now = self.now + TICK;
         for (from, to, message) in std::mem::take(&mut self.messages) {
-            self.turn(to, |it, turn, flow, paths| match message {
-                Envelope::Base(Message::StoreSync(message)) => {
-                    it.on_message(turn, flow, from as Conn, message.into(), paths).unwrap()
-                }
-                Envelope::Progress(message) => {
-                    let message = ReplicaMessage::Progress(message);
-                    it.dispatch(turn, flow, from as Conn, message, paths).unwrap()
-                }
-                other => panic!("{other:?}"),
+            if matches!(message, Envelope::Exchange(Exchange::Decline(_))) {
+                self.open_offers[to].remove(&(from as Conn));
+            }
+            self.turn(to, |it, turn, flow, paths| {
+                it.on_message(turn, flow, from as Conn, for_replica(message), paths).unwrap()
             });
         }
         for at in 0..self.replicas.len() {
@@ -104,7 +130,7 @@ impl Mesh {
     }
 
     fn request(&mut self, at: usize, request: Request) {
-        self.turn(at, |it, turn, _, paths| it.on_request(turn, 1, request, None, paths));
+        self.turn(at, |it, turn, _, paths| it.on_request(turn, one_copy(1, request, None), paths));
     }
 
     fn has_converged(&self) -> bool {
@@ -126,11 +152,19 @@ fn one_replica_deletes_a_mass_of_expired_values_in_small_steps() {
     // The writer has restarted, or is gone.
     for writer in ["127.0.0.1:0@7", "127.0.0.1:9@7"] {
         let mut mesh = Mesh::of(vec![filled(writer); 3]);
+        for at in 0..3 {
+            mesh.turn(at, |it, turn, _, _| it.end_downtime(turn, &[]));
+        }
         mesh.now = NOW + TTL * 2;
         mesh.run_until(|mesh| mesh.replicas.iter().all(|it| it.store.keys().len() == 0));
         let deletes: u64 = mesh.replicas.iter().map(|it| it.counters.written).sum();
         assert!(deletes <= KEYS as u64 * 12 / 10, "{deletes} deletes after {writer}");
-        assert!(mesh.most_changed <= 1_000, "{} keys in one turn", mesh.most_changed);
+        assert!(mesh.most_applied <= 1_000, "{} deletes in one turn", mesh.most_applied);
+
+        // A replica that falls behind gets the last deletes as a snapshot, whose steps are larger.
+        let has_merged = mesh.replicas.iter().any(|it| it.counters.snapshots > 0);
+        let most = if has_merged { MAX_STEP / CHANGE } else { 1_000 };
+        assert!(mesh.most_changed <= most, "{} keys in one turn", mesh.most_changed);
     }
 }
 
@@ -197,9 +231,16 @@ fn a_long_repair_is_sent_in_parts() {
     let mut mesh = Mesh::of(vec![ahead, StoreState::new("".into())]);
     mesh.turn(1, |it, turn, _, _| it.begin_sync(turn, 0));
     mesh.run_until(|mesh| mesh.replicas[0].counters.repaired > 0);
-    assert_eq!(mesh.replicas[0].counters.repaired, repairs::MAX_REPAIRED as u64);
+    assert!(mesh.replicas[0].counters.repaired < 100, "a new link gets a small frame");
     mesh.run_until(Mesh::has_converged);
     assert_eq!(mesh.replicas[0].counters.repaired, 10_000, "none is sent twice");
+
+    // The number of writes is bounded even on a link with room for all of them.
+    mesh.turn(0, |it, turn, _, _| {
+        let repaired = it.send_lacking(turn, 1, &VersionVector::new(), usize::MAX);
+        assert_eq!(repaired, repairs::Repaired::Partly);
+    });
+    assert_eq!(mesh.replicas[0].counters.repaired, 10_000 + repairs::MAX_REPAIRED as u64);
 }
 
 #[test]

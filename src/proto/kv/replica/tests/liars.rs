@@ -144,16 +144,15 @@ fn repairs_for_repeated_empty_contexts_are_bounded() {
     }
     stage.effects.clear();
     for _ in 0..40 {
-        let context = VersionVector::new();
-        stage.hear(Message::StoreSync(StoreSync::Context { context, answer: false }));
-        stage.pass(MIN_ASK_INTERVAL);
+        stage.is_asked_for_all();
+        stage.pass(Duration::from_millis(50));
     }
     let all = |m: &Message| match m {
         Message::StoreSync(StoreSync::Writes(writes)) => !writes.is_empty(),
         _ => false,
     };
-    let megabytes = stage.sent(all) / 2;
-    assert!((4..=40).contains(&megabytes), "in two seconds: {megabytes} MiB");
+    // The first offer is served, and then one fruitless offer in each second.
+    assert_eq!(stage.sent(all), 3, "frames in two seconds");
 }
 
 #[test]

@@ -11,10 +11,10 @@ use super::*;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::kv::metadata::{PACKED, Packed};
 
-/// Reads metadata as a peer does. One of release 0.1.1 ignores the packed list.
-fn read(store: &StoreState, mut json: serde_json::Value, is_old: bool) -> Seen {
+/// Reads metadata as a peer does.
+fn read(store: &StoreState, mut json: serde_json::Value) -> Seen {
     assert!(json.to_string().len() <= MAX_METADATA, "{json}");
-    let packed = json.as_object_mut().unwrap().remove(PACKED).filter(|_| !is_old);
+    let packed = json.as_object_mut().unwrap().remove(PACKED);
     let mut seen = Seen::from_json(&json, |_| true).unwrap().unwrap();
     packed.inspect(|packed| store.unpack(&Packed::read(packed).unwrap(), &mut seen));
     seen
@@ -56,8 +56,7 @@ fn work(
             1 if request % 8 == 0 => drop(store.delete(NOW, &other, None)),
             _ => {}
         }
-        let (key, seen) =
-            (format!("k{}", rng.random_range(0..keys)), read(&store, metadata, false));
+        let (key, seen) = (format!("k{}", rng.random_range(0..keys)), read(&store, metadata));
         let before = dots(&store, &key);
         let (used, mut after) = if rng.random() {
             (before, store.seen_with(&key, Some(&seen)))
@@ -104,19 +103,6 @@ fn a_version_is_small_among_up_to_100_writers() {
 #[ignore = "deep suite"]
 fn a_version_is_small_among_1_000_writers() {
     assert_versions_are_small(1_000, 900, 1);
-}
-
-#[test]
-#[ignore = "deep suite"]
-fn a_peer_of_release_0_1_1_finds_the_floor_and_the_newest_writes_in_long_metadata() {
-    let (mut store, metadata) = work(700, 100, 300, 3);
-    let key = store.keys().next().unwrap().clone();
-    let whole = store.seen_with(&key, Some(&read(&store, metadata, false)));
-    assert!(whole.to_metadata().get(PACKED).is_some() && !whole.floor.is_empty());
-    let seen = read(&store, whole.to_metadata(), true);
-    assert!(store.is_as_far_as(&seen) && seen.bound().covers(&whole.floor));
-    store.put(NOW, &key, value(json!("mine")), Some(&seen));
-    assert_eq!(shown(&store, &key), [json!("mine")]);
 }
 
 #[test]

@@ -82,7 +82,7 @@ impl KnownSeed {
 
 /// The connections and dials to the seeds, and the messages that wait for them.
 #[derive(Debug, Default)]
-pub struct SeedConnections {
+pub(crate) struct SeedConnections {
     seeds: SortedMap<Addr, KnownSeed>,
     /// Time since which no quorum of the present seeds is connected.
     without_quorum_since: Option<Time>,
@@ -90,11 +90,11 @@ pub struct SeedConnections {
 
 impl SeedConnections {
     /// Number of connected seeds.
-    pub fn connected(&self) -> usize {
+    pub(crate) fn connected(&self) -> usize {
         self.all_connected().count()
     }
 
-    pub fn is_connected(&self, seed: &Addr) -> bool {
+    pub(crate) fn is_connected(&self, seed: &Addr) -> bool {
         self.seeds.get(seed).is_some_and(|seed| seed.conn.is_some())
     }
 
@@ -123,7 +123,7 @@ impl SeedConnections {
     }
 
     /// The open connection with a seed.
-    pub(super) fn conn_of(&self, seed: &Addr) -> Option<Conn> {
+    pub(crate) fn conn_of(&self, seed: &Addr) -> Option<Conn> {
         self.seeds.get(seed)?.conn
     }
 
@@ -146,7 +146,7 @@ impl SeedConnections {
     }
 
     /// Notes that any message of a seed has arrived.
-    pub fn mark_answering(&mut self, seed: &Addr) {
+    pub(crate) fn mark_answering(&mut self, seed: &Addr) {
         self.change(seed, |known| known.unanswered = None);
     }
 
@@ -157,7 +157,7 @@ impl SeedConnections {
     }
 
     /// Sends a message to a seed. Opens a connection first if there is none.
-    pub fn send(&mut self, cx: &mut Context, seed: Addr, message: impl Into<Envelope>) {
+    pub(crate) fn send(&mut self, cx: &mut Context, seed: Addr, message: impl Into<Envelope>) {
         let known = self.seeds.entry(seed).or_default();
         if let Some(conn) = known.conn {
             cx.turn().send(conn, message);
@@ -188,7 +188,7 @@ impl SeedConnections {
 
     /// Dials the seeds once more whose dials are long overdue. The first dial keeps its place in
     /// the queue of a busy seed, but another program may have accepted it before the seed started.
-    pub fn dial_overdue(&mut self, cx: &mut Context) {
+    pub(crate) fn dial_overdue(&mut self, cx: &mut Context) {
         // If several seeds are all silent they are busy, and further dials of a whole fleet would
         // only add to their work.
         let are_all_dialled = self.seeds.values().all(|known| known.dialling.is_some());
@@ -242,7 +242,7 @@ impl SeedConnections {
                 false
             }
             Some(Unanswered::Urgent(sent)) => {
-                // A seed that is not ready, or of protocol version 9, answers nothing but a ping.
+                // A seed that is not ready answers nothing but a ping.
                 if now.since(sent) >= PING_AFTER + allowance {
                     known.unanswered = Some(Unanswered::Ping(now));
                     ping(cx, conn);
@@ -350,7 +350,7 @@ impl SeedConnections {
             ("reached", self.connected().to_string()),
             ("quorum", cx.quorum().to_string()),
             ("missing", Addr::join(&missing)),
-            ("advice", advice::NO_QUORUM.to_owned()),
+            ("advice", advice::NO_QUORUM.words(cx.config.reader).to_owned()),
         ];
         cx.warn_once("no quorum of seeds", keys);
     }

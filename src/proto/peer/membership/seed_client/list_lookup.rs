@@ -6,7 +6,6 @@
 use rand::RngExt;
 
 use super::connections::{SeedConnections, WITHOUT_QUORUM};
-use crate::proto::base::protocol_version::{Ability, ProtocolVersion};
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::Purpose;
 use crate::proto::message::seed_lists::ListLookup;
@@ -39,14 +38,8 @@ pub(super) fn dial_member(cx: &mut Context, connections: &SeedConnections) {
     }
 }
 
-/// Sends the request over a connection that has just opened. A member of an earlier release would
-/// never answer.
-pub fn request(cx: &mut Context, Remote { conn, addr: to }: Remote, version: ProtocolVersion) {
-    if !version.has(Ability::AnswersListLookup) {
-        cx.turn().close(conn);
-        return;
-    }
-
+/// Sends the request over a connection that has just opened.
+pub(crate) fn request(cx: &mut Context, Remote { conn, addr: to }: Remote) {
     let since = cx.now();
     let known = cx.config.network.told_number();
     cx.connections.insert_short(since, conn, Session::ListsRequested { to, since });
@@ -55,7 +48,7 @@ pub fn request(cx: &mut Context, Remote { conn, addr: to }: Remote, version: Pro
 
 /// Answers the request of a peer that has the lists up to the number `known`. A list whose seeds
 /// this peer does not reach is not passed on, because an operator may have given that list up.
-pub fn answer(cx: &mut Context, connected_seeds: usize, conn: Conn, known: u64) {
+pub(crate) fn answer(cx: &mut Context, connected_seeds: usize, conn: Conn, known: u64) {
     let network = &cx.config.network;
     let is_useful = network.told_number() > known && connected_seeds >= cx.quorum();
     let lists = if is_useful { network.latest_lists() } else { Vec::new() };

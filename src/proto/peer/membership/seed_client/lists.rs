@@ -5,9 +5,7 @@
 //! up in two cases: a quorum of its own seeds cannot be taught, or the seeds of its CONFIG serve it
 //! instead.
 //!
-//! The second case is found by *trials*. While no quorum of seeds serves this peer, it alternates
-//! between the seeds of its list and those of its CONFIG. During a trial of CONFIG its lists are
-//! *set aside*, and the seeds of CONFIG are only *assumed* to be in force, as at a first start.
+//! The second case is found by [trials](SeedLists).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,8 +40,14 @@ const TRIAL_TIME: Duration = Duration::from_secs(5);
 const ADOPTION_TIME: Duration = Duration::from_secs(10);
 
 /// The seed lists that the seeds have sent, and the state of this peer's choice among them.
+///
+/// While no quorum of seeds serves this peer, it alternates between the seeds of its list and those
+/// of its CONFIG. Each such period is a *trial*. During a trial of CONFIG this peer's lists are
+/// *set aside*, and the seeds of CONFIG are only *assumed* to be in force, as at a first start.
+///
+/// This peer *teaches* seeds that have lost its lists, by sending them those lists.
 #[derive(Debug, Default)]
-pub struct SeedLists {
+pub(crate) struct SeedLists {
     /// The lists that each seed has sent last over its present connection.
     sent: SortedMap<Addr, Vec<SeedList>>,
     /// Whether a quorum of the present seeds has accepted this peer.
@@ -63,7 +67,7 @@ pub struct SeedLists {
 }
 
 impl SeedLists {
-    pub fn sign_with(&mut self, signer: Arc<dyn Signer>) {
+    pub(crate) fn sign_with(&mut self, signer: Arc<dyn Signer>) {
         self.signing = Some(signer);
     }
 
@@ -78,7 +82,7 @@ impl SeedLists {
     }
 
     /// Number of the latest list that a seed has sent.
-    pub fn last_list_of(&self, seed: &Addr) -> Option<u64> {
+    pub(crate) fn last_list_of(&self, seed: &Addr) -> Option<u64> {
         Some(self.last_sent_by(seed)?.number)
     }
 
@@ -101,7 +105,7 @@ impl SeedLists {
     }
 
     /// Notes the address at which a seed with a host name was reached.
-    pub fn reached(&self, cx: &mut Context, seed: Addr, at: Addr) {
+    pub(crate) fn reached(&self, cx: &mut Context, seed: Addr, at: Addr) {
         cx.config.network_mut().add_reached(seed, at);
     }
 
@@ -215,7 +219,7 @@ impl SeedLists {
             let keys = vec![
                 ("number", newest.number.to_string()),
                 ("seeds", Addr::join(&newest.seeds)),
-                ("advice", advice::LIST_UNVERIFIED.to_owned()),
+                ("advice", advice::LIST_UNVERIFIED.words(cx.config.reader).to_owned()),
             ];
             cx.warn_once("seed list refused", keys);
         }
@@ -312,9 +316,8 @@ impl SeedLists {
         self.log_list(cx);
     }
 
-    /// Decides whether this peer stays with its present seeds. While those do not serve it, it
-    /// alternates between the seeds of its stored list and those of its CONFIG file. Each such
-    /// period is a *trial*.
+    /// Decides whether this peer stays with its present seeds. While those do not serve it, it goes
+    /// from one [trial](SeedLists) to the next.
     ///
     /// It is called after each change that bears on this, and by `alarm`, which it sets for the end
     /// of the next wait.
@@ -322,8 +325,8 @@ impl SeedLists {
         let now = cx.now();
 
         // A quorum of seeds may have lost this peer's list, as after a restore, and report another
-        // one. This peer then sends them its own (*teaches* them). If they have not adopted it
-        // after `TEACHING_TIME`, this call gives the list up.
+        // one. This peer then teaches them its own. If they have not adopted it after
+        // `TEACHING_TIME`, this call gives the list up.
         self.yield_to_quorum(cx, connections);
 
         // The seeds have had their time to adopt an edited CONFIG.
@@ -334,7 +337,7 @@ impl SeedLists {
 
         // The present seeds serve this peer if a quorum is connected and has registered it. The
         // connections alone are enough if the list is settled. It is not while this peer only
-        // *assumes* it, because no seed has reported it yet. Nor is it if CONFIG was edited to
+        // assumes it, because no seed has reported it yet. Nor is it if CONFIG was edited to
         // request other seeds, which `course` finds by comparing CONFIG with the known lists.
         let network = &cx.config.network;
         let config_requests_change = network.course(None).is_request();
@@ -393,9 +396,9 @@ impl SeedLists {
     }
 
     /// Gives up this peer's history of seed lists if a quorum of its seeds keeps reporting another
-    /// list that is no newer, as after a restore. This peer sends such seeds its own lists
-    /// (*teaches* them), and they get [`TEACHING_TIME`] to adopt those. It then begins again with
-    /// the same seeds, as if it had only their addresses.
+    /// list that is no newer, as after a restore. This peer [teaches](SeedLists) such seeds its own
+    /// lists, and they get [`TEACHING_TIME`] to adopt those. It then begins again with the same
+    /// seeds, as if it had only their addresses.
     fn yield_to_quorum(&mut self, cx: &mut Context, connections: &SeedConnections) {
         let now = cx.now();
         let network = &cx.config.network;
@@ -443,8 +446,12 @@ fn keys_of_list(cx: &Context) -> Vec<(&'static str, String)> {
 fn warn_if_config_is_behind(cx: &mut Context) {
     if cx.config.network.seeds() != cx.config.network.configured() {
         let mut keys = keys_of_list(cx);
-        let advice = format!("{}: {}", advice::LIST_MAY_BE_ADOPTED, advice::LIST_BEHIND);
-        keys.push(("advice", advice::or_begin_afresh(&advice)));
+        let advice = format!(
+            "{}: {}",
+            advice::LIST_MAY_BE_ADOPTED.words(cx.config.reader),
+            advice::LIST_BEHIND.words(cx.config.reader)
+        );
+        keys.push(("advice", advice::or_begin_afresh(&advice, cx.config.reader)));
         cx.turn().note(Severity::Warn, "CONFIG is behind", keys);
     }
 }

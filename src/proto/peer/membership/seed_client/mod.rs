@@ -13,7 +13,7 @@
 //! `quorum_view` evaluates the seeds' reports about members.
 
 mod connections;
-pub mod list_lookup;
+pub(crate) mod list_lookup;
 mod lists;
 mod polling;
 mod registration;
@@ -47,7 +47,7 @@ use crate::proto::peer::event::PeerEvent;
 
 /// The client of the seeds.
 #[derive(Debug)]
-pub struct SeedClient {
+pub(crate) struct SeedClient {
     /// The reports of the seeds about members.
     view: QuorumView,
     requests: Requests,
@@ -57,7 +57,7 @@ pub struct SeedClient {
 }
 
 impl SeedClient {
-    pub fn new(network: &Network) -> Self {
+    pub(crate) fn new(network: &Network) -> Self {
         Self {
             view: QuorumView::new(network.seeds().len(), network.quorum()),
             requests: Requests::default(),
@@ -69,7 +69,7 @@ impl SeedClient {
 
     /// Continues with the seed lists (`notes`) and the identities of seeds (`pins`) that were
     /// stored before a restart.
-    pub fn recall(
+    pub(crate) fn recall(
         &mut self,
         cx: &mut Context,
         notes: Option<SeedNotes>,
@@ -82,35 +82,35 @@ impl SeedClient {
         }
     }
 
-    pub fn start(&mut self, cx: &mut Context) {
+    pub(crate) fn start(&mut self, cx: &mut Context) {
         self.lists.start(cx);
         self.register(cx);
     }
 
     /// Shares memory and work with other peers of this process.
-    pub fn share(&mut self, with: SharedMembers) {
+    pub(crate) fn share(&mut self, with: SharedMembers) {
         self.view.share(with);
     }
 
-    pub fn connections(&self) -> &SeedConnections {
+    pub(crate) fn connections(&self) -> &SeedConnections {
         &self.requests.connections
     }
 
-    pub fn connections_mut(&mut self) -> &mut SeedConnections {
+    pub(crate) fn connections_mut(&mut self) -> &mut SeedConnections {
         &mut self.requests.connections
     }
 
     /// Whether this peer has the members that a quorum of seeds knows.
-    pub fn has_whole_list(&self, cx: &Context) -> bool {
+    pub(crate) fn has_whole_list(&self, cx: &Context) -> bool {
         self.polling.has_whole_list(cx, &self.view)
     }
 
     #[cfg(test)]
-    pub fn is_open(&self, seed: &Addr, request: u64) -> bool {
+    pub(crate) fn is_open(&self, seed: &Addr, request: u64) -> bool {
         self.requests.get(seed, request).is_some()
     }
 
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         earliest([
             self.registration.wake_at(),
             self.requests.wake_at(),
@@ -121,7 +121,7 @@ impl SeedClient {
     }
 
     /// Handles the timer that is due first. Those that are due at the same time fire in this order.
-    pub fn wake(&mut self, cx: &mut Context) {
+    pub(crate) fn wake(&mut self, cx: &mut Context) {
         let due = self.wake_at();
         if due == self.registration.wake_at() {
             self.attempt(cx, Registration::wake);
@@ -143,7 +143,7 @@ impl SeedClient {
 
     /// Explains why a quorum of the seeds refuses this peer, if it does. Each of them refuses the
     /// connection, or has this peer as dead or left.
-    pub fn rejection(&self, cx: &Context) -> Option<String> {
+    pub(crate) fn rejection(&self, cx: &Context) -> Option<String> {
         let seeds = cx.config.network.seeds().iter();
         let reasons: Vec<String> = seeds.filter_map(|seed| self.rejection_by(cx, seed)).collect();
         (reasons.len() >= cx.quorum()).then(|| reasons.join("; "))
@@ -178,7 +178,12 @@ impl SeedClient {
 
     /// Sends a message that is repeated until it is answered. Replaces a connection that stays
     /// silent.
-    pub fn send_urgent(&mut self, cx: &mut Context, seed: Addr, message: impl Into<Envelope>) {
+    pub(crate) fn send_urgent(
+        &mut self,
+        cx: &mut Context,
+        seed: Addr,
+        message: impl Into<Envelope>,
+    ) {
         if self.requests.connections.is_silent(cx, seed) {
             self.hang_up(cx, seed);
         }
@@ -186,14 +191,14 @@ impl SeedClient {
     }
 
     /// Pings all seeds, because nothing else shows that this peer is still connected.
-    pub fn ping_all(&mut self, cx: &mut Context) {
+    pub(crate) fn ping_all(&mut self, cx: &mut Context) {
         for seed in cx.config.network.seeds().to_vec() {
             self.send_urgent(cx, seed, Message::Ping(cx.wall().micros()));
         }
     }
 
     /// Reports a death to all seeds.
-    pub fn report_death(
+    pub(crate) fn report_death(
         &mut self,
         cx: &mut Context,
         MemberId { peer, incarnation }: MemberId,
@@ -231,7 +236,7 @@ impl SeedClient {
 
     /// Handles the result of dialling a seed. After a success the waiting messages are sent. After
     /// a failure the open requests to that seed fail.
-    pub fn dial_ended(&mut self, cx: &mut Context, seed: Remote, result: OpenResult) {
+    pub(crate) fn dial_ended(&mut self, cx: &mut Context, seed: Remote, result: OpenResult) {
         // A spare dial may run beside an overdue one. If only the spare fails, the first goes on.
         let connections = &mut self.requests.connections;
         let is_final = connections.end_dials(cx, seed, result.is_err());
@@ -268,14 +273,14 @@ impl SeedClient {
 
     /// Handles a seed's report of where it reaches the other seeds. A seed that has moved is
     /// dialled at once, because a rollout stops the next seed as soon as the moved one is ready.
-    pub fn addresses_received(&mut self, cx: &mut Context, addresses: &[(Addr, Addr)]) {
+    pub(crate) fn addresses_received(&mut self, cx: &mut Context, addresses: &[(Addr, Addr)]) {
         for seed in self.lists.addresses_received(cx, addresses) {
             self.requests.connections.dial_anew(cx, seed);
         }
     }
 
     /// Handles the loss of a connection to a seed.
-    pub fn connection_lost(&mut self, cx: &mut Context, seed: Remote) {
+    pub(crate) fn connection_lost(&mut self, cx: &mut Context, seed: Remote) {
         if self.requests.connections.lost(cx, seed) {
             self.fail_requests_to(cx, seed.addr);
             self.polling.connection_lost(cx);
@@ -283,7 +288,7 @@ impl SeedClient {
     }
 
     /// Logs a warning once a minute while this member reaches no quorum of seeds.
-    pub fn check_quorum(&self, cx: &mut Context) {
+    pub(crate) fn check_quorum(&self, cx: &mut Context) {
         if self.registration.is_member(cx) {
             self.connections().check_quorum(cx);
         }
@@ -319,19 +324,19 @@ impl SeedClient {
     // Registration.
 
     /// Starts an attempt to register.
-    pub fn register(&mut self, cx: &mut Context) {
+    pub(crate) fn register(&mut self, cx: &mut Context) {
         self.attempt(cx, Registration::begin);
     }
 
     /// Registers again after this peer has raised its incarnation.
-    pub fn register_anew(&mut self, cx: &mut Context) {
+    pub(crate) fn register_anew(&mut self, cx: &mut Context) {
         self.registration.lose(cx);
         self.register(cx);
     }
 
     /// Gives a seed that has answered a poll what it has forgotten: newer seed lists, and this
     /// peer's registration.
-    pub fn poll_answered(&mut self, cx: &mut Context, seed: Addr) {
+    pub(crate) fn poll_answered(&mut self, cx: &mut Context, seed: Addr) {
         if let Some(newest) = self.lists.last_list_of(&seed)
             && newest < cx.config.network.told_number()
         {
@@ -392,7 +397,7 @@ impl SeedClient {
     }
 
     /// Requests the seeds to commit this peer's leave.
-    pub fn leave(&mut self, cx: &mut Context, is_cut_off: bool) {
+    pub(crate) fn leave(&mut self, cx: &mut Context, is_cut_off: bool) {
         // A peer that has never sent a request has no registration to end.
         if self.requests.last == 0 {
             cx.report(PeerEvent::LeaveEnded);
@@ -408,12 +413,24 @@ impl SeedClient {
     /// Handles a message of a seed. Records of members do not change the member list here. They are
     /// reported as an event, and count once a quorum of seeds has sent them. An error means that
     /// the seed has broken the protocol.
-    pub fn received(
+    pub(crate) fn received(
         &mut self,
         cx: &mut Context,
         seed: Addr,
         message: ToPeer,
     ) -> Result<(), Breach> {
+        // A seed sends the history of its lists before it grants anything. A peer with the data of
+        // another network ends without a leave, whose hand-over would pass that data on.
+        let is_foreign = match &message {
+            ToPeer::SeedLists(lists) => !cx.config.network_mut().check_descent(lists),
+            ToPeer::Granted { .. } => !cx.config.network_mut().check_descent(&[]),
+            _ => false,
+        };
+        if is_foreign {
+            cx.turn().stopped();
+            return Ok(());
+        }
+
         self.requests.connections.mark_heard(cx.now(), &seed);
 
         let report = |cx: &mut Context, report| cx.report(PeerEvent::SeedReported { seed, report });
@@ -573,18 +590,18 @@ impl SeedClient {
     }
 
     /// Adds a seed's report, and updates the members to what a quorum reports now.
-    pub fn apply_report(&mut self, cx: &mut Context, seed: Addr, report: &SeedReport) {
+    pub(crate) fn apply_report(&mut self, cx: &mut Context, seed: Addr, report: &SeedReport) {
         let changes = self.view.apply(cx.members.edit(), seed, report);
         report_changes(cx, seed, changes);
     }
 
     /// The members that the seeds lack, or have in an earlier state.
-    pub fn forgotten(&self) -> impl Iterator<Item = Addr> {
+    pub(crate) fn forgotten(&self) -> impl Iterator<Item = Addr> {
         self.view.forgotten()
     }
 
     /// Takes the result of a probe, which may settle a member that the seeds have forgotten.
-    pub fn probed(&mut self, cx: &mut Context, peer: Addr, result: Probed) {
+    pub(crate) fn probed(&mut self, cx: &mut Context, peer: Addr, result: Probed) {
         if self.view.is_forgotten(&peer) {
             let changes = self.view.probed(cx.members.edit(), peer, result);
             self.report_own_changes(cx, changes);
@@ -601,7 +618,7 @@ impl SeedClient {
 
     /// Continues the attempt to register with the next seed, after one seed's member list was
     /// evaluated.
-    pub fn list_evaluated(&mut self, cx: &mut Context) {
+    pub(crate) fn list_evaluated(&mut self, cx: &mut Context) {
         if !cx.own.is_registered() {
             self.attempt(cx, Registration::ask_next_seed);
         }
@@ -620,7 +637,7 @@ impl SeedClient {
 
     /// Handles a member's answer to a request of [`list_lookup`]. Its seed lists are used only if
     /// this peer still reaches no quorum of seeds. Too many lists are a breach of the protocol.
-    pub fn member_lists_received(
+    pub(crate) fn member_lists_received(
         &mut self,
         cx: &mut Context,
         conn: Conn,
@@ -639,7 +656,7 @@ impl SeedClient {
 
     /// Handles a CONFIG that was read again. A peer with a quorum of seeds only compares it with
     /// the list in force. If there is no quorum, now or later, the peer tries the seeds in CONFIG.
-    pub fn configure(
+    pub(crate) fn configure(
         &mut self,
         cx: &mut Context,
         seeds: Vec<Addr>,
@@ -650,9 +667,9 @@ impl SeedClient {
         self.follow_pins(cx);
     }
 
-    /// Replaces the connections with seeds whose *pins* have changed. A pin is the identity that
-    /// this peer expects of a seed. Also dials the seeds again that were refused for their
-    /// identity, because that may match now.
+    /// Replaces the connections with seeds whose
+    /// [pins](crate::proto::machine::network::Network::pin_of) have changed. Also dials the seeds
+    /// again that were refused for their identity, because that may match now.
     fn follow_pins(&mut self, cx: &mut Context) {
         for seed in cx.config.network.seeds().to_vec() {
             let was_refused = self.connections().has_wrong_identity(&seed);
@@ -667,7 +684,7 @@ impl SeedClient {
     }
 
     /// Continues with the new seeds. If a quorum of them has accepted this peer, it is registered.
-    pub fn seeds_replaced(&mut self, cx: &mut Context) {
+    pub(crate) fn seeds_replaced(&mut self, cx: &mut Context) {
         let seeds = cx.config.network.seeds().to_vec();
         let quorum = cx.quorum();
         self.registration.drop_replaced(&seeds);

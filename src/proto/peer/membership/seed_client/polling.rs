@@ -1,4 +1,4 @@
-//! Polls the seeds for changes of the members (*news*), and reports this peer's links to them.
+//! Polls the seeds for [news](Polling) of the members, and reports this peer's links to them.
 
 use std::time::Duration;
 
@@ -51,8 +51,10 @@ enum Timer {
 }
 
 /// The polls of all seeds, and their timers.
+///
+/// The seeds' reports of changes of the members are called *news*.
 #[derive(Debug, Default)]
-pub struct Polling {
+pub(crate) struct Polling {
     seeds: SortedMap<Addr, Progress>,
     /// Number of consecutive failed polls.
     failures: u32,
@@ -75,7 +77,7 @@ impl Polling {
     }
 
     /// The seeds that have not sent their lists.
-    pub fn without_list(&self, cx: &Context) -> Vec<Addr> {
+    pub(crate) fn without_list(&self, cx: &Context) -> Vec<Addr> {
         let mut seeds = cx.config.network.seeds().to_vec();
         seeds.retain(|seed| self.seeds.get(seed).is_none_or(|seed| seed.list_answered.is_none()));
         seeds
@@ -108,18 +110,18 @@ impl Polling {
     }
 
     /// Polls the seeds immediately, because updates may have been missed.
-    pub fn refresh_now(&mut self, cx: &Context) {
+    pub(crate) fn refresh_now(&mut self, cx: &Context) {
         self.failures = 0;
         self.timers.set_earlier(Timer::Refresh, cx.now());
     }
 
     /// Coalesces the next poll with this ping round, if it is nearly due.
-    pub fn refresh_with_pings(&mut self, cx: &Context) {
+    pub(crate) fn refresh_with_pings(&mut self, cx: &Context) {
         self.timers.hurry(&Timer::Refresh, cx.now(), cx.early_deadline(REFRESH));
     }
 
     /// Reports the links to a connected seed soon. The seeds show the overlay to operators.
-    pub fn report_links_soon(&mut self, cx: &Context) {
+    pub(crate) fn report_links_soon(&mut self, cx: &Context) {
         self.timers.set_if_unset(Timer::ReportLinks, cx.now() + REPORT_DELAY);
     }
 

@@ -1,9 +1,8 @@
 //! This peer's registration with the seeds, and its leave.
 //!
-//! The peer is registered once a quorum of seeds has accepted its incarnation. An *attempt* sends
-//! `Register` to one seed after another, until a quorum has accepted or all seeds were tried. A
-//! seed that is down or hangs costs at most [`NEXT_SEED_AFTER`], after which another one gets the
-//! same request. The leave goes from seed to seed in the same way, until one grants it.
+//! The peer is registered once a quorum of seeds has accepted its incarnation. During an
+//! [attempt](Attempt), a seed that is down or hangs costs at most [`NEXT_SEED_AFTER`], after which
+//! another one gets the same request. The leave also goes from seed to seed, until one grants it.
 
 use std::time::Duration;
 
@@ -45,10 +44,11 @@ enum Timer {
     NextSeed,
 }
 
-/// The state of an attempt to register or to leave, after a step.
+/// The state of an attempt to register or to leave, after a step. An *attempt* to register sends
+/// `Register` to one seed after another, until a quorum has accepted or all seeds were tried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
-pub enum Attempt {
+pub(crate) enum Attempt {
     /// The attempt goes on, or there is none.
     Open,
     /// All seeds were tried without a quorum. The next attempt begins after a pause.
@@ -57,7 +57,7 @@ pub enum Attempt {
 
 /// The progress of this peer's registration, or of its leave.
 #[derive(Debug, Default)]
-pub struct Registration {
+pub(crate) struct Registration {
     /// Seeds that have accepted this incarnation.
     accepted: SortedSet<Addr>,
     /// Stack of seeds still to try in this attempt.
@@ -74,19 +74,19 @@ pub struct Registration {
 
 impl Registration {
     /// Number of seeds that have accepted this incarnation.
-    pub fn accepted(&self) -> usize {
+    pub(crate) fn accepted(&self) -> usize {
         self.accepted.len()
     }
 
     /// The seeds that have not accepted this incarnation.
-    pub fn awaited(&self, cx: &Context) -> Vec<Addr> {
+    pub(crate) fn awaited(&self, cx: &Context) -> Vec<Addr> {
         let seeds = cx.config.network.seeds().iter().copied();
         seeds.filter(|seed| !self.accepted.contains(seed)).collect()
     }
 
     /// Whether this peer is registered. It also counts as a member while it refutes a suspicion:
     /// the seeds have its earlier incarnation as alive until they have the new one.
-    pub fn is_member(&self, cx: &Context) -> bool {
+    pub(crate) fn is_member(&self, cx: &Context) -> bool {
         cx.own.is_registered() || (self.was_accepted && cx.members.alive(&cx.me()).is_some())
     }
 
@@ -200,15 +200,19 @@ impl Registration {
             format!(
                 "the seeds may only be busy; if this lasts, start the seeds {}, {}",
                 Addr::join(&silent),
-                advice::CORRECT_LIST
+                advice::CORRECT_LIST.words(cx.config.reader)
             )
         } else {
-            format!("start the seeds {}, {}", Addr::join(&silent), advice::CORRECT_LIST)
+            format!(
+                "start the seeds {}, {}",
+                Addr::join(&silent),
+                advice::CORRECT_LIST.words(cx.config.reader)
+            )
         };
 
         // The seeds that this peer tries may come from a stored list, and not from its CONFIG.
         if cx.config.network.seeds() != cx.config.network.configured() {
-            advice = advice::or_begin_afresh(&advice);
+            advice = advice::or_begin_afresh(&advice, cx.config.reader);
         }
 
         let accepted = format!("{}/{}", self.accepted(), cx.quorum());

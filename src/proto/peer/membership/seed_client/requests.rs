@@ -23,7 +23,7 @@ const MAX_FRAMES: usize = 4_096;
 
 /// The purpose of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SeedRequest {
+pub(crate) enum SeedRequest {
     Register(Incarnation),
     Leave,
     /// A poll. It has `QuorumView::version` at the time of sending, if the request carries a
@@ -33,7 +33,7 @@ pub enum SeedRequest {
 
 /// A request that a seed has not fully answered.
 #[derive(Clone, Debug)]
-pub struct OpenRequest {
+pub(crate) struct OpenRequest {
     pub seed: Addr,
     pub request: SeedRequest,
     pub started: Time,
@@ -45,7 +45,7 @@ pub struct OpenRequest {
 
 impl OpenRequest {
     /// Logs the list that answered a registration.
-    pub fn log_list(&self, cx: &mut Context) {
+    pub(crate) fn log_list(&self, cx: &mut Context) {
         let seed = self.seed;
         cx.turn().log(Event::PeerListReceived { seed, frames: self.frames.clone() });
 
@@ -57,14 +57,14 @@ impl OpenRequest {
 
 /// A request that its seed has not answered in time.
 #[derive(Clone, Copy, Debug)]
-pub struct LateRequest {
+pub(crate) struct LateRequest {
     pub id: u64,
     pub seed: Addr,
 }
 
 /// The open requests, and the connections over which they are sent.
 #[derive(Debug, Default)]
-pub struct Requests {
+pub(crate) struct Requests {
     pub connections: SeedConnections,
     open: SortedMap<u64, OpenRequest>,
     deadlines: Timers<u64>,
@@ -74,45 +74,45 @@ pub struct Requests {
 
 impl Requests {
     /// The open request with this number, if it was sent to this seed.
-    pub fn get(&self, seed: &Addr, id: u64) -> Option<&OpenRequest> {
+    pub(crate) fn get(&self, seed: &Addr, id: u64) -> Option<&OpenRequest> {
         self.open.get(&id).filter(|open| open.seed == *seed)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &OpenRequest> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &OpenRequest> {
         self.open.values()
     }
 
     /// The requests whose deadline has not passed. The others wait for the end of a dial.
-    pub fn in_time(&self) -> impl Iterator<Item = &OpenRequest> {
+    pub(crate) fn in_time(&self) -> impl Iterator<Item = &OpenRequest> {
         self.open.iter().filter(|(id, _)| self.deadlines.is_set(id)).map(|(_, open)| open)
     }
 
     /// Whether a request to this seed has outlasted its deadline, and waits for the end of the
     /// dial.
-    pub fn is_overdue(&self, seed: Addr) -> bool {
+    pub(crate) fn is_overdue(&self, seed: Addr) -> bool {
         self.sent_to(seed).iter().any(|id| !self.deadlines.is_set(id))
     }
 
     /// Starts the deadlines of the requests that have waited for a connection. The handshake has
     /// its own limit, and may have shown that the seed is far away.
-    pub fn connected(&mut self, cx: &Context, seed: Addr) {
+    pub(crate) fn connected(&mut self, cx: &Context, seed: Addr) {
         for id in self.sent_to(seed) {
             self.deadlines.set(id, cx.now() + request_timeout(cx, &seed));
         }
     }
 
-    pub fn is_open(&self, seed: &Addr, request: SeedRequest) -> bool {
+    pub(crate) fn is_open(&self, seed: &Addr, request: SeedRequest) -> bool {
         self.iter().any(|open| open.request == request && open.seed == *seed)
     }
 
     /// The numbers of the open requests to a seed.
-    pub fn sent_to(&self, seed: Addr) -> Vec<u64> {
+    pub(crate) fn sent_to(&self, seed: Addr) -> Vec<u64> {
         self.open.iter().filter(|(_, open)| open.seed == seed).map(|(id, _)| *id).collect()
     }
 
     /// Sends a request, and starts its deadline. `message` makes the message from the number of the
     /// request.
-    pub fn send(
+    pub(crate) fn send(
         &mut self,
         cx: &mut Context,
         seed: Addr,
@@ -129,7 +129,7 @@ impl Requests {
         self.connections.send(cx, seed, message(id));
     }
 
-    pub fn end(&mut self, id: u64) -> Option<OpenRequest> {
+    pub(crate) fn end(&mut self, id: u64) -> Option<OpenRequest> {
         self.deadlines.cancel(&id);
         self.open.remove(&id)
     }
@@ -139,7 +139,7 @@ impl Requests {
     ///
     /// A frame for no open request of that seed is ignored. A list over the limits is a breach of
     /// the protocol.
-    pub fn add_frame(
+    pub(crate) fn add_frame(
         &mut self,
         seed: Addr,
         id: u64,
@@ -159,13 +159,13 @@ impl Requests {
         Ok(if more { None } else { self.end(id) })
     }
 
-    pub fn wake_at(&self) -> Option<Time> {
+    pub(crate) fn wake_at(&self) -> Option<Time> {
         self.deadlines.next()
     }
 
     /// Handles the first request to a seed whose deadline has passed. Extends the deadline if the
     /// seed may only be busy. Otherwise returns the request, for the caller to give up.
-    pub fn wake(&mut self, cx: &Context) -> Option<LateRequest> {
+    pub(crate) fn wake(&mut self, cx: &Context) -> Option<LateRequest> {
         let now = cx.now();
         let (_, id) = self.deadlines.due(now)?;
         let open = self.open.get_mut(&id)?;
@@ -194,7 +194,7 @@ impl Requests {
     }
 
     /// Drops the requests to seeds that are no longer in force, and closes their connections.
-    pub fn drop_replaced(&mut self, cx: &mut Context) {
+    pub(crate) fn drop_replaced(&mut self, cx: &mut Context) {
         // Keep `Leave` requests, so that their failure triggers a retry at the next seed.
         let seeds = cx.config.network.seeds();
         self.open
@@ -204,6 +204,6 @@ impl Requests {
 }
 
 /// Time for the answer to a request: the seed probes this peer, and then the seeds vote.
-pub fn request_timeout(cx: &Context, seed: &Addr) -> Duration {
+pub(crate) fn request_timeout(cx: &Context, seed: &Addr) -> Duration {
     cx.probe_time(seed) * 2 + REQUEST_MARGIN
 }

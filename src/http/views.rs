@@ -1,0 +1,278 @@
+//! Copies of a machine's state for HTTP and the console. A node handles no messages while its
+//! machine is read. So the state is only copied during that time, and formatted later.
+
+use bytes::Bytes;
+
+use crate::proto::base::address::Addr;
+use crate::proto::base::identity::Identity;
+use crate::proto::base::signature::Signature;
+use crate::proto::base::time::Time;
+use crate::proto::gossip::list::HeldMessage;
+use crate::proto::gossip::plumtree::Flow;
+use crate::proto::machine::Conn;
+use crate::proto::machine::delivery::Incomplete;
+use crate::proto::membership::change::Decision;
+use crate::proto::membership::registry::{Record, Status};
+use crate::proto::membership::tags::TagMap;
+use crate::proto::message::id::MessageId;
+use crate::proto::message::topic::{TopicFilter, topic_of};
+use crate::proto::peer::PeerMachine;
+use crate::proto::seed::{Held, SeedMachine};
+use std::time::Duration;
+
+/// A current or former member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct MemberView {
+    pub address: Addr,
+    pub record: Record,
+    /// Whether this peer suspects it.
+    pub suspected: bool,
+    /// Whether this peer has a link to it.
+    pub neighbour: bool,
+    /// The member's tags. Always empty at a seed, which does not track tags.
+    pub tags: TagMap,
+}
+
+impl MemberView {
+    /// A member as a peer sees it. `neighbours` are that peer's, in sorted order.
+    fn at_peer(
+        machine: &PeerMachine,
+        neighbours: &[Addr],
+        address: &Addr,
+        record: &Record,
+    ) -> Self {
+        Self {
+            suspected: record.status == Status::Alive && machine.suspects(address),
+            neighbour: neighbours.binary_search(address).is_ok(),
+            tags: machine.last_tags_of(address).cloned().unwrap_or_default(),
+            ..Self::of_record(address, record)
+        }
+    }
+
+    /// A member with only the facts of its record: no suspicion, no link and no tags.
+    fn of_record(address: &Addr, record: &Record) -> Self {
+        Self {
+            address: *address,
+            record: record.clone(),
+            suspected: false,
+            neighbour: false,
+            tags: TagMap::new(),
+        }
+    }
+}
+
+/// A gossip message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct MessageView {
+    pub id: MessageId,
+    pub topic: Option<String>,
+    /// The payload without the topic.
+    pub payload: Bytes,
+    /// The peer that published it.
+    pub origin: Addr,
+    /// When it arrived.
+    pub received: Time,
+}
+
+impl MessageView {
+    /// Copies an entry of the message list, with its topic apart and its time by the wall clock.
+    pub(crate) fn of(machine: &PeerMachine, entry: HeldMessage<'_>) -> Self {
+        let whole = entry.payload();
+        let (topic, payload) = match topic_of(&whole) {
+            Some((topic, payload)) => (Some(topic.to_owned()), payload),
+            None => (None, whole.clone()),
+        };
+
+        Self {
+            id: *entry.id,
+            topic,
+            payload,
+            origin: entry.origin.addr,
+            received: machine.by_wall(entry.received()),
+        }
+    }
+}
+
+/// Copies a peer's member list, including former members.
+pub(crate) fn members(machine: &PeerMachine) -> Vec<MemberView> {
+    let neighbours = machine.neighbours();
+    let records = machine.members().iter();
+    records
+        .map(|(address, record)| MemberView::at_peer(machine, &neighbours, address, record))
+        .collect()
+}
+
+/// A member as the list shows it, except for its link. None if there is no record.
+#[cfg(feature = "http")]
+pub(crate) fn member(
+    address: &Addr,
+    state: &crate::proto::machine::members::MemberState,
+) -> Option<MemberView> {
+    let tags = if state.alive().is_some() { &state.tags } else { &state.former_tags };
+    let view = MemberView::of_record(address, state.record.as_ref()?);
+    Some(MemberView { suspected: state.is_suspected, tags: tags.clone(), ..view })
+}
+
+/// A message with its flag `incomplete`.
+pub(crate) struct MarkedMessage {
+    pub message: MessageView,
+    pub incomplete: Option<Incomplete>,
+}
+
+/// Copies the last `most` messages that match `filter`, in the order of their delivery. Each has
+/// its flag `incomplete`, which is set if it was delivered although earlier writes or messages may
+/// be missing.
+pub(crate) fn marked_messages(
+    machine: &PeerMachine,
+    filter: Option<&TopicFilter>,
+    most: usize,
+) -> Vec<MarkedMessage> {
+    let list = machine.rumors().list();
+    let deliveries = machine.rumors().deliveries();
+
+    // The search begins at the newest message, so that it can stop when it has enough.
+    let newest_first = deliveries.with_history(list).rev();
+    let mut messages: Vec<_> = newest_first
+        .filter(|(entry, _)| filter.is_none_or(|filter| filter.matches(&entry.payload())))
+        .take(most)
+        .map(|(entry, incomplete)| MarkedMessage {
+            message: MessageView::of(machine, entry),
+            incomplete,
+        })
+        .collect();
+
+    messages.reverse();
+    messages
+}
+
+/// Copies one message, if the peer still holds it.
+pub(crate) fn message(machine: &PeerMachine, id: MessageId) -> Option<MessageView> {
+    machine.rumors().list().find(&id).map(|entry| MessageView::of(machine, entry))
+}
+
+/// A link of a peer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LinkView {
+    pub address: Addr,
+    pub conn: Conn,
+    /// Whether this peer has opened it.
+    pub picked: bool,
+    pub flow: Flow,
+    /// Whether the other side reads too slowly.
+    pub is_congested: bool,
+    /// Time between a ping and its answer.
+    pub round_trip: Option<Duration>,
+}
+
+/// Copies the links of a peer, with their times by the wall clock.
+pub(crate) fn links(machine: &PeerMachine) -> Vec<LinkView> {
+    let mut views = Vec::new();
+    for (address, conn, picked) in machine.links() {
+        let Some(mut flow) = machine.rumors().flow(conn) else { continue };
+        flow.since = machine.by_wall(flow.since);
+        let is_congested = machine.is_congested(conn);
+        let round_trip = machine.round_trip_to(address);
+        views.push(LinkView { address, conn, picked, flow, is_congested, round_trip });
+    }
+    views
+}
+
+/// Copies a seed's registry, including former members.
+pub(crate) fn registry(machine: &SeedMachine) -> Vec<MemberView> {
+    let records = machine.registry().iter();
+    records.map(|(address, record)| MemberView::of_record(address, record)).collect()
+}
+
+/// A seed in the current seed list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SeedView {
+    /// Its address, or the name of its host.
+    pub address: Addr,
+    /// Its identity, if links are encrypted and this process has it.
+    pub identity: Option<Identity>,
+    /// Whether it is connected. A seed always reaches itself.
+    pub reachable: bool,
+    /// Number of the seed list that this seed last reported using.
+    pub number: Option<u64>,
+}
+
+/// The current seed list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SeedsView {
+    /// Its number. 0 if the process has only its CONFIG.
+    pub number: u64,
+    pub seeds: Vec<SeedView>,
+}
+
+impl SeedView {
+    /// `number` is the seed list number that the seed reported, or `None` if it is not connected.
+    fn of(address: Addr, identity: Option<Identity>, number: Option<u64>) -> Self {
+        Self { address, identity, reachable: number.is_some(), number }
+    }
+}
+
+/// Copies the seed list of a seed.
+pub(crate) fn seeds_of_seed(machine: &SeedMachine) -> SeedsView {
+    let view = |seed: &Addr| SeedView::of(*seed, machine.identity_of(seed), machine.list_at(seed));
+    let list = machine.seed_list();
+    let number = if machine.is_list_assumed() { 0 } else { list.number };
+    SeedsView { number, seeds: list.seeds.iter().map(view).collect() }
+}
+
+/// Copies the seed list of a peer.
+pub(crate) fn seeds_of_peer(machine: &PeerMachine) -> SeedsView {
+    let network = machine.network();
+    let view = |seed: &Addr| SeedView::of(*seed, network.identity(seed), machine.list_at(seed));
+    let seeds = network.seeds().iter().map(view).collect();
+    SeedsView { number: network.told_number(), seeds }
+}
+
+/// A seed's record and decision history for one member.
+#[derive(Clone, Debug)]
+pub(crate) struct HistoryView {
+    pub member: MemberView,
+    /// Its identity, if it registered over an encrypted link.
+    pub identity: Option<Identity>,
+    /// The seeds that accepted the record, with their signatures.
+    pub votes: Vec<(Addr, Option<Signature>)>,
+    /// The decisions about the address since the seed started.
+    pub history: Vec<Decision>,
+    /// Since when the history is complete.
+    pub since: Time,
+}
+
+/// Copies the record of an address, and the decisions about it since the seed started.
+pub(crate) fn history(machine: &SeedMachine, address: &Addr) -> Option<HistoryView> {
+    let record = machine.registry().get(address)?;
+    Some(HistoryView {
+        member: MemberView::of_record(address, record),
+        identity: record.identity,
+        votes: machine.votes_for(record),
+        history: machine.history(address).cloned().collect(),
+        since: machine.remembers_since(address),
+    })
+}
+
+/// Maximum number of open proposals that are shown.
+const SHOWN_PROPOSALS: usize = 64;
+
+/// One seed's view of all registries and of recent votes.
+#[derive(Clone, Debug)]
+pub(crate) struct VotesView {
+    /// Each seed's record count and root hash, as last reported.
+    pub held: Vec<(Addr, Held)>,
+    /// The open proposals of this seed.
+    pub open: Vec<Decision>,
+    /// The last decisions, newest first.
+    pub decisions: Vec<Decision>,
+}
+
+/// Copies what a seed knows of each seed's registry, its open proposals, and its last decisions.
+pub(crate) fn votes(machine: &SeedMachine) -> VotesView {
+    let held = |seed: &Addr| Some((*seed, machine.held_by(seed)?));
+    VotesView {
+        held: machine.seed_list().seeds.iter().filter_map(held).collect(),
+        open: machine.proposals().take(SHOWN_PROPOSALS).collect(),
+        decisions: machine.decisions().cloned().collect(),
+    }
+}

@@ -1,0 +1,173 @@
+//! Why a program ends: one line on stderr, and an exit code.
+
+use std::error::Error;
+use std::ffi::OsString;
+use std::fmt;
+use std::io::{self, Write};
+use std::process::ExitCode;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use clap::error::ErrorKind;
+use clap::{Command, Parser};
+
+use crate::net::codec::VersionRange;
+use crate::programs::config::command;
+use crate::programs::console::Failure;
+use crate::storage;
+
+/// The text that `--version` prints after the name of the program. `-V` prints only its first line.
+static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
+    let version = env!("CARGO_PKG_VERSION");
+    let formats = storage::formats().join("\n");
+    format!("{version}\nprotocol versions {}\n{formats}", VersionRange::ours())
+});
+
+/// Why a program ends, other than by a clean stop.
+pub(super) enum ExitReason {
+    /// `--help` or `--version`.
+    Help(clap::Error),
+    /// Invalid arguments, CONFIG, key file or HTTP token file.
+    Usage(String),
+    /// A failure while running.
+    Running(String),
+    /// A second signal arrived before the node had stopped.
+    SecondSignal,
+    /// The exit code of a command that this program has run.
+    Code(u8),
+}
+
+impl ExitReason {
+    pub(crate) fn usage(error: impl fmt::Display) -> Self {
+        Self::Usage(error.to_string())
+    }
+
+    pub(crate) fn running(error: impl fmt::Display) -> Self {
+        Self::Running(error.to_string())
+    }
+
+    pub(crate) fn of_failure(Failure { text, is_mistake }: Failure) -> Self {
+        if is_mistake { Self::Usage(text) } else { Self::Running(text) }
+    }
+}
+
+/// Errors convert to `Running` by default. Callers use `ExitReason::usage` for usage errors.
+impl<E: Error> From<E> for ExitReason {
+    fn from(error: E) -> Self {
+        Self::running(error)
+    }
+}
+
+/// Prints a warning on stderr.
+pub(super) fn warn(program: &str, text: &str) {
+    let _ = writeln!(io::stderr(), "{program}: {}", in_one_line(text));
+}
+
+/// Replaces control characters with spaces, because a quoted path or argument may contain a
+/// newline.
+fn in_one_line(text: &str) -> String {
+    text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
+}
+
+static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
+
+/// Notes each panic, also one that ends only a task or a thread, so that the exit code is not 0
+/// after it.
+pub(super) fn watch_panics() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        HAS_PANICKED.store(true, Ordering::Relaxed);
+        print(panic);
+    }));
+}
+
+/// Ends a program: prints the reason on stderr, if there is one, and returns the exit code. That is
+/// 1 for a failure while running, and 2 for a mistake of the user.
+pub(super) fn finish(program: &str, outcome: Result<(), ExitReason>) -> ExitCode {
+    let (code, text) = match outcome {
+        Ok(()) if HAS_PANICKED.load(Ordering::Relaxed) => {
+            (1, "there was an internal error; please report the panic that is printed above".into())
+        }
+        Ok(()) => return ExitCode::SUCCESS,
+        Err(ExitReason::Help(help)) => {
+            let _ = help.print(); // to stdout, which may be closed
+            return ExitCode::SUCCESS;
+        }
+        Err(ExitReason::Code(code)) => return ExitCode::from(code),
+        Err(ExitReason::Usage(text)) => (2, text),
+        Err(ExitReason::Running(text)) => (1, text),
+        Err(ExitReason::SecondSignal) => {
+            (1, "stopped at once by a second signal; one signal is enough for a clean stop".into())
+        }
+    };
+
+    warn(program, &text);
+    ExitCode::from(code)
+}
+
+/// Parses the arguments of a command that starts no node.
+pub(super) fn parse<A: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<A, ExitReason> {
+    parse_with(command::<A>(), args)
+}
+
+/// Parses the arguments of a seed or a peer, whose help is arranged by subject.
+pub(super) fn parse_node<A: Parser>(args: Vec<OsString>) -> Result<A, ExitReason> {
+    parse_with(super::help::arranged(command::<A>(), &args), args)
+}
+
+fn parse_with<A: Parser>(
+    command: Command,
+    args: impl IntoIterator<Item = OsString>,
+) -> Result<A, ExitReason> {
+    let mut command = command.long_version(LONG_VERSION.as_str());
+    let matches = command.try_get_matches_from_mut(args);
+    let parsed = matches.and_then(|mut matches| A::from_arg_matches_mut(&mut matches));
+    parsed.map_err(|error| of_clap_error::<A>(error.format(&mut command)))
+}
+
+/// Converts a clap error into either help output or a usage error of one line.
+pub(super) fn of_clap_error<A: Parser>(error: clap::Error) -> ExitReason {
+    if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
+        return ExitReason::Help(error);
+    }
+
+    let program = A::command().get_name().to_owned();
+    let mut text = condensed(&error.to_string());
+
+    // clap names only CONFIG as missing, although `--peers` would do as well.
+    let lacks_config =
+        error.kind() == ErrorKind::MissingRequiredArgument && text.contains("CONFIG");
+    if lacks_config && program == "peer" {
+        text.push_str(" (or --peers IP:PORT,... in place of CONFIG)");
+    }
+
+    ExitReason::Usage(format!("{text}; see {program} -h (all options: --help)"))
+}
+
+/// Shortens clap's message to one line: what is wrong, and the tips.
+fn condensed(message: &str) -> String {
+    let mut line = String::new();
+    for part in message.lines().map(str::trim) {
+        // clap's tip about values that look like options does not apply, because no program here
+        // takes such a value.
+        if part.starts_with("tip: to pass ") {
+            continue;
+        }
+
+        // The rest of the message is the usage and a pointer to the help.
+        if part.starts_with("Usage:") || part.starts_with("For more information") {
+            break;
+        }
+
+        let part = part.strip_prefix("error: ").unwrap_or(part);
+        let (separator, part) = match part.strip_prefix("tip: ") {
+            Some(tip) => ("; ", tip),
+            None => (" ", part),
+        };
+        if !line.is_empty() && !part.is_empty() {
+            line.push_str(separator);
+        }
+        line.push_str(part);
+    }
+    line
+}

@@ -1,0 +1,101 @@
+//! A stream of a peer's events that outlasts lost connections and restarts of the peer.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::time::sleep;
+
+use super::exit_reason::{ExitReason, warn};
+use crate::client::{Client, ClientError, Events};
+use crate::programs::console::Failure;
+use crate::programs::console::fleet::failure_of;
+
+/// Pause before a request to a peer that is not running or not ready is repeated.
+pub(super) const RETRY: Duration = Duration::from_millis(100);
+
+/// The text in a field of an event. Empty if there is none.
+pub(super) fn text_of<'a>(event: &'a Value, field: &str) -> &'a str {
+    event[field].as_str().unwrap_or_default()
+}
+
+/// Fails with an error that waiting will not end, which is one with a status 4xx.
+pub(super) fn fail_if_lasting(error: &ClientError) -> Result<(), ExitReason> {
+    match error.status() {
+        Some(400..500) => Err(ExitReason::of_failure(failure_of(error))),
+        _ => Ok(()),
+    }
+}
+
+/// One event of a [`Feed`].
+pub(super) struct FeedEvent {
+    /// Its type, such as `missed`. Empty for an ordinary event.
+    pub kind: String,
+    pub data: Value,
+}
+
+/// The events at one path of the HTTP API, over as many connections as that takes.
+pub(super) struct Feed {
+    client: Client,
+    path: String,
+    /// The line on stderr each time that the stream is open.
+    opened_text: String,
+    /// The open stream, if there is one.
+    events: Option<Events>,
+    /// The position at which the next stream resumes.
+    last_id: Option<String>,
+}
+
+impl Feed {
+    pub(crate) fn new(client: Client, path: String, opened_text: String) -> Self {
+        Self { client, path, opened_text, events: None, last_id: None }
+    }
+
+    /// Ends the stream. The next one does not resume it.
+    pub(crate) fn begin_anew(&mut self) {
+        self.events = None;
+        self.last_id = None;
+    }
+
+    /// Waits for the next event with JSON data. If the stream ends, a new one resumes it.
+    pub(crate) async fn next(&mut self) -> Result<FeedEvent, ExitReason> {
+        loop {
+            let Some(events) = &mut self.events else {
+                self.events = Some(self.connect().await?);
+                continue;
+            };
+
+            let Ok(Some(event)) = events.next().await else {
+                self.last_id = Some(events.resume_id());
+                self.events = None;
+                sleep(RETRY).await;
+                continue;
+            };
+
+            if let Ok(data) = serde_json::from_str(&event.data) {
+                return Ok(FeedEvent { kind: event.kind, data });
+            }
+        }
+    }
+
+    /// Opens the stream. It waits for a peer that is not running or not ready, and warns of that
+    /// once.
+    async fn connect(&mut self) -> Result<Events, ExitReason> {
+        let mut has_warned = false;
+        loop {
+            let error = match self.client.follow(&self.path, self.last_id.as_deref()).await {
+                Ok(events) => {
+                    warn("peer", &self.opened_text);
+                    return Ok(events);
+                }
+                Err(error) => error,
+            };
+            fail_if_lasting(&error)?;
+
+            if !has_warned {
+                has_warned = true;
+                warn("peer", &format!("waiting for the peer: {}", Failure::from(&error).text));
+            }
+            sleep(RETRY).await;
+        }
+    }
+}

@@ -1,0 +1,295 @@
+//! `peer --attach ADDR on ...` and `answer ...`: commands that run at the events of a peer
+//! (docs/reference/console.md).
+
+use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde_json::{Value, json};
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::timeout;
+
+use super::backup;
+use super::exit_reason::{ExitReason, warn};
+use super::feed::{Feed, FeedEvent, text_of};
+use super::followed_state::Subject;
+use super::job::{self, Event, Job};
+use super::one_command;
+use super::publish_lines;
+use super::{give_up, state_handlers};
+use crate::client::{Client, encoded};
+use crate::os::{Signal, SignalListener, collect_children};
+use crate::programs::config::fleet_args::{
+    FleetArgs, FleetCommand, Program, ShellCommand, Trigger,
+};
+use crate::programs::console::{AnyCommand, Style};
+use crate::proto::gossip::{AGE_ERROR, MAX_AGE, MAX_PAYLOAD};
+use crate::task::Tasks;
+
+/// Maximum number of commands that answer queries at the same time. Further queries wait.
+const MAX_ANSWERING: usize = 32;
+
+/// Runs the command in the arguments of `peer --attach`. Handlers (`on`, `answer`) run until a
+/// signal stops them, and all other commands run once.
+pub(super) fn run(args: &FleetArgs, client: Client) -> Result<(), ExitReason> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let style = if args.json { Style::Json } else { Style::People };
+
+    runtime.block_on(async {
+        match &args.command {
+            ShellCommand::On(Trigger::Members { filter, run }) => {
+                let subject = Subject::Members(filter);
+                until_stopped(&run.program, state_handlers::follow(client, &subject, run)).await
+            }
+            ShellCommand::On(Trigger::Key { key, run }) => {
+                let subject = Subject::Key(key);
+                until_stopped(&run.program, state_handlers::follow(client, &subject, run)).await
+            }
+            ShellCommand::On(Trigger::Topic { topic, program }) => {
+                until_stopped(program, on_topic(client, topic, program)).await
+            }
+            ShellCommand::Answer { query, program } => {
+                until_stopped(program, answer(client, query, program)).await
+            }
+            ShellCommand::Export => backup::export(client).await.map_err(ExitReason::of_failure),
+            ShellCommand::Import { file, copies } => {
+                let client = one_command::with_copies(client, *copies, None);
+                backup::import(client, file.as_deref(), style).await.map_err(ExitReason::of_failure)
+            }
+            ShellCommand::GiveUp { name, all } => {
+                give_up::run(client, name.as_deref(), *all, style)
+                    .await
+                    .map_err(ExitReason::of_failure)
+            }
+            ShellCommand::Once(FleetCommand::Publish { lines: true, topic, order, .. }) => {
+                let done = publish_lines::run(client, topic.as_deref(), *order, style).await;
+                done.map_err(ExitReason::of_failure)
+            }
+            ShellCommand::Once(command) => {
+                let wait = command.wait();
+                let command = AnyCommand::Fleet(command.clone());
+                one_command::run(client, &command, style, wait)
+                    .await
+                    .map_err(ExitReason::of_failure)
+            }
+        }
+    })
+}
+
+/// Runs a handler until SIGINT or SIGTERM. The handler is then dropped, which ends its running
+/// commands. Fails at once if its `program` does not exist.
+async fn until_stopped(
+    program: &Program,
+    handler: impl Future<Output = Result<(), ExitReason>>,
+) -> Result<(), ExitReason> {
+    job::check(program)?;
+    let mut interrupt = SignalListener::unless_ignored(Signal::Interrupt)?;
+    let mut terminate = SignalListener::new(Signal::Terminate)?;
+
+    // As process 1 of a container, a handler becomes the parent of the processes that its commands
+    // leave behind. It has to reap them, or they would stay as zombies.
+    let mut children = SignalListener::new(Signal::ChildEnded)?;
+    let collect = async {
+        while children.recv().await.is_some() {
+            collect_children();
+        }
+    };
+
+    tokio::select! {
+        ended = handler => ended,
+        () = collect => Ok(()),
+        _ = interrupt.recv() => Ok(()),
+        _ = terminate.recv() => Ok(()),
+    }
+}
+
+/// The ids of the messages that a handler has run, for as long as a restarted peer may fetch them
+/// again.
+#[derive(Default)]
+struct Handled {
+    ids: HashSet<Arc<str>>,
+    by_age: VecDeque<HandledMessage>,
+}
+
+struct HandledMessage {
+    id: Arc<str>,
+    at: Instant,
+}
+
+impl Handled {
+    /// Adds the id of a message. Returns whether it is new.
+    fn insert(&mut self, id: &str) -> bool {
+        // No peer keeps older messages, so they cannot arrive again.
+        while let Some(oldest) = self.by_age.front()
+            && oldest.at.elapsed() > MAX_AGE + AGE_ERROR
+        {
+            self.ids.remove(&oldest.id);
+            self.by_age.pop_front();
+        }
+
+        let id = Arc::from(id);
+        let is_new = self.ids.insert(Arc::clone(&id));
+        if is_new {
+            self.by_age.push_back(HandledMessage { id, at: Instant::now() });
+        }
+        is_new
+    }
+}
+
+/// `on topic`: runs the command for each message with this topic, one run at a time. Messages that
+/// arrive meanwhile wait at the peer.
+async fn on_topic(client: Client, topic: &str, program: &Program) -> Result<(), ExitReason> {
+    let path = format!("/gossip?watch=true&repeats=true&topic={}", encoded(topic));
+    let mut feed = Feed::new(client, path, format!("following the topic {topic}"));
+    let mut handled = Handled::default();
+    loop {
+        // A message has no kind. The kind `missed` reports a gap in the stream.
+        let FeedEvent { kind, data: message } = feed.next().await?;
+        if kind == "missed" {
+            warn_of_missed(&message);
+        }
+        if !kind.is_empty() {
+            continue;
+        }
+
+        // With `repeats=true` a stream that resumes after a restart of the peer misses no message,
+        // but may repeat some. Their ids show which.
+        let is_new = handled.insert(text_of(&message, "id"));
+        if is_new && let Err(error) = run_for_message(program, &message).await {
+            warn("peer", &error.to_string());
+        }
+    }
+}
+
+/// Warns of a gap in the stream of messages. The event has their number, if the peer knows it.
+fn warn_of_missed(event: &Value) {
+    let text = match event["missed"].as_u64() {
+        Some(count) => format!(
+            "missed {count} messages, of any topic: the peer was down, or it or the command was too slow"
+        ),
+        None => "messages may be lost: the peer has restarted, or another one answers".to_owned(),
+    };
+    warn("peer", &text);
+}
+
+/// Runs the command with the payload of a message on stdin, and its other fields in variables.
+async fn run_for_message(program: &Program, message: &Value) -> std::io::Result<()> {
+    // A payload that is not text arrives in base64.
+    let binary = message["base64"].as_str().and_then(|text| BASE64_STANDARD.decode(text).ok());
+    let payload = binary.as_deref().unwrap_or(text_of(message, "message").as_bytes());
+
+    let details = [
+        ("TOPIC", text_of(message, "topic")),
+        ("ID", text_of(message, "id")),
+        ("ORIGIN", text_of(message, "origin")),
+        ("PUBLISHED", text_of(message, "published")),
+        ("REASON", text_of(message, "reason")),
+        incomplete(message),
+    ];
+    job::run(program, &Event { kind: "message", details: &details }, payload).await
+}
+
+/// The detail that shows whether earlier writes or messages of an event's sender are missing.
+fn incomplete(event: &Value) -> (&'static str, &'static str) {
+    ("INCOMPLETE", if event["incomplete"] == true { "true" } else { "false" })
+}
+
+/// `answer`: answers each query of this name with the output of the command. Each query has a task
+/// of its own, and up to [`MAX_ANSWERING`] commands run at the same time.
+async fn answer(client: Client, name: &str, program: &Program) -> Result<(), ExitReason> {
+    let path = format!("/queries/{}", encoded(name));
+    let mut feed = Feed::new(client.clone(), path, format!("answering the query {name}"));
+    let mut running = Tasks::new();
+    let permits = Arc::new(Semaphore::new(MAX_ANSWERING));
+    let peer_changed = Arc::new(Notify::new());
+    loop {
+        let FeedEvent { kind, data: query } = tokio::select! {
+            event = feed.next() => event?,
+            // An answer has reached a peer that did not know its query. So a load balancer now
+            // routes this client to another peer than the one that streams the queries. A new
+            // stream takes the same route as the answers.
+            () = peer_changed.notified() => {
+                feed.begin_anew();
+                continue;
+            }
+        };
+
+        // Only an event without a kind is a query.
+        if !kind.is_empty() {
+            continue;
+        }
+
+        let answerer = Answerer {
+            program: program.clone(),
+            query_name: name.to_owned(),
+            permits: Arc::clone(&permits),
+        };
+        running.forget_ended();
+        running.spawn(answer_one(client.clone(), query, Arc::clone(&peer_changed), answerer));
+    }
+}
+
+/// The command that answers a query.
+struct Answerer {
+    program: Program,
+    query_name: String,
+    /// Has a permit for each command that may run at the same time.
+    permits: Arc<Semaphore>,
+}
+
+impl Answerer {
+    /// Waits for a permit, and runs the command with the text of the query. Returns its output.
+    async fn run(self, query: Value) -> std::io::Result<Vec<u8>> {
+        let _permit = self.permits.acquire().await;
+
+        let details = [
+            ("QUERY", self.query_name.as_str()),
+            ("ORIGIN", text_of(&query, "from")),
+            incomplete(&query),
+        ];
+        let job = Job::start(&self.program, &Event { kind: "query", details: &details }, true)?;
+        job.finish(text_of(&query, "payload").as_bytes(), MAX_PAYLOAD).await
+    }
+}
+
+/// Runs the command for one query, and sends its output or its error to the peer. A command that
+/// outlasts the query's time is killed, and nothing is sent.
+///
+/// Notifies `peer_changed` if the answer has reached another peer than the query came from, as
+/// behind a load balancer. The caller then opens a new stream of queries.
+async fn answer_one(
+    mut client: Client,
+    query: Value,
+    peer_changed: Arc<Notify>,
+    answerer: Answerer,
+) {
+    let time_left = Duration::from_millis(query["left_ms"].as_u64().unwrap_or_default());
+    let began = Instant::now();
+    let path = format!("/answers/{}", encoded(text_of(&query, "id")));
+
+    let mut body = match timeout(time_left, answerer.run(query)).await {
+        Ok(Ok(output)) => json!({ "answer": String::from_utf8_lossy(&output) }),
+        Ok(Err(error)) => json!({ "error": error.to_string() }),
+        Err(_) => return warn("peer", "the command was killed, because the query's time is over"),
+    };
+
+    // The escapes of JSON can make an output too long that was within the limit.
+    if body.to_string().len() > MAX_PAYLOAD {
+        body = json!({ "error": format!("its output is longer than {MAX_PAYLOAD} bytes as JSON") });
+    }
+    if let Some(error) = body["error"].as_str() {
+        warn("peer", &format!("no answer: {error}"));
+    }
+
+    if let Err(error) = client.ask("PUT", &path, &body).await {
+        warn("peer", &format!("an answer was not sent: {error}"));
+
+        // A peer does not know a query that has expired, or that it never had. In the first half of
+        // the query's time it cannot have expired.
+        let is_unknown = error.status() == Some(404);
+        if is_unknown && began.elapsed() < time_left / 2 {
+            peer_changed.notify_one();
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! The options of `peer --attach ADDR lock`.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::Parser;
+
+use super::values;
+use crate::proto::message::claims::{LONGEST_LEASE, SHORTEST_LEASE};
+
+/// The variable in which the command gets the fencing token.
+pub(crate) const CLAIM_TOKEN: &str = "RUMORMILL_CLAIM_TOKEN";
+/// The variable with the name of the lock on which `peer --attach` lets its requests to the store
+/// depend.
+pub(crate) const CLAIM_FENCE: &str = "RUMORMILL_CLAIM_FENCE";
+/// The variable with the locks around that lock, in the form of the parameter `outer`. Empty
+/// if there are none.
+pub(crate) const CLAIM_OUTER: &str = "RUMORMILL_CLAIM_OUTER";
+/// The variable that is `true` if the lock of [`CLAIM_FENCE`] has `--keep-children`.
+pub(crate) const CLAIM_KEEPS_CHILDREN: &str = "RUMORMILL_CLAIM_KEEPS_CHILDREN";
+/// The variable that shows how the last holder has ended.
+pub(crate) const CLAIM_LAST_HOLDER: &str = "RUMORMILL_CLAIM_LAST_HOLDER";
+/// The variable that is `true` if writes of the last holders may be missing.
+pub(crate) const CLAIM_INCOMPLETE: &str = "RUMORMILL_CLAIM_INCOMPLETE";
+
+/// The value of an environment variable. Empty if it is not set.
+pub(crate) fn variable(name: &str) -> String {
+    std::env::var_os(name).unwrap_or_default().to_string_lossy().into_owned()
+}
+
+const AFTER_HELP: &str = "\
+COMMAND gets the fencing token in RUMORMILL_CLAIM_TOKEN. RUMORMILL_CLAIM_LAST_HOLDER is released, lost or unknown.
+RUMORMILL_CLAIM_INCOMPLETE is true if the peer may lack what the last holders wrote, and otherwise false.
+If the name is lost, COMMAND and its children get SIGTERM and then SIGKILL, before another member gets the name.
+Exit codes: that of COMMAND; 1 if the name was not granted or was lost, 2 for a mistake;
+that of --conflict-exit-code if another claim holds it.
+
+Examples:
+  peer --attach 127.0.0.1:8000 lock migration --wait 10m -- ./migrate.sh
+  peer --attach 127.0.0.1:8000 lock backup --at-least 1m -- ./backup.sh     from cron on several machines";
+
+/// Runs a command while the peer holds a name that no other member holds at the same time.
+#[derive(Parser, Clone, Debug)]
+#[command(name = "peer", bin_name = "peer", args_override_self = true, after_help = AFTER_HELP,
+          override_usage = "peer --attach <HTTP-ADDR> lock <NAME> [OPTIONS] -- <COMMAND>...")]
+pub(crate) struct LockArgs {
+    /// HOST:PORT at which the peer serves HTTP, as in its --http
+    #[arg(long, env = "RUMORMILL_ATTACH", value_name = "HTTP-ADDR", value_parser = super::args::address)]
+    pub attach: String,
+
+    /// File with the token that the peer demands
+    #[arg(long, env = "RUMORMILL_HTTP_TOKEN_FILE", hide_env_values = true, value_name = "FILE")]
+    pub http_token_file: Option<std::path::PathBuf>,
+
+    #[arg(value_parser = ["lock"], hide = true)]
+    word: String,
+
+    /// The name to hold
+    #[arg(value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub name: String,
+
+    /// How long to wait while another claim holds the name
+    #[arg(long, value_name = "DUR", default_value = "0s", value_parser = values::wait)]
+    pub wait: Duration,
+
+    /// How long the name stays taken after a crash of the peer
+    #[arg(long, value_name = "DUR", default_value = "5s", value_parser = lease)]
+    lease: Duration,
+
+    /// Keep the name for this time from the grant, also if COMMAND ends earlier
+    #[arg(long, value_name = "DUR", default_value = "0s", value_parser = values::wait)]
+    pub at_least: Duration,
+
+    /// Exit code if another claim holds the name; with 0 nothing is printed
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    pub conflict_exit_code: u8,
+
+    /// Let the processes that COMMAND leaves behind go on, such as a server that it has started
+    #[arg(long)]
+    pub keep_children: bool,
+
+    /// Run nothing, and exit with 1, if the peer may still lack what the last holders wrote when
+    /// --wait is over
+    #[arg(long)]
+    pub require_data: bool,
+
+    /// Run nothing, and exit with 1, if what the last holders wrote takes longer than this to
+    /// arrive
+    #[arg(long, value_name = "DUR", value_parser = values::wait)]
+    pub data_wait: Option<Duration>,
+
+    /// COMMAND does not use the store: wait for no writes, and let no later holder wait for those
+    /// at this peer
+    #[arg(long, conflicts_with_all = ["require_data", "data_wait"])]
+    pub unordered: bool,
+
+    /// The default: the store refuses COMMAND once the name is lost, and while writes of the last
+    /// holders may be missing
+    #[arg(long)]
+    fenced: bool,
+
+    /// The program and its arguments; no shell reads them
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub command: Vec<OsString>,
+
+    /// The process that has started this one as its guard.
+    #[arg(long, hide = true)]
+    pub guard_of: Option<i32>,
+}
+
+impl LockArgs {
+    /// The lease to request. It covers `--at-least`, which has to outlast a crash of the peer too.
+    pub(crate) fn lease(&self) -> Duration {
+        self.lease.max(self.at_least.min(LONGEST_LEASE))
+    }
+}
+
+/// Parses a lease within the bounds that a peer accepts.
+fn lease(text: &str) -> Result<Duration, String> {
+    let lease = values::duration(text)?;
+    if !(SHORTEST_LEASE..=LONGEST_LEASE).contains(&lease) {
+        return Err("write a time from 500ms to 10m".to_owned());
+    }
+    Ok(lease)
+}
