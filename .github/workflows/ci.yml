@@ -20,7 +20,10 @@ jobs:
     steps:
       - uses: actions/checkout@v7
       # A later clippy may have new lints.
-      - run: rustup default 1.95.0
+      - run: rustup default 1.100.1
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       # Root installs the missing tools, and tests need it for namespaces and mounts.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run ${{ matrix.stages }}
 
@@ -33,5 +36,6 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v7
+      - run: rustup default 1.100.1
       - run: cargo run -p demo
       - run: cargo test

@@ -1,5 +1,5 @@
 # docker build -f contrib/docker/Dockerfile -t rumormill:0.1.8 .
-FROM rust:1.90-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --locked --profile small --bins

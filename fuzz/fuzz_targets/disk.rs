@@ -34,9 +34,9 @@ fuzz_target!(|data: &[u8]| {
     } else {
         // Two bytes of input name a position, and one the new value.
         let used = file.len().min(USED);
-        for change in data.chunks_exact(3) {
-            let place = usize::from(u16::from_le_bytes([change[0], change[1]]));
-            file[place % used] = change[2];
+        for &[low, high, value] in data.as_chunks().0 {
+            let place = usize::from(u16::from_le_bytes([low, high]));
+            file[place % used] = value;
         }
     }
     let dir = tempfile::tempdir().expect("a directory");

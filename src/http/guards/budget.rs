@@ -128,7 +128,7 @@ impl Budget {
     /// Charges bytes of begun work, unless they exceed the budget.
     pub(crate) fn try_charge(&'static self, bytes: usize) -> Option<Charge> {
         let add = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= self.most);
-        self.used.fetch_update(Ordering::SeqCst, Ordering::SeqCst, add).ok()?;
+        self.used.try_update(Ordering::SeqCst, Ordering::SeqCst, add).ok()?;
         Some(Charge { budget: self, bytes })
     }
 

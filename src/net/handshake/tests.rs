@@ -112,7 +112,7 @@ async fn two_builds_agree_on_the_highest_common_version_or_refuse_cleanly() {
             let [dials, accepts] = [dials, accepts].map(|(low, high)| VersionRange::new(low, high));
             let terms = |speaks, security| Terms {
                 speaks,
-                security: Some(security).filter(|_| is_sealed),
+                security: is_sealed.then_some(security),
                 redials: true,
             };
             let met = meet_on(terms(dials, &ours), terms(accepts, &theirs), &hello).await;

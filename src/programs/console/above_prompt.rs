@@ -1,7 +1,7 @@
 //! Writes the log above the line that is being edited.
 //!
-//! rustyline has a printer for that. But with it, rustyline 18 stops reading after the first of
-//! several keys that arrive together, as pasted ones do. The fix in rustyline 19 needs Rust 1.95.
+//! rustyline has a printer for that. But it hands each line to the editor, so a line that comes
+//! just as the editor returns would stay unseen until the next prompt.
 
 use std::io::{self, Write};
 use std::sync::{Mutex, MutexGuard};

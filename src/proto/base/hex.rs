@@ -36,18 +36,8 @@ fn nibble_of(digit: u8) -> Option<u8> {
 
 /// Reads hexadecimal digits. None if there is any other character, or an odd number of digits.
 pub(crate) fn parse(digits: &str) -> Option<Vec<u8>> {
-    if !digits.len().is_multiple_of(2) {
-        return None;
-    }
-
-    digits
-        .as_bytes()
-        .chunks_exact(2)
-        .map(|pair| match pair {
-            [high, low] => Some(nibble_of(*high)? << 4 | nibble_of(*low)?),
-            _ => None,
-        })
-        .collect()
+    let (pairs, []) = digits.as_bytes().as_chunks() else { return None };
+    pairs.iter().map(|[high, low]| Some(nibble_of(*high)? << 4 | nibble_of(*low)?)).collect()
 }
 
 #[cfg(test)]

@@ -122,9 +122,10 @@ impl Evictions {
 
         // To stay within the limit, the older half of the groups is merged in pairs.
         if self.groups.len() > MAX_GROUPS {
-            let merged = self.groups[..MAX_GROUPS / 2].chunks_exact(2).map(|pair| EvictedGroup {
-                first_number: pair[0].first_number.min(pair[1].first_number),
-                last_published: pair[1].last_published,
+            let (pairs, _) = self.groups[..MAX_GROUPS / 2].as_chunks();
+            let merged = pairs.iter().map(|[older, newer]| EvictedGroup {
+                first_number: older.first_number.min(newer.first_number),
+                last_published: newer.last_published,
             });
             self.groups.splice(..MAX_GROUPS / 2, merged.collect::<Vec<_>>());
         }

@@ -66,7 +66,7 @@ impl Serialize for Record {
 
 /// Indexes into a seed list. Every record has them and most networks have few seeds, so up to eight
 /// are stored inline.
-pub type SeedIndices = SmallVec<[u16; 8]>;
+pub type SeedIndices = SmallVec<u16, 8>;
 
 /// Deserializes indexes one by one. By default, `SmallVec` would preallocate whatever length an
 /// untrusted frame claims.
@@ -160,7 +160,7 @@ impl Record {
             status,
             at,
             list: 1,
-            voters: SeedIndices::from_slice(voters.as_ref()),
+            voters: SeedIndices::from(voters.as_ref()),
             identity: None,
             signatures: Box::default(),
         })

@@ -124,7 +124,7 @@ fn compact(database: &mut Database, file: &Path, when: Compact) -> Result<(), re
         }
     }
 
-    database.compact()?;
+    database.compact(redb::CompactionMode::Balanced)?;
     Ok(())
 }
 

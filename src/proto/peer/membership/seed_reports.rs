@@ -394,7 +394,7 @@ impl SeedViews {
         // There is one entry for each seed that has reported: its record, or `None` if it has none.
         let known = accepted.get(peer);
         let reported = self.by_seed.values().filter_map(|view| view.of(peer, known));
-        let reported: SmallVec<[Option<&Record>; 8]> = reported.collect();
+        let reported: SmallVec<Option<&Record>, 8> = reported.collect();
 
         // The latest record that a quorum supports is accepted, unless it would undo a later one.
         let records = reported.iter().copied().flatten();
