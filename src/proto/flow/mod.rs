@@ -28,7 +28,7 @@
 //!
 //! | verdict | evidence | threshold | consequence | test |
 //! | --- | --- | --- | --- | --- |
-//! | a receipt is [late](outflow::Outflow::is_late) | its delay | `MAX_DELAY` | the window and the frames of its link shrink | `the_window_doubles_on_a_fast_link_and_shrinks_on_a_slow_one` |
+//! | a receipt is [late](outflow::Outflow::is_receipt_late) | its delay | `MAX_DELAY` | the window and the frames of its link shrink | `the_window_doubles_on_a_fast_link_and_shrinks_on_a_slow_one` |
 //! | a link is [backed up](outflow::Outflow::is_backed_up) | its bytes and payloads under way | its window, or `MAX_UNCONFIRMED` | payloads wait in its queue | `a_link_is_backed_up_beyond_a_window_that_grows_with_what_it_has_carried` |
 //! | a link [crawls](outflow::Outflow::crawls) | the wait for a receipt or an answer behind a few kilobytes | `SILENCE`. A receipt that is not late, or shows a fair rate, ends it | it gets only offers. If most links crawl, they take turns | `a_link_crawls_from_an_overdue_receipt_until_one_is_in_time` |
 //! | a neighbour is [slow](outflow::Outflow::is_slow) | its rate, or the wait for its receipt | `SLOW_FACTOR` times worse than the median of all, unless most are | it takes no share of the uplink, and messages are not kept for it | `a_neighbour_is_slow_by_its_rate_or_by_its_silence` |
@@ -83,7 +83,7 @@ pub(crate) const WINDOW: usize = 32 << 10;
 /// Bytes from which a transfer shows the rate of its link. A rate limiter may let fewer through at
 /// once.
 const LONG_TRANSFER: u64 = 24 << 10;
-/// Time beyond the round trips after which a receipt is [late](outflow::Outflow::is_late), and a
+/// Time beyond the round trips after which a receipt is [late](outflow::Outflow::is_receipt_late), and a
 /// transfer is long.
 pub(crate) const MAX_DELAY: Duration = Duration::from_millis(100);
 /// Factor by which one rate is much lower than another.
@@ -152,7 +152,7 @@ impl Flow {
         if let Some(least) = round_trip.least()
             && let Some(link) = self.uplink.links.get_mut(&conn)
         {
-            link.window.set_round_trip(least);
+            link.set_round_trip(least);
         }
         if let Some(link) = self.downlink.links.get_mut(&conn) {
             link.round_trip = round_trip;

@@ -6,16 +6,17 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::uplink::{OfferRoom, Served};
 use super::window::{FrameSize, MeasuredRate, Window};
 use super::{
     ASSUMED_RATE, LARGE, LONG_TRANSFER, MAX_DELAY, MAX_UNCONFIRMED, ROUND_TRIPS, SILENCE,
-    SLOW_FACTOR, WINDOW, duration_of,
+    SLOW_FACTOR, WINDOW, duration_of, rate_of,
 };
 use crate::proto::base::bound::Bound;
 use crate::proto::base::round_trip::LOCAL;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::earliest;
-use crate::proto::message::signal::Intake;
+use crate::proto::message::signal::{Intake, Signal};
 
 /// Bytes of offered payloads under way on all links below which another offer is made. So one large
 /// payload is enough, and its receiver passes it on before a second copy can fill the uplink.
@@ -24,6 +25,11 @@ pub(super) const SHARED_WINDOW: usize = LARGE;
 /// only once it has carried them in a moment (`FrameSize`), because no unordered message can pass
 /// what is in a socket.
 const PUSH_WINDOW: usize = 256 << 10;
+/// Pushed bytes after which a mark follows, if `MAX_DELAY` has passed since the last mark. Each
+/// receipt costs a packet.
+pub(super) const MARK_BYTES: u64 = 16 << 10;
+/// Pushed bytes after which a mark follows before `MAX_DELAY` has passed.
+const EARLY_MARK_BYTES: u64 = 64 << 10;
 /// Time for which an unanswered offer keeps its share of the window.
 const OFFER_HOLD: Duration = Duration::from_millis(50);
 /// Time without an offer after which a link counts as [passed over](Rank::PassedOver). It then
@@ -45,23 +51,23 @@ pub(crate) enum Traffic {
 
 /// Payloads that wait for their receipt.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Mark {
-    pub serial: u64,
+struct Mark {
+    serial: u64,
     /// Bytes sent over the link up to this mark.
-    pub total: u64,
+    total: u64,
     /// Number of payloads since the mark before.
-    pub count: usize,
-    pub at: Time,
+    count: usize,
+    at: Time,
     /// The traffic class of the offer in which the neighbour has accepted them, if it has.
-    pub offered_in: Option<Traffic>,
+    offered_in: Option<Traffic>,
 }
 
 /// An offer that waits for its answer.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct OpenOffer {
-    pub bytes: u64,
+struct OpenOffer {
+    bytes: u64,
     /// The time at which it was first made. A repetition does not change that.
-    pub since: Time,
+    since: Time,
 }
 
 /// The bytes that a link takes of the window that all links share.
@@ -88,53 +94,90 @@ pub(super) enum Rank {
 #[derive(Debug, Default)]
 pub(super) struct Outflow {
     /// Bytes of payloads: sent, followed by a mark, and confirmed.
-    pub sent: u64,
-    pub marked: u64,
-    pub confirmed: u64,
+    sent: u64,
+    marked: u64,
+    confirmed: u64,
     /// Number of payloads that are followed by no mark, and by a mark without a receipt.
-    pub unmarked_count: usize,
-    pub marked_count: usize,
+    unmarked_count: usize,
+    marked_count: usize,
     /// Bytes of unordered messages that have been pushed since the last receipt.
-    pub passed: usize,
-    pub marks: VecDeque<Mark>,
-    pub last_mark: Time,
-    pub last_receipt: Time,
+    passed: usize,
+    marks: VecDeque<Mark>,
+    last_mark: Time,
+    last_receipt: Time,
     /// Whether that receipt was late. None before the first one.
-    pub was_late: Option<bool>,
+    was_late: Option<bool>,
     /// Whether a receipt or an answer was overdue, and no receipt has shown a recovery since.
-    pub was_overdue: bool,
-    pub frame: FrameSize,
+    was_overdue: bool,
+    frame: FrameSize,
     /// The serial of the last mark.
-    pub serial: u64,
+    serial: u64,
     /// Whether a receipt was requested in this turn.
-    pub wants_receipt: bool,
+    wants_receipt: bool,
     /// The serial of the last answer that was served.
-    pub served: u64,
+    served: u64,
     /// The traffic class of an offer that was served in this turn.
-    pub served_in: Option<Traffic>,
-    pub offer: Option<OpenOffer>,
-    pub last_offer: Time,
+    served_in: Option<Traffic>,
+    offer: Option<OpenOffer>,
+    last_offer: Time,
     /// Whether the link had been passed over before its last offer.
-    pub was_passed_over: bool,
+    was_passed_over: bool,
     /// Whether the last offer was a batch of small messages.
-    pub is_batch: bool,
+    is_batch: bool,
     /// The time since which the neighbour has accepted every offer.
-    pub accepts_since: Option<Time>,
-    pub window: Window,
+    accepts_since: Option<Time>,
+    window: Window,
     /// Whether the neighbour is in another region than this peer's nearest one.
-    pub is_far: bool,
+    is_far: bool,
     /// Whether the neighbour wants large payloads without offers (`gossip::crossing`).
-    pub is_stream: bool,
+    is_stream: bool,
     /// The neighbour's last report of how fast it takes payloads, and the time of that report.
-    pub intake: Intake,
-    pub intake_at: Time,
+    intake: Intake,
+    intake_at: Time,
     /// The rate of the last long transfer that the neighbour has accepted.
-    pub served_rate: MeasuredRate,
+    served_rate: MeasuredRate,
 }
 
+/// The facts that the peer and the neighbour give about the link.
+impl Outflow {
+    pub(crate) fn set_round_trip(&mut self, least: Duration) {
+        self.window.set_round_trip(least);
+    }
+
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.window.round_trip()
+    }
+
+    pub(crate) fn set_return_delay(&mut self, delay: Duration) {
+        self.frame.return_delay = delay;
+    }
+
+    pub(crate) fn set_far(&mut self, is_far: bool) {
+        self.is_far = is_far;
+    }
+
+    pub(crate) fn is_far(&self) -> bool {
+        self.is_far
+    }
+
+    pub(crate) fn set_stream(&mut self, is_stream: bool) {
+        self.is_stream = is_stream;
+    }
+
+    pub(crate) fn is_stream(&self) -> bool {
+        self.is_stream
+    }
+
+    pub(crate) fn set_intake(&mut self, now: Time, intake: Intake) {
+        self.intake = intake;
+        self.intake_at = now;
+    }
+}
+
+/// The room on the link, and the verdicts about it.
 impl Outflow {
     /// The time that every wait for this neighbour has to allow for its distance.
-    pub(crate) fn round_trips(&self) -> Duration {
+    fn round_trips(&self) -> Duration {
         self.window.round_trip().saturating_mul(ROUND_TRIPS)
     }
 
@@ -145,7 +188,7 @@ impl Outflow {
 
     /// Whether a receipt for this mark is *late* if it arrives now: its delay exceeds the round
     /// trips by more than `MAX_DELAY`.
-    pub(crate) fn is_late(&self, now: Time, mark: &Mark) -> bool {
+    fn is_late(&self, now: Time, mark: &Mark) -> bool {
         now.since(mark.at) > MAX_DELAY + self.round_trips()
     }
 
@@ -168,14 +211,10 @@ impl Outflow {
         self.was_overdue || self.is_overdue(now)
     }
 
-    /// Closes the open offer. If its answer was overdue, the link counts as crawling. But the
-    /// neighbour may only have paused, so a receipt is requested: a prompt one ends the crawling.
-    pub(crate) fn end_offer(&mut self, now: Time) {
-        if self.is_overdue(now) {
-            self.was_overdue = true;
-            self.wants_receipt = true;
-        }
-        self.offer = None;
+    /// Whether the neighbour has to choose the messages that it takes, or may be about to request
+    /// some.
+    pub(crate) fn needs_offers(&self, now: Time) -> bool {
+        self.intake.is_backlogged || self.has_open_offer() || self.crawls(now)
     }
 
     /// Whether the link is *backed up*: a pushed payload would wait, or the neighbour wants no
@@ -195,6 +234,32 @@ impl Outflow {
         !self.has_too_many() && !Bound::OfferWindow.is_reached(self.beyond_cwnd(), WINDOW)
     }
 
+    /// Whether the window has room for this many further bytes. The caller may know of more
+    /// `unconfirmed` bytes than the receipts show.
+    pub(crate) fn has_room_for(&self, unconfirmed: u64, bytes: usize) -> bool {
+        unconfirmed.max(self.sent - self.confirmed) + bytes as u64 <= self.window.cwnd()
+    }
+
+    pub(crate) fn offer_room(&self) -> OfferRoom {
+        OfferRoom {
+            bytes: self.window.cwnd() as usize,
+            extra_for_small: self.batch_room() as usize,
+        }
+    }
+
+    pub(crate) fn frame_bytes(&self) -> usize {
+        self.frame.bytes()
+    }
+
+    /// Takes some of the room for unordered messages. Returns false if that is used up.
+    pub(crate) fn reserve_passing(&mut self, bytes: usize) -> bool {
+        let has_room = self.passed < WINDOW;
+        if has_room {
+            self.passed += bytes;
+        }
+        has_room
+    }
+
     /// Whether as many messages are under way as the neighbour has room for after it has asked for
     /// offers (`gossip::room`).
     fn has_too_many(&self) -> bool {
@@ -203,7 +268,7 @@ impl Outflow {
 
     /// The bytes by which a batch of small messages may be longer. On a fast link their receiver is
     /// the limit, and it needs work for as long as its answer may wait for a processor.
-    pub(crate) fn batch_room(&self) -> u64 {
+    fn batch_room(&self) -> u64 {
         let rate = self.served_rate.rate.saturating_sub(ASSUMED_RATE);
         ((rate as f64 * OFFER_HOLD.as_secs_f64()) as u64).min(PUSH_WINDOW as u64)
     }
@@ -330,9 +395,181 @@ impl Outflow {
         let limit = SILENCE + self.round_trips() + transfer;
         has_low_rate || self.waited(now) > limit
     }
+}
+
+/// Offers, from their beginning to their answer.
+impl Outflow {
+    /// Records an offer of this many bytes. If it repeats an open one, the wait counts from that.
+    pub(crate) fn begin_offer(&mut self, now: Time, bytes: usize, is_batch: bool) {
+        let since = self.offer.map_or(now, |offer| offer.since);
+        self.offer = Some(OpenOffer { bytes: bytes as u64, since });
+        self.is_batch = is_batch;
+        self.was_passed_over = self.is_passed_over(now);
+        self.last_offer = now;
+    }
+
+    pub(crate) fn has_open_offer(&self) -> bool {
+        self.offer.is_some()
+    }
+
+    pub(crate) fn was_passed_over(&self) -> bool {
+        self.was_passed_over
+    }
+
+    pub(crate) fn end_declined_offer(&mut self, now: Time) {
+        self.end_offer(now);
+        self.accepts_since = None;
+    }
+
+    /// Ends an offer whose payloads are sent in this turn. `serial` is that of the answer, if it
+    /// has one.
+    pub(crate) fn serve_offer(&mut self, now: Time, class: Traffic, serial: Option<u64>) {
+        self.end_offer(now);
+        self.accepts_since.get_or_insert(self.last_offer);
+        self.served_in = Some(class);
+        self.served = serial.unwrap_or(self.served);
+    }
+
+    /// Closes the open offer. If its answer was overdue, the link counts as crawling. But the
+    /// neighbour may only have paused, so a receipt is requested: a prompt one ends the crawling.
+    fn end_offer(&mut self, now: Time) {
+        if self.is_overdue(now) {
+            self.was_overdue = true;
+            self.wants_receipt = true;
+        }
+        self.offer = None;
+    }
+
+    /// Whether offered payloads of this class wait for their receipt. That has a time limit,
+    /// because the link may be dead.
+    pub(crate) fn is_transferring(&self, now: Time, class: Traffic) -> bool {
+        self.marks.iter().any(|mark| {
+            mark.offered_in == Some(class) && mark.count > 0 && now < mark.at + RATE_LIFETIME
+        })
+    }
+}
+
+/// Payloads, from their sending to their receipt.
+impl Outflow {
+    /// Counts a payload. Returns whether a mark has to follow it.
+    pub(crate) fn count_sent(&mut self, now: Time, bytes: usize) -> bool {
+        self.sent += bytes as u64;
+        self.unmarked_count += 1;
+
+        // Each receipt costs a packet, so a mark follows the last one closely only after many
+        // bytes.
+        let least =
+            if now.since(self.last_mark) < MAX_DELAY { EARLY_MARK_BYTES } else { MARK_BYTES };
+        self.sent - self.marked >= least
+    }
+
+    /// Returns the mark that has to be sent at the end of this turn.
+    pub(crate) fn end_turn(&mut self, now: Time) -> Option<Signal> {
+        let offered_in = self.served_in.take();
+        let wants_receipt = std::mem::take(&mut self.wants_receipt);
+
+        // A served offer is followed by a mark even if no payload was sent, because that ends the
+        // neighbour's wait. Such a mark repeats the last serial.
+        if wants_receipt || self.sent > self.marked {
+            self.add_mark(now, offered_in);
+        } else if offered_in.is_none() {
+            return None;
+        }
+
+        self.marked = self.sent;
+        self.last_mark = now;
+        Some(self.latest_mark())
+    }
+
+    /// The latest mark, if its receipt is long overdue, or the neighbour may take pushes again.
+    pub(crate) fn repeated_mark(&self, now: Time) -> Option<Signal> {
+        let waits = self.awaits_receipt() || self.intake.is_backlogged;
+        (waits && now.since(self.last_mark) > SILENCE).then(|| self.latest_mark())
+    }
+
+    fn latest_mark(&self) -> Signal {
+        Signal::Mark { serial: self.serial, served: self.served }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn request_receipt(&mut self) {
+        self.wants_receipt = true;
+    }
+
+    pub(crate) fn wants_receipt(&self) -> bool {
+        self.wants_receipt
+    }
+
+    pub(crate) fn awaits_receipt(&self) -> bool {
+        !self.marks.is_empty()
+    }
+
+    /// Whether the oldest mark has waited so long that its receipt will be late.
+    pub(crate) fn is_receipt_late(&self, now: Time) -> bool {
+        self.marks.front().is_some_and(|mark| self.is_late(now, mark))
+    }
+
+    pub(crate) fn was_late(&self) -> Option<bool> {
+        self.was_late
+    }
+
+    /// Handles the receipt for the marks up to this serial. Returns the last transfer of offered
+    /// payloads that it ends.
+    pub(crate) fn confirm(&mut self, now: Time, serial: u64, is_choked: bool) -> Option<Served> {
+        let mut transfer = None;
+        while let Some(mark) = self.marks.front().copied()
+            && mark.serial <= serial
+        {
+            // The link was busy with earlier payloads until their receipt.
+            let began = mark.at.max(self.last_receipt);
+            let bytes = mark.total - self.confirmed;
+            let rate = rate_of(bytes, now.since(began));
+            let was_late = self.is_late(now, &mark);
+            self.frame.confirm(bytes, now.since(began), was_late);
+
+            // The payloads were either pushed unasked, or requested in answer to an offer
+            // (`was_offered`). Transfers of the second kind are timed, to pace later offers. Only a
+            // long one shows the rate, because a rate limiter may let a short one through at once.
+            let was_offered = mark.offered_in.is_some();
+            if was_offered {
+                let took = now.since(began + self.window.round_trip());
+                transfer = Some(Served { ended: now, took });
+                if bytes >= LONG_TRANSFER {
+                    self.served_rate = MeasuredRate { rate, at: now };
+                }
+            }
+
+            // A link that crawls gets no pushes. Only a receipt in time or at a
+            // fair rate ends that. If most links crawl (`is_choked`), they also take turns, with
+            // one transfer at a time.
+            if !was_late || rate >= LARGE as u64 {
+                self.was_overdue = false;
+            } else if now.since(mark.at) > SILENCE + self.round_trips() {
+                self.was_overdue = true;
+                // The neighbour may only have paused during these pushes. A prompt receipt would
+                // show that. But while links take turns, this one may wait long for its next
+                // transfer, and so for a receipt. A further mark requests one now.
+                if is_choked && bytes > 0 && !was_offered {
+                    self.wants_receipt = true;
+                }
+            }
+
+            self.marks.pop_front();
+            self.confirmed = mark.total;
+            self.marked_count -= mark.count;
+            self.last_receipt = now;
+            self.was_late = Some(was_late);
+            self.window.confirm(now, self.confirmed, was_late);
+
+            // While a link is backed up, small unordered messages are still pushed ahead of its
+            // queue, up to a budget of bytes. Each receipt renews that budget.
+            self.passed = 0;
+        }
+        transfer
+    }
 
     /// Records a new mark behind all payloads that were sent. It waits for its receipt from now on.
-    pub(crate) fn add_mark(&mut self, now: Time, offered_in: Option<Traffic>) {
+    fn add_mark(&mut self, now: Time, offered_in: Option<Traffic>) {
         // The link was idle, so the measurement of its rate begins here.
         if self.marks.is_empty() {
             self.window.begin(now, self.confirmed);

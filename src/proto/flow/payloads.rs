@@ -1,8 +1,8 @@
 //! Sends payloads, and counts them against the windows of their links.
 
+use super::GOSSIP_BYTES;
 use super::outflow::Traffic;
 use super::uplink::Uplink;
-use super::{GOSSIP_BYTES, MAX_DELAY};
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::Conn;
@@ -10,12 +10,6 @@ use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::order::Ordered;
 use crate::proto::message::signal::Exchange;
 use crate::proto::message::{Envelope, Gossip};
-
-/// Pushed bytes after which a mark follows, if `MAX_DELAY` has passed since the last mark. Each
-/// receipt costs a packet.
-const MARK_BYTES: u64 = 16 << 10;
-/// Pushed bytes after which a mark follows before `MAX_DELAY` has passed.
-const EARLY_MARK_BYTES: u64 = 64 << 10;
 
 #[derive(Debug)]
 enum Sent {
@@ -80,14 +74,7 @@ impl Uplink {
 
     fn count_sent(&mut self, now: Time, conn: Conn, bytes: usize) {
         let Some(link) = self.links.get_mut(&conn) else { return };
-        link.sent += bytes as u64;
-        link.unmarked_count += 1;
-
-        // Each receipt costs a packet, so a mark follows the last one closely only after many
-        // bytes.
-        let least =
-            if now.since(link.last_mark) < MAX_DELAY { EARLY_MARK_BYTES } else { MARK_BYTES };
-        if link.sent - link.marked >= least {
+        if link.count_sent(now, bytes) {
             self.unmarked.push(conn);
         }
     }
@@ -102,7 +89,7 @@ impl Uplink {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::flow::outflow::RATE_LIFETIME;
+    use crate::proto::flow::outflow::{MARK_BYTES, RATE_LIFETIME};
     use crate::proto::flow::{LARGE, SILENCE};
 
     #[test]

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::outflow::{OpenOffer, Outflow, SHARED_WINDOW, Traffic};
+use super::outflow::{Outflow, SHARED_WINDOW, Traffic};
 use super::uplink::{Pace, Uplink};
 use super::{ASSUMED_RATE, Flow, SILENCE, SLOW_FACTOR};
 use crate::proto::base::bound::Bound;
@@ -133,7 +133,7 @@ impl Flow {
         // Slow neighbours need no share of the window, because they leave most of the uplink
         // unused.
         ready.retain(|ready| {
-            let has_room = match ready.link.was_late {
+            let has_room = match ready.link.was_late() {
                 Some(true) => for_late,
                 None => for_unmeasured,
                 Some(false) => for_prompt,
@@ -178,20 +178,11 @@ impl Uplink {
         self.last_class = class;
         let Some(link) = self.links.get_mut(&conn) else { return };
 
-        // An offer that is still open has timed out, and this one repeats it. The wait counts from
-        // the first one.
-        if link.offer.is_some() {
+        // An offer that is still open has timed out, and this one repeats it.
+        if link.has_open_offer() {
             turn.timed_out("answer to an offer");
         }
-        let since = link.offer.map_or(now, |offer| offer.since);
-        link.offer = Some(OpenOffer { bytes: bytes as u64, since });
-        link.is_batch = is_batch;
-
-        // `next_offer` lets a link that has had no offer for long come first, but only after
-        // several offers were served in the usual order. If this is such a link, `serve_offer`
-        // restarts that count.
-        link.was_passed_over = link.is_passed_over(now);
-        link.last_offer = now;
+        link.begin_offer(now, bytes, is_batch);
 
         // A stopping peer serves one neighbour. But at intervals a link that has had no offer for
         // long comes first, to show whether it is faster (`next_trial`). If a trial was due, such
@@ -204,9 +195,8 @@ impl Uplink {
     /// Ends an offer that was not accepted.
     pub(crate) fn end_offer(&mut self, now: Time, conn: Conn) {
         if let Some(link) = self.links.get_mut(&conn) {
-            link.end_offer(now);
-            link.accepts_since = None;
-            if link.wants_receipt {
+            link.end_declined_offer(now);
+            if link.wants_receipt() {
                 self.unmarked.push(conn);
             }
         }
@@ -222,16 +212,14 @@ impl Uplink {
         serial: Option<u64>,
     ) {
         let Some(link) = self.links.get_mut(&conn) else { return };
-        link.end_offer(now);
+        link.serve_offer(now, class, serial);
 
-        // These decide the order of the next offers (`rank`).
-        link.accepts_since.get_or_insert(link.last_offer);
+        // `next_offer` lets a link that has had no offer for long come first, but only after
+        // several offers were served in the usual order. Such a link restarts that count.
         self.served_in_order =
-            if link.was_passed_over { 0 } else { self.served_in_order.saturating_add(1) };
+            if link.was_passed_over() { 0 } else { self.served_in_order.saturating_add(1) };
 
         // The mark at the end of this turn shows the neighbour that its answer is served.
-        link.served_in = Some(class);
-        link.served = serial.unwrap_or(link.served);
         self.unmarked.push(conn);
     }
 }

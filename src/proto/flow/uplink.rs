@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
-use super::outflow::{Outflow, RATE_LIFETIME, Traffic};
-use super::{ASSUMED_RATE, Flow, LARGE, WINDOW, duration_of};
+use super::outflow::{Outflow, Traffic};
+use super::{ASSUMED_RATE, Flow, LARGE, duration_of};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::message::signal::Intake;
 
-/// The bytes by which an offer over a link may be longer than `WINDOW`.
+/// The bytes by which an offer over a link may be longer than [`WINDOW`](super::WINDOW).
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OfferRoom {
     /// For messages of any size.
@@ -95,7 +95,7 @@ impl Uplink {
 
     pub(crate) fn set_return_delay(&mut self, conn: Conn, delay: Duration) {
         if let Some(link) = self.links.get_mut(&conn) {
-            link.frame.return_delay = delay;
+            link.set_return_delay(delay);
         }
     }
 
@@ -112,7 +112,7 @@ impl Uplink {
     /// Bytes of the next frame of writes. None if another link has taken this one's turn since its
     /// offer.
     pub(crate) fn frame_bytes(&self, now: Time, conn: Conn) -> Option<usize> {
-        let bytes = self.links.get(&conn).map_or(0, |link| link.frame.bytes()).max(LARGE);
+        let bytes = self.links.get(&conn).map_or(0, Outflow::frame_bytes).max(LARGE);
         (!self.awaits_turn(now, Traffic::Writes, conn)).then_some(bytes)
     }
 
@@ -122,7 +122,7 @@ impl Uplink {
     }
 
     pub(crate) fn is_link_busy(&self, conn: Conn) -> bool {
-        self.links.get(&conn).is_some_and(|link| link.under_way() > 0 || link.offer.is_some())
+        self.links.get(&conn).is_some_and(|link| link.under_way() > 0 || link.has_open_offer())
     }
 
     /// Sets the links that get no offer and no owed payload, so that their round trips can be
@@ -153,45 +153,36 @@ impl Uplink {
     /// Sets the links that lead to other regions.
     pub(crate) fn set_far(&mut self, far: &[Conn]) {
         for (conn, link) in &mut self.links {
-            link.is_far = far.contains(conn);
+            link.set_far(far.contains(conn));
         }
     }
 
     pub(crate) fn is_far(&self, conn: Conn) -> bool {
-        self.links.get(&conn).is_some_and(|link| link.is_far)
+        self.links.get(&conn).is_some_and(Outflow::is_far)
     }
 
     pub(crate) fn offer_room(&self, conn: Conn) -> OfferRoom {
-        let Some(link) = self.links.get(&conn) else { return OfferRoom::default() };
-        OfferRoom {
-            bytes: link.window.cwnd() as usize,
-            extra_for_small: link.batch_room() as usize,
-        }
+        self.links.get(&conn).map(Outflow::offer_room).unwrap_or_default()
     }
 
     /// Takes some of the room that a link reserves for unordered messages, however full its window
     /// is. Returns false if that room is used up.
     pub(crate) fn reserve_passing(&mut self, conn: Conn, bytes: usize) -> bool {
-        let Some(link) = self.links.get_mut(&conn) else { return false };
-        let has_room = link.passed < WINDOW;
-        if has_room {
-            link.passed += bytes;
-        }
-        has_room
+        self.links.get_mut(&conn).is_some_and(|link| link.reserve_passing(bytes))
     }
 
     pub(crate) fn longest_round_trip(&self) -> Duration {
-        self.links.values().map(|link| link.window.round_trip()).max().unwrap_or_default()
+        self.links.values().map(Outflow::round_trip).max().unwrap_or_default()
     }
 
     pub(crate) fn set_stream(&mut self, conn: Conn, is_stream: bool) {
         if let Some(link) = self.links.get_mut(&conn) {
-            link.is_stream = is_stream;
+            link.set_stream(is_stream);
         }
     }
 
     pub(crate) fn is_stream(&self, conn: Conn) -> bool {
-        self.links.get(&conn).is_some_and(|link| link.is_stream)
+        self.links.get(&conn).is_some_and(Outflow::is_stream)
     }
 
     /// Whether a link has room for the next part of a stream.
@@ -203,22 +194,18 @@ impl Uplink {
     /// more `unconfirmed` bytes than the receipts show.
     pub(crate) fn has_room_for(&self, conn: Conn, unconfirmed: u64, bytes: usize) -> bool {
         let Some(link) = self.links.get(&conn) else { return false };
-        let unconfirmed = unconfirmed.max(link.sent - link.confirmed);
-        self.is_open(conn) && unconfirmed + bytes as u64 <= link.window.cwnd()
+        self.is_open(conn) && link.has_room_for(unconfirmed, bytes)
     }
 
     /// Whether the neighbour has to choose the messages that it takes, or may be about to request
     /// some.
     pub(crate) fn needs_offers(&self, now: Time, conn: Conn) -> bool {
-        self.links.get(&conn).is_some_and(|link| {
-            link.intake.is_backlogged || link.offer.is_some() || link.crawls(now)
-        })
+        self.links.get(&conn).is_some_and(|link| link.needs_offers(now))
     }
 
     pub(crate) fn set_intake(&mut self, now: Time, conn: Conn, intake: Intake) {
         if let Some(link) = self.links.get_mut(&conn) {
-            link.intake = intake;
-            link.intake_at = now;
+            link.set_intake(now, intake);
         }
     }
 
@@ -246,10 +233,7 @@ impl Uplink {
 
         // The turn belongs to a crawling link whose offered payloads of this class wait for their
         // receipt.
-        let crawling = self.links.values().filter(|link| link.crawls(now));
-        crawling.flat_map(|link| &link.marks).any(|mark| {
-            mark.offered_in == Some(class) && mark.count > 0 && now < mark.at + RATE_LIFETIME
-        })
+        self.links.values().any(|link| link.crawls(now) && link.is_transferring(now, class))
     }
 }
 
