@@ -136,6 +136,7 @@ kinds! {
     "Slow" Envelope::Slow(_),
     "EarlierIncarnation" Envelope::EarlierIncarnation(_),
     "Custody::History" Envelope::Custody(Custody::History(_)),
+    "Flow::Limited" Envelope::Flow(Signal::Limited(_)),
     "DataDisks::Listed" Envelope::DataDisks(DataDisks::Listed(_)),
     "DataDisks::Add" Envelope::DataDisks(DataDisks::Add),
     "DataDisks::Remove" Envelope::DataDisks(DataDisks::Remove(_)),
@@ -203,6 +204,7 @@ fn of_claims() -> Vec<Envelope> {
 fn of_version_17() -> Vec<Envelope> {
     let write = Dot { replica: "127.0.0.1:6000@5".into(), count: 3 };
     vec![
+        Signal::Limited(Some(125_000)).into(),
         Envelope::DataDisks(DataDisks::Listed(vec![addr(6001)])),
         Envelope::DataDisks(DataDisks::Add),
         Envelope::DataDisks(DataDisks::Remove(vec![addr(6001)])),

@@ -218,12 +218,6 @@ impl Flow {
         }
         Some((bytes / self.rate * 1e6) as u64 + 1)
     }
-
-    /// The indices of the sender's uplink and of the receiver's downlink, in a list that has both
-    /// for each node.
-    fn links(&self) -> [usize; 2] {
-        [2 * self.from, 2 * self.to + 1]
-    }
 }
 
 /// An effect of a flow that the world has to carry out.
@@ -259,6 +253,8 @@ pub struct Bandwidth {
     flows: SortedMap<Side, Flow>,
     /// Number of parts of snapshots that each node was sent.
     pub snapshot_parts: SortedMap<NodeId, u64>,
+    /// The nodes on one host, and the rates of the link that they share to all other nodes.
+    host: Option<(Vec<NodeId>, Rates)>,
     /// The time of the one [`Action::Transmit`] that counts.
     due: Option<Time>,
 }
@@ -272,18 +268,26 @@ impl Bandwidth {
 
     /// Sets max-min fair rates for these flows. `rates` has the uplink and the downlink of each
     /// node.
-    fn share(rates: &[Rates], mut flows: Vec<&mut Flow>) {
-        if let [flow] = &mut flows[..] {
+    fn share(rates: &[Rates], host: Option<&(Vec<NodeId>, Rates)>, mut flows: Vec<&mut Flow>) {
+        if let ([flow], None) = (&mut flows[..], host) {
             flow.rate = rates[flow.from].up.min(rates[flow.to].down);
             return;
         }
 
+        // This list has the uplink and the downlink of each node, and then those of the host.
         let mut links: Vec<Capacity> = rates
             .iter()
+            .chain(host.map(|(_, rates)| rates))
             .flat_map(|rates| [rates.up, rates.down])
             .map(|free| Capacity { free, users: 0.0 })
             .collect();
-        for link in flows.iter().flat_map(|flow| flow.links()) {
+        let is_on_host = |id| host.is_some_and(|(nodes, _)| nodes.contains(&id));
+        let links_of = |flow: &Flow| {
+            let crosses = is_on_host(flow.from) != is_on_host(flow.to);
+            let of_host = crosses.then(|| 2 * rates.len() + usize::from(is_on_host(flow.to)));
+            [2 * flow.from, 2 * flow.to + 1].into_iter().chain(of_host)
+        };
+        for link in flows.iter().flat_map(|flow| links_of(flow)) {
             links[link].users += 1.0;
         }
 
@@ -301,10 +305,10 @@ impl Bandwidth {
             // That share fixes the rate of its flows. The other flows share what is left in the
             // next rounds.
             flows.retain_mut(|flow| {
-                let is_limited = flow.links().contains(&narrowest);
+                let is_limited = links_of(flow).any(|link| link == narrowest);
                 if is_limited {
                     flow.rate = share;
-                    for link in flow.links() {
+                    for link in links_of(flow) {
                         links[link].free -= share;
                         links[link].users -= 1.0;
                     }
@@ -322,6 +326,11 @@ impl World {
         bandwidth.include(self.nodes.len());
         bandwidth.rates[id] = rates;
         self.transmit_at(self.now);
+    }
+
+    /// Puts these nodes on one host, whose link to all other nodes has these rates.
+    pub fn share_link(&mut self, nodes: &[NodeId], rates: Rates) {
+        self.bandwidth.get_or_insert_default().host = Some((nodes.to_vec(), rates));
     }
 
     /// The bytes that a node has sent since the model was turned on.
@@ -410,7 +419,7 @@ impl World {
                 flow.reported = now;
             }
         }
-        Bandwidth::share(&bandwidth.rates, moving);
+        Bandwidth::share(&bandwidth.rates, bandwidth.host.as_ref(), moving);
         let next = bandwidth.flows.values().map(|flow| flow.next_update(now)).min();
 
         // The outcomes call machines, which may send. So the flows have to be back in the world

@@ -69,8 +69,13 @@ struct Case {
 }
 
 impl Case {
-    /// The case that follows from a number.
+    /// The case that follows from a number. Up to all but two peers limp.
     fn draw(number: u64) -> Self {
+        Self::draw_with(number, |peers| peers - 2)
+    }
+
+    /// `most_of` gives the greatest number of limping peers, from the number of all.
+    fn draw_with(number: u64, most_of: fn(usize) -> usize) -> Self {
         let rng = &mut SmallRng::seed_from_u64(number ^ 0x6c69_6d70);
         let peers = rng.random_range(4..=8);
 
@@ -86,13 +91,13 @@ impl Case {
         // Odd numbers have a key, so two in a row share a trouble.
         let limp = limps[number as usize / 2 % limps.len()];
 
-        // The oldest peers limp, or random ones. They are fewer than half, and a world has only one
-        // node that takes no connections.
+        // The oldest peers limp, or random ones. A world has only one node that takes no
+        // connections.
         let mut limping: Vec<usize> = (0..peers).collect();
         if rng.random() {
             limping.shuffle(rng);
         }
-        let most = if limp == Limp::TakesNoConnections { 1 } else { peers / 2 - 1 };
+        let most = if limp == Limp::TakesNoConnections { 1 } else { most_of(peers) };
         limping.truncate(rng.random_range(1..=most));
 
         let posting = Posting {
@@ -370,9 +375,11 @@ fn rare_troubles_harm_no_healthy_member() {
         1033, // Each neighbour pushes its queue of the same messages into a thin downlink.
     ];
     assert_unharmed(for_all(0..numbers.len() as u64, |place| {
-        // These numbers lead to their troubles only with the traffic of writes that have one copy.
+        // These numbers lead to their troubles only with the traffic of writes that have one copy,
+        // and if fewer than half of the peers limp.
         let number = numbers[place as usize];
-        run(number, &Case { copies: Copies::One, ..Case::draw(number) })
+        let case = Case::draw_with(number, |peers| peers / 2 - 1);
+        run(number, &Case { copies: Copies::One, ..case })
     }));
 }
 

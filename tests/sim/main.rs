@@ -68,6 +68,8 @@
 mod absent_data;
 #[cfg(test)]
 mod addresses;
+#[cfg(test)]
+mod bad_members;
 pub(crate) mod bandwidth;
 #[cfg(test)]
 mod bounds;

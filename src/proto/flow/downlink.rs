@@ -4,6 +4,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::average::{Average, MIN_SPAN};
+use super::own_limit::OwnLimit;
 use super::transfer::{THIN_RATE, Terms, Transfer};
 use super::{LONG_TRANSFER, MAX_DELAY, ROUND_TRIPS, SILENCE, rate_of};
 use crate::proto::base::round_trip::RoundTrip;
@@ -11,12 +13,9 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
+use crate::proto::message::signal::Signal;
 use crate::proto::message::{Message, Runs, Tag};
 
-/// Time of fetching over which the rate of the whole downlink is averaged.
-const RATE_SPAN: Duration = Duration::from_secs(2);
-/// Least time by which fetched bytes are divided.
-const MIN_RATE_SPAN: Duration = Duration::from_millis(5);
 /// Number of links with long fetches at which offers are deferred. Many transfers over a slow
 /// downlink would lose most of their packets. One alone may be limited by its sender.
 const MAX_LONG_FETCHES: usize = 2;
@@ -67,8 +66,10 @@ pub(crate) struct Inflow {
     pub rate: Option<u64>,
     /// Whether this peer has requested a stream.
     pub is_stream: bool,
-    /// Time at which a whole message last arrived.
+    /// Time at which a whole message of gossip last arrived.
     pub last_message: Time,
+    /// The limit of this peer that the neighbour knows of.
+    reported_limit: Option<u64>,
     pub round_trip: RoundTrip,
     /// Time of the last answer to a ping, and of that ping.
     pub answered: Time,
@@ -106,7 +107,7 @@ impl Inflow {
 
     /// Takes the rate from a transfer of this many bytes.
     fn measure(&mut self, bytes: u64, took: Duration) {
-        let rate = rate_of(bytes, took.max(MIN_RATE_SPAN));
+        let rate = rate_of(bytes, took.max(MIN_SPAN));
 
         // A short transfer shows only that the link works, and is at least that fast.
         self.rate =
@@ -121,36 +122,13 @@ impl Inflow {
     }
 }
 
-/// The rate of all fetches together, while there are any.
-#[derive(Debug, Default)]
-struct DownlinkRate {
-    bytes: u64,
-    time: Duration,
-    /// The time up to which `time` is counted.
-    counted: Time,
-}
-
-impl DownlinkRate {
-    /// Counts a fetch that ends now. This peer has been fetching without a pause `since` then.
-    fn add(&mut self, now: Time, since: Time, bytes: usize) {
-        // Earlier fetches lose half of their weight.
-        if self.time > RATE_SPAN {
-            self.bytes /= 2;
-            self.time /= 2;
-        }
-
-        // Fetches overlap, and their common time counts once.
-        self.bytes += bytes as u64;
-        self.time += now.since(since.max(self.counted));
-        self.counted = now;
-    }
-}
-
 /// The receiving sides of all links.
 #[derive(Debug, Default)]
 pub(crate) struct Downlink {
     pub(super) links: SortedMap<Conn, Inflow>,
-    rate: DownlinkRate,
+    /// Of all fetches together.
+    rate: Average,
+    own_limit: OwnLimit,
     /// Whether this peer lags (`peer::lag`).
     pub is_lagging: bool,
 }
@@ -162,8 +140,31 @@ impl Downlink {
 
     /// Bytes a second at which this peer has lately fetched messages. None before the first fetch.
     pub(crate) fn rate(&self) -> Option<u64> {
-        let DownlinkRate { bytes, time, .. } = self.rate;
-        (bytes > 0).then(|| rate_of(bytes, time.max(MIN_RATE_SPAN)))
+        self.rate.rate()
+    }
+
+    /// Bytes a second that this peer has shown that it can take.
+    pub(super) fn shown_rate(&self, now: Time) -> Option<u64> {
+        self.own_limit.rate(now).or(self.rate())
+    }
+
+    /// Whether a neighbour has yet to learn of this peer's present limit.
+    pub(crate) fn has_news_of_limit(&self, now: Time, conn: Conn) -> bool {
+        self.links.get(&conn).is_some_and(|link| link.reported_limit != self.own_limit.rate(now))
+    }
+
+    /// The report of this peer's limit, which the caller sends to a neighbour.
+    pub(crate) fn report_limit(&mut self, now: Time, conn: Conn) -> Signal {
+        let limit = self.own_limit.rate(now);
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.reported_limit = limit;
+        }
+        Signal::Limited(limit)
+    }
+
+    /// When a part of a frame has last arrived over a link.
+    pub(super) fn last_part(&self, conn: Conn) -> Time {
+        self.links.get(&conn).map_or(Time::default(), |link| link.arriving)
     }
 
     /// Sets whether this peer wants a stream over a link. Returns whether that is a change.
@@ -331,8 +332,12 @@ impl Downlink {
                 if fetch.bytes as u64 >= LONG_TRANSFER {
                     link.measure(fetch.bytes as u64, now.since(fetch.since));
                 }
+
+                let since = busy_since.unwrap_or(now).min(fetch.since);
+                self.own_limit.add(now, since, conn, &fetch);
                 if !is_far {
-                    self.rate.add(now, busy_since.unwrap_or(now).min(fetch.since), fetch.bytes);
+                    self.rate.fade();
+                    self.rate.add(now, since, fetch.bytes as u64);
                 }
             }
         }

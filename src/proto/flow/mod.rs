@@ -31,7 +31,9 @@
 //! | a receipt is [late](outflow::Outflow::is_receipt_late) | its delay | `MAX_DELAY` | the window and the frames of its link shrink | `the_window_doubles_on_a_fast_link_and_shrinks_on_a_slow_one` |
 //! | a link is [backed up](outflow::Outflow::is_backed_up) | its bytes and payloads under way | its window, or `MAX_UNCONFIRMED` | payloads wait in its queue | `a_link_is_backed_up_beyond_a_window_that_grows_with_what_it_has_carried` |
 //! | a link [crawls](outflow::Outflow::crawls) | the wait for a receipt or an answer behind a few kilobytes | `SILENCE`. A receipt that is not late, or shows a fair rate, ends it | it gets only offers. If most links crawl, they take turns | `a_link_crawls_from_an_overdue_receipt_until_one_is_in_time` |
-//! | a neighbour is [slow](outflow::Outflow::is_slow) | its rate, or the wait for its receipt | `SLOW_FACTOR` times worse than the median of all, unless most are | it takes no share of the uplink, and messages are not kept for it | `a_neighbour_is_slow_by_its_rate_or_by_its_silence` |
+//! | a neighbour [trails](outflow::Outflow::trails) | its rate, or the wait for its receipt | `SLOW_FACTOR` times worse than the median of all, unless most are | it is *slow*: it takes no share of the uplink, and messages are not kept for it | `a_neighbour_is_slow_by_its_rate_or_by_its_silence` |
+//! | a neighbour is [limited](outflow::Outflow::is_limited) | its own report | `SLOW_FACTOR` times worse than the best member here | it is slow | `most_neighbours_are_slow_only_if_each_is_limited_itself` |
+//! | a neighbour is [silent](outflow::Outflow::is_silent) | the time since it has shown that it receives | `SILENCE`, unless all are silent or limited | it is slow | `silent_neighbours_are_slow_unless_all_are` |
 //! | a transfer is [silent](transfer::Transfer::silent_at) | the time since its last bytes | `SILENCE`, two answers to a ping, and half its age | another neighbour may send the data | `a_message_is_requested_again_only_when_its_link_has_fallen_silent` |
 //! | a transfer is [outrun](Downlink::challenge) | its rate, and a rival's answer to a ping | `SLOW_FACTOR` times slower than the rival, within its `Terms` | the rival may send beside it, or in its place | `a_slow_snapshot_gives_way_only_if_the_own_link_has_no_queue` |
 //!
@@ -44,18 +46,24 @@
 //! | --- | --- | --- |
 //! | `uplink` | `outflow` | one link's bytes under way, and whether it is backed up or crawls |
 //! | | `window` | the bytes that one link may have under way, and those of its next frame |
-//! | | `uplink` | all links, and which of them are slow beside the others |
+//! | | `uplink` | all links |
+//! | | `pace` | the neighbours that are slow beside the others |
 //! | | `payloads` | the counting of sent payloads |
 //! | | `receipts` | marks, and the measurements that their receipts give |
 //! | | `scheduler` | the link that gets the next offer |
 //! | `downlink` | `transfer` | the progress of one incoming transfer, and the terms on which it gives way |
 //! | | `downlink` | all links, the fetches of messages, and whether a rival outruns a transfer |
+//! | | `own_limit` | whether this peer's own link limits its fetches |
+//! | both | `average` | the mean rate of transfers |
 //!
 //! `peer::flow` drives both parts: at the end of each turn it counts the sent payloads, and makes
 //! offers until no room is left.
 
+mod average;
 pub(crate) mod downlink;
 pub(crate) mod outflow;
+mod own_limit;
+mod pace;
 pub(crate) mod payloads;
 mod receipts;
 pub(crate) mod scheduler;

@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::average::Average;
 use super::uplink::{OfferRoom, Served};
 use super::window::{FrameSize, MeasuredRate, Window};
 use super::{
@@ -136,6 +137,12 @@ pub(super) struct Outflow {
     intake_at: Time,
     /// The rate of the last long transfer that the neighbour has accepted.
     served_rate: MeasuredRate,
+    /// The rate that the receipts show, also those of pushes.
+    carried: Average,
+    /// Bytes a second to which the neighbour reports that it is limited (`own_limit`), and the
+    /// time of that report.
+    limit: Option<u64>,
+    limit_at: Time,
 }
 
 /// The facts that the peer and the neighbour give about the link.
@@ -171,6 +178,15 @@ impl Outflow {
     pub(crate) fn set_intake(&mut self, now: Time, intake: Intake) {
         self.intake = intake;
         self.intake_at = now;
+    }
+
+    pub(crate) fn set_limit(&mut self, now: Time, limit: Option<u64>) {
+        self.limit = limit;
+        self.limit_at = now;
+    }
+
+    pub(crate) fn has_limit(&self) -> bool {
+        self.limit.is_some()
     }
 }
 
@@ -383,11 +399,36 @@ impl Outflow {
         (rate > 0 && now.since(at) < RATE_LIFETIME).then_some(rate)
     }
 
-    /// Whether the neighbour is *slow*: its rate is far below the `median` of all neighbours, or a
+    /// Bytes a second that the neighbour has lately shown that it can take.
+    pub(crate) fn shown_rate(&self, now: Time) -> Option<u64> {
+        let is_recent = now.since(self.last_receipt) < RATE_LIFETIME;
+        self.limit.or(self.carried.rate().filter(|_| is_recent).max(self.rate(now)))
+    }
+
+    /// The rate that is expected of this neighbour if others reach `rate`. No link to another
+    /// region is as fast as a local one.
+    fn expected(&self, rate: u64) -> u64 {
+        if self.is_far { rate.min(ASSUMED_RATE) } else { rate }
+    }
+
+    /// Whether the neighbour reports a limit of its own that is far below the `best` rate of any
+    /// member here.
+    pub(crate) fn is_limited(&self, best: u64) -> bool {
+        self.limit.is_some_and(|limit| limit < self.expected(best) / u64::from(SLOW_FACTOR))
+    }
+
+    /// Whether the neighbour is *silent*: it owes a receipt or an answer, and has long given no
+    /// sign that it receives anything. While a long frame arrives there, it repeats its limit. Its
+    /// signs may wait behind a long frame of its own, whose `last_part` has arrived here then.
+    pub(crate) fn is_silent(&self, now: Time, last_part: Time) -> bool {
+        let last_sign = self.intake_at.max(self.limit_at).max(last_part);
+        self.waited(now).min(now.since(last_sign)) > SILENCE + self.round_trips()
+    }
+
+    /// Whether the neighbour *trails*: its rate is far below the `median` of all neighbours, or a
     /// receipt or an answer takes much longer than that median allows.
-    pub(crate) fn is_slow(&self, now: Time, median: u64) -> bool {
-        // No link to another region is as fast as a local one.
-        let expected = if self.is_far { median.min(ASSUMED_RATE) } else { median };
+    pub(crate) fn trails(&self, now: Time, median: u64) -> bool {
+        let expected = self.expected(median);
         let has_low_rate =
             self.rate(now).is_some_and(|rate| rate < expected / u64::from(SLOW_FACTOR));
 
@@ -526,6 +567,8 @@ impl Outflow {
             let rate = rate_of(bytes, now.since(began));
             let was_late = self.is_late(now, &mark);
             self.frame.confirm(bytes, now.since(began), was_late);
+            self.carried.fade();
+            self.carried.add(now, began, bytes);
 
             // The payloads were either pushed unasked, or requested in answer to an offer
             // (`was_offered`). Transfers of the second kind are timed, to pace later offers. Only a

@@ -7,7 +7,8 @@
 use std::time::Duration;
 
 use super::outflow::{Outflow, SHARED_WINDOW, Traffic};
-use super::uplink::{Pace, Uplink};
+use super::pace::Pace;
+use super::uplink::Uplink;
 use super::{ASSUMED_RATE, Flow, SILENCE, SLOW_FACTOR};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::time::Time;
@@ -92,7 +93,9 @@ impl Flow {
             None => self.uplink.served_in_order < SERVED_IN_ORDER,
         };
         let first = ready.into_iter().min_by_key(|ready| {
-            (ready.class == self.uplink.last_class, ready.link.rank(now, keeps_order))
+            // A neighbour that is limited would keep all others waiting for its transfer.
+            let repeats_class = ready.class == self.uplink.last_class;
+            (repeats_class, ready.link.has_limit(), ready.link.rank(now, keeps_order))
         });
         match first {
             Some(ReadyLink { class, conn, .. }) => NextOffer::Now { class, conn },

@@ -6,7 +6,7 @@ use super::payloads::Payloads;
 use super::*;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::Message;
-use crate::proto::message::signal::Intake;
+use crate::proto::message::signal::{Intake, Signal};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 /// Bytes a second.
@@ -44,6 +44,17 @@ impl Rig {
         self.send(conn, bytes);
         self.now = self.now + time;
         self.flow.uplink.confirm(self.now, conn, u64::MAX);
+    }
+
+    /// Fetches this many bytes, which arrive after this time.
+    fn fetch(&mut self, conn: Conn, bytes: usize, time: Duration) {
+        let downlink = &mut self.flow.downlink;
+        let runs = vec![(1, 1)];
+        let fetch = Fetch { serial: 1, since: self.now, tag: [0; 8], runs, bytes, is_bulk: false };
+        downlink.begin_fetch(conn, fetch);
+        self.now = self.now + time;
+        downlink.message_arrived(self.now, conn, true);
+        downlink.end_fetches(self.now, conn, 1, false, |_| {});
     }
 
     fn is_backed_up(&self, conn: Conn) -> bool {
@@ -95,12 +106,49 @@ fn a_neighbour_is_slow_by_its_rate_or_by_its_silence() {
 }
 
 #[test]
-fn no_neighbour_is_slow_if_most_seem_so() {
+fn silent_neighbours_are_slow_unless_all_are() {
     let mut rig = Rig::with_rates(&[FAST; 3]);
     rig.send(0, LARGE);
     rig.send(1, LARGE);
     rig.now = rig.now + 2 * SILENCE;
+    assert_eq!(rig.slow_links(), [0, 1]);
+
+    rig.send(2, LARGE);
+    rig.now = rig.now + 2 * SILENCE;
     assert_eq!(rig.slow_links(), [0; 0]);
+}
+
+#[test]
+fn most_neighbours_are_slow_only_if_each_is_limited_itself() {
+    let mut rig = Rig::with_rates(&[THIN, THIN, FAST]);
+    rig.send(0, LARGE);
+    rig.send(1, LARGE);
+    rig.now = rig.now + 2 * SILENCE;
+
+    for (limit, slow) in [(None, &[][..]), (Some(THIN), &[0, 1])] {
+        rig.flow.uplink.set_limit(rig.now, 0, limit);
+        rig.flow.uplink.set_limit(rig.now, 1, limit);
+        assert_eq!(rig.slow_links(), slow);
+    }
+}
+
+#[test]
+fn a_peer_is_limited_only_if_it_is_busy_and_has_no_quick_source() {
+    let step = 100 * MILLISECOND;
+    // Link 0 brings `THIN`, in a tenth of the time or in all of it. Link 1 may bring a little too.
+    for (took, has_quick_source, limit) in
+        [(step, false, Some(THIN)), (step / 10, false, None), (step, true, None)]
+    {
+        let mut rig = Rig::with_rates(&[0, 0]);
+        for serial in 1..=30 {
+            rig.fetch(0, THIN as usize / 10, took);
+            rig.now = rig.now + (step - took);
+            if has_quick_source && serial == 3 {
+                rig.fetch(1, LARGE, MILLISECOND);
+            }
+        }
+        assert_eq!(rig.flow.downlink.report_limit(rig.now, 0), Signal::Limited(limit));
+    }
 }
 
 #[test]
@@ -108,14 +156,7 @@ fn a_relay_compares_its_only_measured_neighbour_with_its_own_downlink() {
     let mut rig = Rig::with_rates(&[THIN, 0]);
     assert_eq!(rig.slow_links(), [0; 0]);
 
-    let downlink = &mut rig.flow.downlink;
-    let runs = vec![(1, 1)];
-    let fetch =
-        Fetch { serial: 1, since: rig.now, tag: [0; 8], runs, bytes: 1 << 20, is_bulk: false };
-    downlink.begin_fetch(1, fetch);
-    rig.now = rig.now + 10 * MILLISECOND;
-    downlink.message_arrived(rig.now, 1, true);
-    downlink.end_fetches(rig.now, 1, 1, false, |_| {});
+    rig.fetch(1, 1 << 20, 10 * MILLISECOND);
     assert_eq!(rig.slow_links(), [0]);
 }
 

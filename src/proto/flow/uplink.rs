@@ -1,12 +1,12 @@
-//! The sending sides of all links, and the verdicts that compare them.
+//! The sending sides of all links.
 //!
 //! Only a neighbour that understands signals has an `Outflow`. Of other links, only their
 //! congestion is known here.
 
 use std::time::Duration;
 
+use super::LARGE;
 use super::outflow::{Outflow, Traffic};
-use super::{ASSUMED_RATE, Flow, LARGE, duration_of};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
@@ -27,24 +27,6 @@ pub(crate) struct Served {
     pub ended: Time,
     /// Its duration without the round trip.
     pub took: Duration,
-}
-
-/// The links whose neighbours are much slower than the others, and the rate of those others.
-#[derive(Debug)]
-pub(crate) struct Pace {
-    pub(super) rate: u64,
-    slow: Vec<Conn>,
-}
-
-impl Pace {
-    pub(crate) fn is_slow(&self, conn: Conn) -> bool {
-        self.slow.contains(&conn)
-    }
-
-    /// The time that this many bytes take to a neighbour that is not slow.
-    pub(crate) fn duration_of(&self, bytes: usize) -> Duration {
-        duration_of(bytes as u64, self.rate)
-    }
 }
 
 /// The sending sides of all links, which gossip and the store share.
@@ -209,6 +191,12 @@ impl Uplink {
         }
     }
 
+    pub(crate) fn set_limit(&mut self, now: Time, conn: Conn, limit: Option<u64>) {
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.set_limit(now, limit);
+        }
+    }
+
     pub(crate) fn last_transfer(&self) -> Served {
         self.last_transfer
     }
@@ -234,26 +222,5 @@ impl Uplink {
         // The turn belongs to a crawling link whose offered payloads of this class wait for their
         // receipt.
         self.links.values().any(|link| link.crawls(now) && link.is_transferring(now, class))
-    }
-}
-
-impl Flow {
-    /// Compares the neighbours: finds their median rate, and those that are much slower. The
-    /// rate of this peer's own downlink enters that median too.
-    pub(crate) fn pace(&self, now: Time) -> Pace {
-        let reported = self.uplink.links.values().filter_map(|link| link.rate(now));
-        let mut rates: Vec<u64> = reported.chain(self.downlink.rate()).collect();
-        rates.sort_unstable();
-        let rate = rates.get(rates.len() / 2).copied().unwrap_or(ASSUMED_RATE);
-
-        let slow = self.uplink.links.iter().filter(|(_, link)| link.is_slow(now, rate));
-        let mut slow: Vec<Conn> = slow.map(|(conn, _)| *conn).collect();
-
-        // If most neighbours seem slow, the cause is at this peer.
-        if 2 * slow.len() > self.uplink.links.len() {
-            slow.clear();
-        }
-
-        Pace { rate, slow }
     }
 }

@@ -47,6 +47,7 @@ impl Plumtree {
             Signal::Retired5(retired) => match retired {},
             // The neighbour wants large payloads without offers, or no longer does.
             Signal::Stream(is_wanted) => flow.uplink.set_stream(conn, is_wanted),
+            Signal::Limited(limit) => flow.uplink.set_limit(turn.now, conn, limit),
             // A mark follows payloads, so those have arrived. The receipt confirms that, and
             // reports how fast this peer can take more (`intake`).
             Signal::Mark { serial, served } => {

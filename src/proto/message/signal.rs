@@ -37,6 +37,9 @@ pub enum Signal {
     Busy,
     /// The sender has found that the round trip of this link has changed to this.
     RoundTrip(Duration),
+    /// The sender's own link or processor limits it to this many bytes a second, or no longer
+    /// does. Since protocol version 17.
+    Limited(Option<u64>),
 }
 
 /// The messages of one origin that the sender has dropped before their time.

@@ -13,9 +13,9 @@ impl Envelope {
     /// link on receiving it.
     pub(crate) fn since(&self) -> ProtocolVersion {
         match self {
-            Self::DataDisks(_) | Self::Custody(Custody::AskTimeLeft(_) | Custody::TimeLeft(_)) => {
-                VERSION_17
-            }
+            Self::DataDisks(_)
+            | Self::Flow(Signal::Limited(_))
+            | Self::Custody(Custody::AskTimeLeft(_) | Custody::TimeLeft(_)) => VERSION_17,
             _ => LOWEST,
         }
     }
@@ -55,7 +55,8 @@ impl Envelope {
                 | Signal::Evicted(_)
                 | Signal::Stream(_)
                 | Signal::Busy
-                | Signal::RoundTrip(_) => true,
+                | Signal::RoundTrip(_)
+                | Signal::Limited(_) => true,
                 // It requests a receipt for the payloads before it, so it must not pass them.
                 Signal::Mark { .. } => false,
                 Signal::Retired5(retired) => match *retired {},

@@ -7,6 +7,7 @@ use super::PeerMachine;
 use super::connections::Session;
 use super::pings::ping;
 use crate::proto::base::address::Addr;
+use crate::proto::base::protocol_version::VERSION_17;
 use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::earliest;
@@ -119,7 +120,21 @@ impl PeerMachine {
         // defers it if too many messages wait for their delivery here, so it first gets their
         // present state.
         self.share_undelivered();
-        self.gossip.on_signal(&mut self.cx.turn(), &mut self.flow, conn, signal)
+        self.gossip.on_signal(&mut self.cx.turn(), &mut self.flow, conn, signal)?;
+
+        // Only a neighbour that sends payloads needs this peer's limit, and it sends signals too.
+        if self.flow.downlink.has_news_of_limit(self.cx.now(), conn) {
+            self.report_limit(conn);
+        }
+        Ok(())
+    }
+
+    /// Tells a neighbour whether this peer's own link limits it.
+    fn report_limit(&mut self, conn: Conn) {
+        let report = self.flow.downlink.report_limit(self.cx.now(), conn);
+        if self.cx.connections.version(conn) >= VERSION_17 {
+            self.cx.turn().send(conn, report);
+        }
     }
 
     /// Passes gossip the messages that wait for their delivery, so that it keeps them and slows
@@ -360,7 +375,11 @@ impl PeerMachine {
                 self.silence.reset(now);
                 self.flow.downlink.part_arrived(now, conn);
                 self.replica.arriving(now, conn, bytes);
-                self.pings.part_arrived(&mut self.cx, conn);
+
+                // A ping shows the sender that this peer lives, and the report that it receives.
+                if self.pings.part_arrived(&mut self.cx, conn) {
+                    self.report_limit(conn);
+                }
             }
             Some(Session::Seed(seed)) => self.mark_seed_reachable(seed),
             _ => {}

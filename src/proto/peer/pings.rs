@@ -102,13 +102,16 @@ impl Pings {
     }
 
     /// Pings a neighbour now and then while parts of its message arrive. The neighbour's own pings
-    /// wait behind that message, so it would get no sign of life otherwise.
-    pub(crate) fn part_arrived(&mut self, cx: &mut Context, conn: Conn) {
+    /// wait behind that message, so it would get no sign of life otherwise. Returns whether a ping
+    /// was due.
+    pub(crate) fn part_arrived(&mut self, cx: &mut Context, conn: Conn) -> bool {
         let last = self.reassured.entry(conn).or_default();
-        if cx.now().since(*last) >= PING_WHILE_ARRIVING {
+        let is_due = cx.now().since(*last) >= PING_WHILE_ARRIVING;
+        if is_due {
             *last = cx.now();
             ping(cx, vec![conn]);
         }
+        is_due
     }
 
     /// Pings a neighbour again at once while its distance is not known.

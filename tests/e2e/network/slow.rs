@@ -1,5 +1,4 @@
-//! A neighbour that is stopped for a while: the others stay fast and small, and it catches up
-//! later.
+//! Neighbours that are stopped for a while, or have thin links: the others stay fast and small.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -7,7 +6,9 @@ use std::net::SocketAddr;
 use serde_json::Value;
 
 use crate::harness::{Network, ask};
-use crate::support::wait::poll;
+use crate::order::cluster::Cluster;
+use crate::support::cpu::heavy_load;
+use crate::support::wait::{poll, until};
 
 /// Messages that are published while the neighbour is stopped, and the size of each in bytes.
 /// Together they exceed the system's buffers.
@@ -118,4 +119,26 @@ fn a_stuck_neighbour_costs_others_no_time_or_memory_and_catches_up() {
         assert!(lines.is_empty(), "{lines:?}");
     }
     assert!(!fs::read_to_string(network.path("outputfile.txt")).unwrap().contains("own_unfetched"));
+}
+
+#[test]
+fn two_members_with_thin_links_are_left_behind_by_the_two_others() {
+    let _load = heavy_load();
+    Cluster::on_hosts(4, |mut cluster| {
+        let peers = cluster.start_processes(0..4);
+        (2..4).for_each(|host| cluster.network.hosts().unwrap().limit(host, 1));
+
+        // That is twice what a publisher keeps for the neighbours for which it waits.
+        let (count, body) =
+            (640, format!(r#"{{"topic":"load","payload":"{}"}}"#, "x".repeat(50_000)));
+        for _ in 0..count {
+            let is_accepted = || ask(peers[0], "POST /gossip", &body).0.contains(" 202 ");
+            until("the message is accepted", || is_accepted().then_some(()));
+        }
+
+        let received = |place: usize| counter(peers[place], "rumormill_gossip_received_total");
+        until("the healthy member has all", || (received(1) == count).then_some(()));
+        let at_thin = [received(2), received(3)];
+        assert!(at_thin.iter().all(|received| *received < count / 3), "{at_thin:?}");
+    });
 }

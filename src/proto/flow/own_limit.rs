@@ -1,0 +1,105 @@
+//! Finds out whether this peer's own link or processor limits the messages that it takes.
+//!
+//! A sender cannot tell that. Several neighbours with thin links look just like several behind one
+//! shared bottleneck, or behind its own thin uplink. But those behind a shared bottleneck get quick
+//! copies from each other. So a peer is *limited* if it fetches most of the time at a low rate,
+//! and no neighbour serves it much faster. It reports that with `Signal::Limited`.
+
+use std::time::Duration;
+
+use super::average::Average;
+use super::downlink::Fetch;
+use super::outflow::RATE_LIFETIME;
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::time::Time;
+use crate::proto::machine::Conn;
+
+/// Bytes a second from which a peer is not limited: 40 Mbit/s. A link of 100 Mbit/s stays above it,
+/// so two peers on one host do not leave the rest of an ordinary network behind.
+const FAIR_RATE: u64 = 5_000_000;
+/// Least time of a sample.
+const SHORTEST_SAMPLE: Duration = Duration::from_secs(1);
+/// A sample goes on until it has this many fetches, or is as long as `LONGEST_SAMPLE`. A few large
+/// messages may all come from one side by chance.
+const ENOUGH_FETCHES: u32 = 8;
+const LONGEST_SAMPLE: Duration = Duration::from_secs(4);
+/// Number of samples after a quick source in which a peer is not limited. For a while, the members
+/// behind one bottleneck may all fetch the same messages, and have none to give to each other.
+const EXCUSED_SAMPLES: u32 = 5;
+
+/// The fetches since the last verdict.
+#[derive(Debug, Default)]
+struct Sample {
+    began: Time,
+    fetches: u32,
+    all: Average,
+    by_link: SortedMap<Conn, Average>,
+}
+
+/// What a sample shows.
+enum Finding {
+    /// This peer has time to spare, or takes messages at a fair rate.
+    KeepsUp,
+    /// One neighbour is much quicker than all together, so the bottleneck lies before the others.
+    QuickSource,
+    /// Bytes a second.
+    Limit(u64),
+}
+
+impl Sample {
+    fn finding(&self, length: Duration) -> Finding {
+        let rate = self.all.rate().unwrap_or(0);
+        let mut rates_of_links = self.by_link.values().filter_map(Average::rate);
+        if 2 * self.all.time() < length || rate >= FAIR_RATE {
+            Finding::KeepsUp
+        } else if rates_of_links.any(|of_link| of_link > 2 * rate) {
+            Finding::QuickSource
+        } else {
+            Finding::Limit(rate)
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct OwnLimit {
+    sample: Option<Sample>,
+    /// Number of further samples for which the last quick source counts.
+    excused: u32,
+    /// The verdict of the last sample, and the time until which it holds.
+    limit: Option<u64>,
+    until: Time,
+}
+
+impl OwnLimit {
+    /// Counts a fetch that ends now. This peer has been fetching without a pause `since` then.
+    pub(super) fn add(&mut self, now: Time, since: Time, conn: Conn, fetch: &Fetch) {
+        let sample =
+            self.sample.get_or_insert_with(|| Sample { began: since, ..Sample::default() });
+        sample.fetches += 1;
+        sample.all.add(now, since, fetch.bytes as u64);
+        sample.by_link.entry(conn).or_default().add(now, fetch.since, fetch.bytes as u64);
+
+        let length = now.since(sample.began);
+        let has_enough = sample.fetches >= ENOUGH_FETCHES || length >= LONGEST_SAMPLE;
+        if length < SHORTEST_SAMPLE || !has_enough {
+            return;
+        }
+
+        let finding = sample.finding(length);
+        self.limit = match finding {
+            Finding::Limit(rate) if self.excused == 0 => Some(rate),
+            _ => None,
+        };
+        self.excused = match finding {
+            Finding::QuickSource => EXCUSED_SAMPLES,
+            _ => self.excused.saturating_sub(1),
+        };
+        self.until = now + length + RATE_LIFETIME;
+        self.sample = None;
+    }
+
+    /// Bytes a second to which this peer is limited. None if it is not.
+    pub(super) fn rate(&self, now: Time) -> Option<u64> {
+        self.limit.filter(|_| now < self.until)
+    }
+}

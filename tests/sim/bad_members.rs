@@ -1,0 +1,131 @@
+//! Loads beyond what a peer keeps for its neighbours. Any number of bad members is left behind, and
+//! members that only share a bottleneck are waited for.
+
+use std::time::Duration;
+
+use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+
+use super::bandwidth::Rates;
+use super::conditions::Traffic;
+use super::node::NodeId;
+use super::slow_links::{Goal, ZERO, deliver, deliver_to_all, judge, ratio};
+use super::workload::{Job, Workload};
+
+const SECOND: Duration = Duration::from_secs(1);
+const HEALTHY: Rates = Rates::mbit(1_000.0);
+/// The bytes of a payload, and how many of them are twice the quota of a publisher.
+const LOADS: [(usize, u32); 5] =
+    [(10_000, 3_200), (200, 32_000), (2_000, 13_000), (100_000, 330), (1_000_000, 34)];
+/// The time over which a stream publishes its load.
+const STREAM: Duration = Duration::from_secs(20);
+
+#[derive(Clone, Copy, Debug)]
+enum Trouble {
+    /// Mbit/s in both directions, or only towards the member.
+    ThinLink(f64),
+    ThinDownlink(f64),
+    Frozen,
+    CutOff,
+    LosesLargePackets,
+}
+
+impl Trouble {
+    fn draw(rng: &mut SmallRng) -> Self {
+        let mbit = rng.random_range(0.5..2.0);
+        let troubles = [
+            Self::ThinLink(mbit),
+            Self::ThinLink(mbit),
+            Self::ThinDownlink(mbit),
+            Self::Frozen,
+            Self::CutOff,
+            Self::LosesLargePackets,
+        ];
+        *troubles.choose(rng).unwrap()
+    }
+
+    fn begin(self, load: &mut Workload, id: NodeId) {
+        let world = &mut load.world;
+        match self {
+            Self::ThinLink(mbit) => world.set_rates(id, Rates::mbit(mbit)),
+            Self::ThinDownlink(mbit) => {
+                world.set_rates(id, Rates { down: Rates::mbit(mbit).down, ..HEALTHY })
+            }
+            Self::Frozen => world.hang(id),
+            Self::CutOff => {
+                world.conditions.cuts.push(Traffic { senders: 1 << id, receivers: !(1 << id) })
+            }
+            Self::LosesLargePackets => world.conditions.black_hole |= 1 << id,
+        }
+    }
+}
+
+/// Draws this many peers that have links among themselves.
+fn linked_peers(load: &Workload, count: usize, rng: &mut SmallRng) -> Vec<NodeId> {
+    let mut linked = vec![*load.peers.choose(rng).unwrap()];
+    while linked.len() < count {
+        let neighbours =
+            load.world.nodes[*linked.choose(rng).unwrap()].peer().unwrap().neighbours();
+        let next = load.world.places[neighbours.choose(rng).unwrap()];
+        if !linked.contains(&next) {
+            linked.push(next);
+        }
+    }
+    linked
+}
+
+/// The longest time from a message's due time to its delivery at one of these peers.
+fn longest_wait(load: &Workload, peers: &[NodeId]) -> Option<Duration> {
+    let deliveries = peers.iter().flat_map(|id| &load.delivered[id]);
+    deliveries.map(|(message, at)| at.since(load.accepted[message].due)).max()
+}
+
+#[test]
+fn healthy_members_do_not_wait_however_many_others_are_bad() {
+    judge("bad members", 15, |number| {
+        let rng = &mut SmallRng::seed_from_u64(number);
+        let peers = rng.random_range(4..=7);
+        // These worlds have only nodes of this release, and those with an odd number have a key.
+        let mut load = Workload::new(8 * number + 7 * (number % 2), 3, peers);
+        load.set_all_rates(HEALTHY);
+
+        // In every second run only two peers stay healthy.
+        let count = if number % 2 == 0 { 2 } else { rng.random_range(2..peers) };
+        let healthy = linked_peers(&load, count, rng);
+        let mut trouble = Trouble::draw(rng);
+        let are_alike = rng.random();
+        for id in load.peers.clone().into_iter().filter(|id| !healthy.contains(id)) {
+            println!("number {number}: node {id} has {trouble:.1?}");
+            trouble.begin(&mut load, id);
+            trouble = if are_alike { trouble } else { Trouble::draw(rng) };
+        }
+
+        let (bytes, messages) = LOADS[number as usize % LOADS.len()];
+        load.offer(healthy[0], &Job::Publish(bytes), messages, STREAM / messages);
+        deliver(&mut load, &healthy);
+        let figures = vec![
+            ("never accepted", load.unaccepted() as f64, ZERO),
+            ("lost deliveries", load.undelivered(&healthy) as f64, ZERO),
+            ("longest wait", ratio(longest_wait(&load, &healthy), SECOND), Goal::Always(2.0)),
+        ];
+        (load, figures)
+    });
+}
+
+#[test]
+fn members_that_share_a_bottleneck_miss_nothing() {
+    judge("shared bottleneck", 10, |number| {
+        let rng = &mut SmallRng::seed_from_u64(number);
+        let mut load = Workload::new(number, 3, rng.random_range(5..=6));
+        load.set_all_rates(HEALTHY);
+
+        let on_host = linked_peers(&load, 2, rng);
+        let mbit = *[20.0, 20.0, 5.0].choose(rng).unwrap();
+        load.world.share_link(&on_host, Rates::mbit(mbit));
+
+        let (bytes, messages) = LOADS[number as usize % LOADS.len()];
+        load.offer(on_host[0], &Job::Publish(bytes), messages, Duration::ZERO);
+        deliver_to_all(load)
+    });
+}
