@@ -129,6 +129,8 @@ class KeyFeed(Feed[Change]):
 
     def _read(self, events: Iterator[dict[str, str]]) -> None:
         listed: dict[str, tuple[Change, int]] = {}
+        # The changes of a batch, until its last one has arrived. They are dropped if the stream breaks before that.
+        step: list[tuple[Change, int]] = []
         listing, fetched = Silence(), 0
         try:
             for event in events:
@@ -144,7 +146,10 @@ class KeyFeed(Feed[Change]):
                     data, size = json.loads(event["data"]), len(event["data"]) + _CHANGE_BYTES
                     change = Change(data["key"], data["value"], data.get("siblings", []))
                     if self._is_synced:
-                        self._apply(change, size)
+                        step.append((change, size))
+                        if not data.get("more"):
+                            self._apply_all(step)
+                            step.clear()
                     else:
                         # The program gets each of the first keys, however many there are.
                         listed[change.key] = change, size if self.has_begun else 0
@@ -173,21 +178,26 @@ class KeyFeed(Feed[Change]):
 
     def _replace_all(self, listed: dict[str, tuple[Change, int]]) -> None:
         deleted = [(Change(key, None, []), _CHANGE_BYTES) for key in self._known if key not in listed]
-        for change, size in [*listed.values(), *deleted]:
-            self._apply(change, size)
+        self._apply_all([*listed.values(), *deleted])
+
+    def _apply_all(self, changes: list[tuple[Change, int]]) -> None:
+        """The program sees all of these changes or none, because `values` takes the mutex too."""
+        with self._mutex:
+            for change, size in changes:
+                self._apply(change, size)
 
     def _apply(self, change: Change, size: int) -> None:
         before = self._state_of(change.key)
         if _is_same(change, before):
             return
-        with self._mutex:
-            values = self._values_to_change()
-            if change.value is None:
-                self._known.pop(change.key, None)
-                values.pop(change.key, None)
-            else:
-                self._known[change.key], values[change.key] = change, change.value
-            self._enqueue(change, before, size)
+
+        values = self._values_to_change()
+        if change.value is None:
+            self._known.pop(change.key, None)
+            values.pop(change.key, None)
+        else:
+            self._known[change.key], values[change.key] = change, change.value
+        self._enqueue(change, before, size)
 
     def _references(self) -> int | None:
         return sys.getrefcount(self._values) if hasattr(sys, "getrefcount") else None
