@@ -49,6 +49,7 @@ const SOURCES: &[(&str, Unit, &str, &str)] = &[
     ("that memory while other clients", Bytes, "MIN_MAILBOX_BYTES", ""),
     ("the newest deliveries on all topics", Bytes, "NEWEST_BYTES", ""),
     ("what a subscription of the library", Bytes, "SUBSCRIPTION_BYTES", ""),
+    ("messages of one topic or prefix that are kept", Bytes, "MAX_READ_BYTES", ""),
     ("time for which messages are kept for a stream", Time, "MAX_ABSENCE", ""),
     ("memory of the topics of such streams", Bytes, "MAX_ABSENT_BYTES", ""),
     ("size of the store", Bytes, "--max-store-bytes", ""),

@@ -101,6 +101,30 @@ fn a_client_that_returns_loses_nothing_to_another_topic() {
 }
 
 #[test]
+fn a_client_that_resumes_at_an_early_id_loses_nothing_to_the_read_messages_of_other_topics() {
+    let _load = heavy_load();
+    let fleet = Fleet::new();
+    let peer = fleet.start(QUIET);
+
+    // The client has received 3 MB of jobs, and has finished the first one.
+    let jobs = "/gossip?watch=true&topic=jobs";
+    let mut stream = follow(&peer, jobs);
+    publish(&peer, "jobs", 0..30, LONG / 10 - 100);
+    expect(&mut stream, 0..1);
+    let last_finished = stream.last_id.clone();
+    expect(&mut stream, 1..30);
+
+    for topic in (0..20).map(|number| format!("other-{number}")) {
+        let mut other = follow(&peer, &format!("/gossip?watch=true&topic={topic}"));
+        publish(&peer, &topic, 0..2, LONG);
+        expect(&mut other, 0..2);
+    }
+
+    drop(stream);
+    expect(&mut peer.follow(jobs, Some(&last_finished)), 1..30);
+}
+
+#[test]
 fn a_client_whose_messages_were_not_kept_gets_a_gap_and_then_those_of_the_list() {
     let _load = heavy_load();
     let fleet = Fleet::new();

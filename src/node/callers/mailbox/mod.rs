@@ -10,8 +10,9 @@
 //! ended. The messages that it has read stay too, because they may have been lost in its
 //! connection.
 //!
-//! After each turn the host brings the mailbox back within its limit. The subscriber that is
-//! furthest behind then skips its oldest messages, and gets their number instead. A subscriber that
+//! After each turn the host brings the mailbox back within its limit. Only that limit lets one
+//! topic displace the messages of another. Read messages give way first. Then the subscriber that
+//! is furthest behind skips its oldest messages, and gets their number instead. A subscriber that
 //! is only a little behind is [spared](reader::Reader::is_spared), and its messages do not count
 //! against the limit. So no number of stalled or absent subscribers costs it a message.
 
@@ -70,8 +71,8 @@ const MAX_MAILBOX_BYTES: usize = 128 << 20;
 /// Bytes that the mailbox may take even while other clients leave none of their budget. Otherwise
 /// they would cause gaps for the absent subscriber of a quiet topic.
 const MIN_MAILBOX_BYTES: usize = 16 << 20;
-/// Divisor of the mailbox's limit: messages that were read may take that part. A quarter is 32 MiB,
-/// the most that Linux holds for a client that does not read.
+/// Divisor of the mailbox's limit: messages that were read keep that part when the mailbox is full.
+/// Until then they may take all that the unread ones leave.
 const READ_PART: u64 = 4;
 /// Divisor of a backlog or a limit: that part is freed at a time, because the search for what has
 /// to give way visits all subscribers.
@@ -225,7 +226,7 @@ impl State {
 
         // Skipped messages count as read, so they are freed in the next round.
         loop {
-            self.queues.limit_read(limit as u64 / READ_PART);
+            self.make_room_among_read(limit);
             let excess = self.queues.bytes().saturating_sub(limit);
             if excess.abs_diff(self.spared_excess) <= self.spared_excess / CUT_PART as usize {
                 return;
@@ -242,6 +243,17 @@ impl State {
                 self.spared_excess = excess;
                 return;
             }
+        }
+    }
+
+    /// Drops read messages if the queues exceed `limit`, but not those within their share of it.
+    fn make_room_among_read(&mut self, limit: usize) {
+        let read_share = limit as u64 / READ_PART;
+
+        // The earlier stream of a client that has resumed may be all that has filled the mailbox.
+        if self.queues.exceed(limit, read_share) {
+            self.remove_resumed();
+            self.queues.limit_read(limit, read_share);
         }
     }
 

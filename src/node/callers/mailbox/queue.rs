@@ -10,6 +10,9 @@ use crate::proto::base::sorted::{SortedMap, SortedSet, sort_by_key};
 
 /// Bytes that a message takes in each queue that has it.
 pub(super) const ENTRY_BYTES: usize = size_of::<Entry>();
+/// Maximum bytes of the read messages of one queue. It is the most that Linux holds for a client
+/// that does not read.
+const MAX_READ_BYTES: u64 = 32 << 20;
 
 /// A message with its *position*, which is the number of its delivery in this run of the peer.
 #[derive(Clone)]
@@ -172,13 +175,13 @@ impl Queue {
         self.readers_at.first_key_value().map(|(position, _)| *position)
     }
 
-    /// Measures the read messages after a change. They are dropped if no subscriber can resume.
+    /// Measures the read messages after a change, and drops those beyond their limit. None stay if
+    /// no subscriber can resume.
     pub(crate) fn settle(&mut self) {
         let read = self.first_unread().map_or(self.len(), |position| self.index_of(position));
         self.read_bytes = self.bytes_before(read) - self.bytes_before(0);
-        if self.resumable == 0 {
-            self.limit_read(0);
-        }
+
+        self.limit_read(if self.resumable == 0 { 0 } else { MAX_READ_BYTES });
     }
 
     /// Drops the oldest read messages, until the others take at most `most_bytes`.

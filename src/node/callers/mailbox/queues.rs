@@ -96,15 +96,22 @@ impl Queues {
         self.entries - entries_before
     }
 
-    /// Drops read messages if they take more than `most_bytes`. The queues with the most give way,
-    /// so a busy topic does not displace a quiet one.
-    pub(crate) fn limit_read(&mut self, most_bytes: u64) {
-        if self.read_bytes <= most_bytes {
+    /// Whether all messages take more than `limit`, and the read ones more than `read_share`.
+    pub(crate) fn exceed(&self, limit: usize, read_share: u64) -> bool {
+        self.bytes() > limit && self.read_bytes > read_share
+    }
+
+    /// Drops read messages if the queues [exceed](Self::exceed) these limits. The queues with the
+    /// most give way, so a busy topic does not displace a quiet one.
+    pub(crate) fn limit_read(&mut self, limit: usize, read_share: u64) {
+        if !self.exceed(limit, read_share) {
             return;
         }
 
         // Each round visits all queues. So some room is made in advance.
-        while self.read_bytes > most_bytes - most_bytes / CUT_PART {
+        let limit = limit - limit / CUT_PART as usize;
+        let read_share = read_share - read_share / CUT_PART;
+        while self.exceed(limit, read_share) {
             let largest = self.queues.values().map(|queue| queue.read_bytes()).max().unwrap_or(0);
             let level = largest - largest.div_ceil(CUT_PART);
             self.change_all(&mut |queue| queue.limit_read(level));

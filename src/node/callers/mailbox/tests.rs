@@ -333,6 +333,68 @@ fn read_messages_of_other_streams_do_not_displace_unread_ones() {
     assert_eq!(read_all(&mut slow.subscriber), Got::whole(0..80));
 }
 
+/// Delivers and reads 3,000 jobs of 1 kB. Returns the subscriber of their stream, which has ended.
+fn read_jobs(host: &mut Host) -> SubscriberId {
+    let mut jobs = host.stream("jobs");
+    host.deliver("jobs", 3_000, 1_000);
+    read_all(&mut jobs.subscriber);
+    jobs.id
+}
+
+#[track_caller]
+fn assert_has_all_jobs(host: &mut Host, earlier: SubscriberId) {
+    let mut resumed = host.resume(selectors(&["jobs"], &[]), 5, earlier);
+    assert_eq!(resumed.kept_from, 0);
+    assert_eq!(read_all(&mut resumed.subscriber), Got::whole(5..3_000));
+}
+
+#[test]
+fn read_messages_give_way_to_other_topics_only_when_the_mailbox_is_full() {
+    // The first load leaves room. The second one fills the mailbox, and its topics have the most.
+    for (topics, mebibytes) in [(60, 2), (10, 30)] {
+        let mut host = Host::new();
+        let jobs = read_jobs(&mut host);
+        let _others = Vec::from_iter((0..topics).map(|number| {
+            let mut other = host.stream(&number.to_string());
+            host.deliver(&number.to_string(), mebibytes, MIB);
+            read_all(&mut other.subscriber);
+            host.end_turn();
+            assert!(host.mailbox.bytes() <= MAX_MAILBOX_BYTES);
+            other
+        }));
+        assert_has_all_jobs(&mut host, jobs);
+    }
+}
+
+#[test]
+fn the_earlier_stream_of_a_client_that_has_resumed_gives_way_before_read_messages() {
+    let mut host = Host::new();
+    let jobs = read_jobs(&mut host);
+    let mut streams = Vec::from_iter((0..31).map(|number| host.stream(&format!("other/{number}"))));
+    for (number, stream) in streams.iter_mut().enumerate() {
+        host.deliver(&format!("other/{number}"), 2, MIB);
+        read_all(&mut stream.subscriber);
+    }
+
+    let earlier = host.stream("busy").id;
+    let mut fast = host.resume(selectors(&["busy"], &[]), host.mailbox.deliveries(), earlier);
+    for _ in 0..150 {
+        host.deliver("busy", 1, MIB);
+        read_all(&mut fast.subscriber);
+    }
+    assert_has_all_jobs(&mut host, jobs);
+}
+
+#[test]
+fn one_topic_keeps_at_most_32_mib_of_read_messages() {
+    let mut host = Host::new();
+    let mut stream = host.stream("t");
+    host.deliver("t", 100, MIB);
+    read_all(&mut stream.subscriber);
+    host.end_turn();
+    assert_eq!(host.mailbox.bytes() / MIB, 31);
+}
+
 #[test]
 fn a_client_that_has_resumed_and_keeps_up_causes_no_gap_for_a_slow_one() {
     let mut host = Host::new();
@@ -640,5 +702,38 @@ proptest! {
             prop_assert_eq!(got.positions.len() as u64 + got.skipped, wanted.len() as u64);
         }
         prop_assert_eq!(host.mailbox.bytes(), 0);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    /// Each topic carries a drawn amount, and its stream reads all of it or stalls.
+    #[test]
+    fn within_the_budget_each_stream_can_resume_at_its_start(
+        loads in proptest::collection::vec((1..=30_usize, any::<bool>()), 1..40),
+    ) {
+        let mut host = Host::new();
+        let mut streams = Vec::new();
+        let mut room = MAX_MAILBOX_BYTES / MIB - 1;
+        for (number, (count, is_reading)) in loads.into_iter().enumerate() {
+            let topic = number.to_string();
+            let count = count.min(room / 3);
+            room -= count;
+
+            let first = host.mailbox.deliveries();
+            let mut stream = host.stream(&topic);
+            host.deliver(&topic, count, MIB);
+            if is_reading {
+                read_all(&mut stream.subscriber);
+            }
+            streams.push((topic, first..host.mailbox.deliveries(), stream));
+        }
+        host.end_turn();
+
+        for (topic, positions, stream) in streams {
+            let mut resumed = host.resume(selectors(&[&topic], &[]), positions.start, stream.id);
+            prop_assert_eq!(read_all(&mut resumed.subscriber), Got::whole(positions));
+        }
     }
 }
