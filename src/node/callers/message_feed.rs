@@ -12,8 +12,8 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 use super::mailbox::{
-    Clocks, KeptMessage, Listed, Mail, Portion, Positioned, Reading, Resumed, Resumption, Selector,
-    Subscriber, SubscriberId,
+    Clocks, KeptMessage, Listed, Mail, Outline, Portion, Positioned, Reading, Resumed, Resumption,
+    Selector, Subscriber, SubscriberId,
 };
 use super::read_marks::{ReadMarks, WasRead, hex};
 use super::recent::Missed;
@@ -26,7 +26,7 @@ use crate::proto::machine::delivery::{Audience, Delivered, Delivery};
 use crate::proto::message::topic::TopicFilter;
 use crate::proto::peer::PeerMachine;
 
-/// The feeds that may wait in the host's inbox to begin in the past. Each may walk the whole
+/// The feeds that may wait in the host's inbox to begin in the past. Each may want the whole
 /// message list, and the requests of other clients wait behind them.
 static OPENING_IN_PAST: Semaphore = Semaphore::const_new(4);
 
@@ -123,7 +123,14 @@ enum Continuity {
 
 impl Beginning {
     /// Finds the place in the peer's numbered deliveries that `start` asks for.
-    fn of(machine: &PeerMachine, now: Time, start: Start) -> Self {
+    /// `first_listed_since` returns the position of the first listed message that was published at
+    /// a time or later.
+    fn of(
+        machine: &PeerMachine,
+        now: Time,
+        start: Start,
+        first_listed_since: &mut dyn FnMut(Time) -> u64,
+    ) -> Self {
         let run = machine.started().micros();
         let end = machine.rumors().deliveries().numbers().end;
 
@@ -135,7 +142,7 @@ impl Beginning {
         match start {
             Start::Now => Self { cursor: fresh, continuity: Continuity::New },
             Start::Oldest => {
-                let position = first_listed_since(machine, blank.began);
+                let position = first_listed_since(blank.began);
                 Self { cursor: Cursor { position, ..blank }, continuity: Continuity::New }
             }
             Start::After { last: Some(last), .. } if last.run == run && last.position <= end => {
@@ -147,7 +154,7 @@ impl Beginning {
             // `began` is by the clock of another run, so it may be in the future.
             Start::After { last: Some(Cursor { began, read, .. }), .. } => {
                 let began = began.min(now);
-                let position = first_listed_since(machine, began);
+                let position = first_listed_since(began);
                 let read_before = read.clone();
                 let cursor = Cursor { position, began, reached: now, read, read_before, ..blank };
                 Self { cursor, continuity: Continuity::Lost }
@@ -158,22 +165,13 @@ impl Beginning {
     }
 }
 
-/// The position of the first delivery whose message the message list has, and which was published
-/// at this time or later. That of the next delivery if there is none.
-fn first_listed_since(machine: &PeerMachine, time: Time) -> u64 {
-    let list = machine.rumors().list();
-    let deliveries = machine.rumors().deliveries();
-    let is_listed_since = |position: &u64| {
-        let listed = deliveries.get(list, *position);
-        listed.is_some_and(|(message, _)| message.published_by_age() >= time)
-    };
-    deliveries.numbers().find(is_listed_since).unwrap_or(deliveries.numbers().end)
-}
-
-/// The payload at a position, if the message list still has it.
-fn listed_payload(machine: &PeerMachine, position: u64) -> Option<&[u8]> {
+/// The outline of the message at a position, if the message list still has it.
+fn listed_outline(machine: &PeerMachine, position: u64) -> Option<Outline<'_>> {
     let (message, _) = machine.rumors().deliveries().get(machine.rumors().list(), position)?;
-    Some(message.borrowed_payload())
+    Some(Outline {
+        whole_payload: message.borrowed_payload(),
+        published: message.published_by_age(),
+    })
 }
 
 /// The delivery at a position, if the message list still has its message.
@@ -190,21 +188,6 @@ fn listed_delivery(machine: &PeerMachine, position: u64) -> Option<Delivered> {
         incomplete: mark,
     };
     Some(Delivered { message, at: arrived, arrived, audience: deliveries.audience(position) })
-}
-
-/// Counts the deliveries from a cursor up to the position `end` whose messages the message list no
-/// longer has. Their topics are unknown.
-fn count_unlisted(machine: &PeerMachine, cursor: &Cursor, end: u64) -> u64 {
-    let list = machine.rumors().list();
-    let deliveries = machine.rumors().deliveries();
-
-    let first_remembered = deliveries.numbers().start.max(cursor.position);
-    let forgotten = first_remembered.min(end).saturating_sub(cursor.position);
-    let dropped = (first_remembered..end).filter(|position| {
-        deliveries.audience(*position).has(cursor.began)
-            && deliveries.get(list, *position).is_none()
-    });
-    forgotten + dropped.count() as u64
 }
 
 /// A gap before the first message of a feed.
@@ -260,30 +243,36 @@ impl MessageFeed {
 
         // This runs between two inputs of the machine. So no message is delivered after the reader
         // has taken its position, but before the mailbox keeps messages for it.
-        peer.with_machine(move |machine, waiting, now| {
-            let wants_added_past = matches!(start, Start::After { wants_added_past: true, .. });
-            let beginning = Beginning::of(machine, now, start);
-            let Cursor { position: from, subscriber: earlier, .. } = beginning.cursor;
-            let resumption = Resumption { selectors, from, earlier, wants_added_past, room };
-            Self::new(machine, waiting, now, beginning, resumption)
-        })
-        .await
+        let open = move |machine: &PeerMachine, waiting: &mut PeerWaiters, now| {
+            Self::new(machine, waiting, now, start, selectors, room)
+        };
+        peer.with_machine(open).await
     }
 
     fn new(
         machine: &PeerMachine,
         waiting: &mut PeerWaiters,
         now: Time,
-        Beginning { mut cursor, continuity }: Beginning,
-        resumption: Resumption,
+        start: Start,
+        selectors: Vec<Selector>,
+        room: fn() -> usize,
     ) -> Self {
-        let positions = machine.rumors().deliveries().numbers();
-        let opening = Some(Opening { time: now, end: positions.end });
+        let deliveries = machine.rumors().deliveries();
+        let opening = Some(Opening { time: now, end: deliveries.numbers().end });
         let listed = Listed {
-            positions,
-            payload: &|position| listed_payload(machine, position),
+            positions: deliveries.numbers(),
+            outline: &|position| listed_outline(machine, position),
             get: &|position| listed_delivery(machine, position),
+            audience: &|position| deliveries.audience(position),
         };
+
+        let wants_added_past = matches!(start, Start::After { wants_added_past: true, .. });
+        let first_listed_since = &mut |time| waiting.mailbox.first_listed_since(time, &listed);
+        let Beginning { mut cursor, continuity } =
+            Beginning::of(machine, now, start, first_listed_since);
+
+        let Cursor { position: from, subscriber: earlier, .. } = cursor;
+        let resumption = Resumption { selectors, from, earlier, wants_added_past, room };
         let clocks = Clocks { now, wall: machine.by_wall(now) };
         let Resumed { subscriber, id, kept_from } =
             waiting.mailbox.resume(clocks, resumption, &listed);
@@ -296,7 +285,8 @@ impl MessageFeed {
             Continuity::New => Missed::Nothing,
             Continuity::Lost => Missed::Unknown,
             Continuity::Exact => {
-                let unlisted = count_unlisted(machine, &cursor, kept_from);
+                let not_kept = cursor.position..kept_from;
+                let unlisted = waiting.mailbox.count_unlisted(id, cursor.began, not_kept, &listed);
                 let count = unlisted + unfetched.saturating_sub(cursor.unfetched);
                 if count == 0 { Missed::Nothing } else { Missed::Some(count) }
             }

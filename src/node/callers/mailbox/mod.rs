@@ -25,9 +25,12 @@
 // | `newest` | the position at which the newest deliveries begin |
 // | `reader` | what one subscriber has not read |
 // | `resuming` | subscribers that begin in the past |
+// | `list_index` | the search for their messages in the message list |
 
 mod gaps;
 mod kept;
+#[cfg(feature = "http")]
+mod list_index;
 mod newest;
 mod queue;
 mod queues;
@@ -48,13 +51,15 @@ use std::time::Duration;
 use self::gaps::Gaps;
 #[cfg(feature = "http")]
 pub(crate) use self::kept::KeptMessage;
+#[cfg(feature = "http")]
+use self::list_index::ListIndex;
+#[cfg(feature = "http")]
+pub(crate) use self::list_index::{Listed, Outline};
 use self::newest::Newest;
 pub(crate) use self::queue::Positioned;
 use self::queues::Queues;
 use self::reader::Reader;
 pub(crate) use self::reader::{Mail, Portion};
-#[cfg(feature = "http")]
-pub(crate) use self::resuming::Listed;
 #[cfg(feature = "http")]
 pub(crate) use self::resuming::{Resumed, Resumption};
 use self::selector::QueueId;
@@ -307,6 +312,9 @@ pub struct Mailbox {
     /// The time at which read messages expire next.
     next_read_expiry: Time,
     gap_warnings: RateLimit,
+    /// Serves the streams that begin in the past. It is dropped at each check for expiry.
+    #[cfg(feature = "http")]
+    list_index: ListIndex,
 }
 
 impl Mailbox {
@@ -381,6 +389,9 @@ impl Mailbox {
                 state.expire_absent();
                 let can_resume = state.readers.values().any(|reader| reader.is_resumable);
                 self.next_sweep = can_resume.then(|| now + SWEEP_INTERVAL);
+
+                #[cfg(feature = "http")]
+                drop(std::mem::take(&mut self.list_index));
             }
             if self.next_read_expiry <= now {
                 state.queues.expire_read(self.deliveries);

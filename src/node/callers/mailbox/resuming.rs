@@ -6,12 +6,13 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use super::list_index::{ListIndex, Listed};
 use super::queue::Positioned;
 use super::selector::{QueueId, Selector};
 use super::{Clocks, Mailbox, SWEEP_INTERVAL, State, Subscriber, SubscriberId};
 use crate::proto::base::mutex::lock;
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::machine::delivery::Delivered;
+use crate::proto::base::time::Time;
 
 /// The start of a subscriber that can resume.
 pub struct Resumption {
@@ -26,16 +27,6 @@ pub struct Resumption {
     pub wants_added_past: bool,
     /// Returns the bytes that the HTTP clients leave of their budget.
     pub room: fn() -> usize,
-}
-
-/// The deliveries whose messages the message list may still have.
-pub struct Listed<'a> {
-    pub positions: Range<u64>,
-    /// Returns the payload at a position with its topic, if the list has it. Unlike `get`, it copies
-    /// nothing.
-    pub payload: &'a dyn Fn(u64) -> Option<&'a [u8]>,
-    /// Returns the delivery at a position, if the list has its message.
-    pub get: &'a dyn Fn(u64) -> Option<Delivered>,
 }
 
 /// A subscriber that can resume.
@@ -82,8 +73,7 @@ impl Mailbox {
             None => state.whole_from(&queues),
         };
 
-        let mut found = Found::new();
-        state.find_listed(&queues, from, listed, &mut found);
+        let mut found = state.find_listed(&queues, from, &mut self.list_index, listed);
         state.find_in_other_queues(&queues, from, &earlier_queues.unwrap_or_default(), &mut found);
         for id in &queues {
             state.queues.fill(*id, from, found.remove(id).unwrap_or_default());
@@ -92,6 +82,28 @@ impl Mailbox {
         let id = state.add_reader(queues, from, true);
         let subscriber = Subscriber { state: Arc::clone(&self.state), id };
         Resumed { subscriber, id, kept_from }
+    }
+
+    /// The position at which a subscriber finds the first listed message that was published at this
+    /// time or later. That of the next delivery if there is none.
+    pub(crate) fn first_listed_since(&mut self, time: Time, listed: &Listed<'_>) -> u64 {
+        self.list_index.first_since(time, listed)
+    }
+
+    /// Counts the deliveries at these positions that the message list no longer has, and that a
+    /// subscriber may have wanted. It wants the messages that were published from `began` on.
+    pub(crate) fn count_unlisted(
+        &mut self,
+        subscriber: SubscriberId,
+        began: Time,
+        positions: Range<u64>,
+        listed: &Listed<'_>,
+    ) -> u64 {
+        let state = lock(&self.state);
+        let ids = state.readers.get(&subscriber).into_iter().flat_map(|reader| &reader.queues);
+        let queues = ids.filter_map(|id| state.queues.get(*id));
+        let selectors: Vec<_> = queues.map(|queue| &queue.selector).collect();
+        self.list_index.count_gone(&selectors, began, positions, listed)
     }
 }
 
@@ -117,20 +129,24 @@ impl State {
     }
 
     /// Searches the message list for the deliveries from a position on that these queues lack.
-    fn find_listed(&mut self, ids: &[QueueId], from: u64, listed: &Listed<'_>, found: &mut Found) {
-        let queues = ids.iter().filter_map(|id| self.queues.get(*id));
-        let end = queues.map(|queue| queue.filled_from).max().unwrap_or(0);
-
-        let index = self.queues.index_of(ids);
-        for position in from.max(listed.positions.start)..end.min(listed.positions.end) {
-            if let Some(payload) = (listed.payload)(position)
-                && let Some(id) = index.matching(payload).next()
-                && let Some(delivered) = (listed.get)(position)
-            {
-                let message = self.queues.find_or_pack(position, &delivered);
-                found.entry(id).or_default().push(Positioned { position, message });
+    fn find_listed(
+        &mut self,
+        ids: &[QueueId],
+        from: u64,
+        index: &mut ListIndex,
+        listed: &Listed<'_>,
+    ) -> Found {
+        let mut found = Found::new();
+        for id in ids {
+            let Some(queue) = self.queues.get(*id) else { continue };
+            for position in index.find(&queue.selector, from..queue.filled_from, listed) {
+                if let Some(delivered) = (listed.get)(position) {
+                    let message = self.queues.find_or_pack(position, &delivered);
+                    found.entry(*id).or_default().push(Positioned { position, message });
+                }
             }
         }
+        found
     }
 
     /// Searches the queues of a client's `earlier` stream for the deliveries from a position on

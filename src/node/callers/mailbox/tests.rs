@@ -1,5 +1,6 @@
 //! Tests of the mailbox, with a host that is only a clock.
 
+use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Wake;
 
@@ -35,6 +36,16 @@ fn delivered(position: u64, payload: Bytes) -> Delivered {
     }
 }
 
+/// The time of publication of the listed message at a position. Some messages have arrived late.
+fn published_at(position: u64) -> Time {
+    Time::from_millis(100 + position - position % 7 * 3)
+}
+
+/// The audience of the listed delivery at a position. A few are not for subscribers of old messages.
+fn audience_at(position: u64) -> Audience {
+    if position % 1_000 == 5 { Audience::Since(Time::from_millis(1)) } else { Audience::All }
+}
+
 fn selectors(names: &[&str], prefixes: &[&str]) -> Vec<Selector> {
     Selector::all_of(&TopicFilter::new(names, prefixes))
 }
@@ -45,6 +56,8 @@ struct Host {
     now: Time,
     /// The payloads that the message list has, by their position.
     listed: SortedMap<u64, Bytes>,
+    /// Number of positions that were looked up in the message list.
+    lookups: Cell<u64>,
     room: fn() -> usize,
     wants_added_past: bool,
     warnings: usize,
@@ -57,6 +70,7 @@ impl Host {
             mailbox: Mailbox::default(),
             now,
             listed: SortedMap::new(),
+            lookups: Cell::new(0),
             room: || usize::MAX,
             wants_added_past: true,
             warnings: 0,
@@ -97,14 +111,32 @@ impl Host {
         self.mailbox.subscribe(selectors(topics, &[]))
     }
 
+    /// Calls the mailbox with the message list.
+    fn with_list<T>(&mut self, call: impl FnOnce(&mut Mailbox, &Listed<'_>) -> T) -> T {
+        let payload_at = |position| {
+            self.lookups.set(self.lookups.get() + 1);
+            self.listed.get(&position)
+        };
+        let outline = |position| {
+            Some(Outline {
+                whole_payload: payload_at(position)?,
+                published: published_at(position),
+            })
+        };
+        let listed = Listed {
+            positions: 0..self.mailbox.deliveries(),
+            outline: &outline,
+            get: &|position| Some(delivered(position, payload_at(position)?.clone())),
+            audience: &audience_at,
+        };
+        call(&mut self.mailbox, &listed)
+    }
+
     fn resume(&mut self, selectors: Vec<Selector>, from: u64, earlier: SubscriberId) -> Resumed {
-        let get = |position| Some(delivered(position, self.listed.get(&position)?.clone()));
-        let payload = |position| self.listed.get(&position).map(|payload| &payload[..]);
-        let listed =
-            Listed { positions: 0..self.mailbox.deliveries(), payload: &payload, get: &get };
-        let Self { wants_added_past, room, .. } = *self;
+        let Self { wants_added_past, room, now, .. } = *self;
         let resumption = Resumption { selectors, from, earlier, wants_added_past, room };
-        self.mailbox.resume(Clocks { now: self.now, wall: self.now }, resumption, &listed)
+        let clocks = Clocks { now, wall: now };
+        self.with_list(|mailbox, listed| mailbox.resume(clocks, resumption, listed))
     }
 
     /// Opens a stream of one topic that begins with the next delivery.
@@ -515,6 +547,44 @@ fn a_late_subscriber_gets_what_the_list_has_and_shares_it() {
 }
 
 #[test]
+fn a_crowd_of_quiet_streams_walks_the_list_once_and_leaves_no_index() {
+    const LISTED: u64 = 10_000;
+    let mut host = Host::new();
+    (0..LISTED).for_each(|_| host.deliver_listed("busy"));
+
+    // Each stream has begun earlier than the one before, and the list grows meanwhile.
+    for number in 0..500 {
+        let topic = format!("quiet/{number}");
+        let position = host.mailbox.deliveries();
+        host.deliver_listed(&topic);
+
+        let began = published_at(LISTED / 2 - number);
+        let from = host.with_list(|mailbox, listed| mailbox.first_listed_since(began, listed));
+        let mut resumed = host.resume(selectors(&[&topic], &[]), from, 0);
+        let not_kept = from..resumed.kept_from;
+        let unlisted = host.with_list(|mailbox, listed| {
+            mailbox.count_unlisted(resumed.id, began, not_kept, listed)
+        });
+        assert_eq!((unlisted, read_all(&mut resumed.subscriber)), (0, Got::whole([position])));
+    }
+    assert!(host.lookups.get() < 2 * LISTED, "{} lookups", host.lookups.get());
+
+    // The index is gone, so the next stream walks the list again.
+    host.wait(SWEEP_INTERVAL.as_secs());
+    host.lookups.set(0);
+    host.resume(selectors(&["late"], &[]), 0, 0);
+    assert_eq!(host.lookups.get(), host.mailbox.deliveries());
+}
+
+#[test]
+fn a_stream_that_was_away_for_a_moment_visits_only_the_end_of_the_list() {
+    let mut host = Host::new();
+    (0..1_000).for_each(|_| host.deliver_listed("busy"));
+    host.resume(selectors(&["quiet"], &[]), 990, 0);
+    assert_eq!(host.lookups.get(), 10);
+}
+
+#[test]
 fn a_client_that_resumes_with_other_topics_loses_nothing_of_its_earlier_ones() {
     let mut host = Host { wants_added_past: false, ..Host::new() };
     let id = host.stream("room/1").id;
@@ -734,6 +804,90 @@ proptest! {
         for (topic, positions, stream) in streams {
             let mut resumed = host.resume(selectors(&[&topic], &[]), positions.start, stream.id);
             prop_assert_eq!(read_all(&mut resumed.subscriber), Got::whole(positions));
+        }
+    }
+}
+
+/// A change of the message list, or a search in it. Each number is taken modulo the deliveries.
+#[derive(Clone, Debug)]
+enum ListStep {
+    Add(Option<&'static str>),
+    Drop(u64),
+    Search { selector: Selector, from: u64, count: u64, began: u64 },
+}
+
+fn any_list_step() -> impl Strategy<Value = ListStep> {
+    let topic = || proptest::sample::select(&TOPICS[..]);
+    let selector = prop_oneof![
+        Just(Selector::All),
+        Just(Selector::WithoutTopic),
+        Just(Selector::Prefix("".into())),
+        topic().prop_map(|topic| Selector::Topic(topic.into())),
+        topic().prop_map(|prefix| Selector::Prefix(prefix.into())),
+    ];
+    let search = (selector, 0..99_u64, 0..99_u64, prop_oneof![Just(0), 80..150_u64]);
+    prop_oneof![
+        4 => proptest::option::of(topic()).prop_map(ListStep::Add),
+        1 => (0..99_u64).prop_map(ListStep::Drop),
+        2 => search.prop_map(|(selector, from, count, began)| {
+            ListStep::Search { selector, from, count, began }
+        }),
+    ]
+}
+
+fn is_selected(selector: &Selector, whole_payload: &[u8]) -> bool {
+    let mut index = selector::SelectorIndex::default();
+    index.get_or_insert(selector, 0);
+    index.matching(whole_payload).next().is_some()
+}
+
+proptest! {
+    #[test]
+    fn the_index_finds_what_a_walk_of_the_list_finds(
+        steps in proptest::collection::vec(any_list_step(), 1..100),
+    ) {
+        let mut host = Host::new();
+        let mut index = ListIndex::default();
+        let mut payloads = Vec::new();
+        for step in steps {
+            let end = host.mailbox.deliveries();
+            match step {
+                ListStep::Add(topic) => {
+                    let payload = topic.and_then(|topic| with_topic(topic, b"")).unwrap_or_default();
+                    host.listed.insert(end, payload.clone());
+                    host.mailbox.add(&delivered(end, payload.clone()));
+                    payloads.push(payload);
+                }
+                ListStep::Drop(position) => _ = host.listed.remove(&(position % (end + 1))),
+                ListStep::Search { selector, from, count, began } => {
+                    let began = Time::from_millis(began);
+                    let from = from % (end + 1);
+                    let range = from..end.min(from + count);
+                    let (mut found, gone, first) = host.with_list(|_, listed| {
+                        let found = index.find(&selector, range.clone(), listed);
+                        let gone = index.count_gone(&[&selector], began, range.clone(), listed);
+                        (found, gone, (count % 4 == 0).then(|| index.first_since(began, listed)))
+                    });
+
+                    let is_listed = |at: &u64| host.listed.contains_key(at);
+                    let is_wanted = |at: &u64| is_selected(&selector, &payloads[*at as usize]);
+                    found.retain(is_listed);
+                    found.sort_unstable();
+                    let wanted = range.clone().filter(is_listed).filter(is_wanted);
+                    prop_assert_eq!(found, Vec::from_iter(wanted));
+
+                    // The count has each wanted message that is gone, and may have unwanted ones.
+                    let all_gone = range.filter(|at| !is_listed(at) && audience_at(*at).has(began));
+                    let least = all_gone.clone().filter(is_wanted).count();
+                    prop_assert!((least..=all_gone.count()).contains(&(gone as usize)));
+
+                    let walked = (0..end).filter(is_listed).find(|at| published_at(*at) >= began);
+                    if let Some(first) = first {
+                        prop_assert!(first <= walked.unwrap_or(end));
+                        prop_assert!(first == end || published_at(first) >= began);
+                    }
+                }
+            }
         }
     }
 }
