@@ -23,12 +23,12 @@ use rand::rngs::SysRng;
 use tokio::net::{TcpListener, TcpSocket};
 
 pub use callers::message_reader::Received;
+#[cfg(feature = "http")]
+pub(crate) use callers::publish_line::Accepted;
 pub use callers::recent::{Follower, Missed, News};
 #[cfg(feature = "http")]
 pub(crate) use callers::recent::{Recent, SizedNews};
 pub use callers::request_queue::Reply;
-#[cfg(feature = "http")]
-pub(crate) use callers::waiters::Accepted;
 #[cfg(feature = "durable")]
 pub(crate) use host::disk::Disk;
 pub(crate) use host::inbox::Hosted;

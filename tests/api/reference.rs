@@ -89,6 +89,7 @@ const SOURCES: &[(&str, Unit, &str, &str)] = &[
     ("wait for that memory", Time, "BUDGET_WAIT", ""),
     ("time in which a client reads nothing while others wait", Time, "UNREAD_WHEN_SHORT", ""),
     ("time for which a wait outlasts", Time, "AFTER_CLOSE", "http/"),
+    ("wait of a publisher for room", Time, "ROOM_WAIT", ""),
     ("streams that wait until", Count, "MAX_WAITING_STREAMS", ""),
     ("metadata of an answer", Bytes, "MAX_METADATA", ""),
     ("changes of members kept for a stream", Count, "MAX_MEMBER_CHANGES", ""),

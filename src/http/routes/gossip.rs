@@ -41,7 +41,8 @@ use crate::proto::message::topic::{MAX_TOPIC, TopicFilter, split_topic, with_top
 const MAX_PAYLOADS: usize = 10_000;
 /// Bytes that each payload of a list takes beside its text and its topic, mostly for its id.
 const PAYLOAD_BYTES: usize = 256;
-/// Time for which a list waits for room for its next payload.
+/// Time for which a publisher waits in line for its next payload. Clients commonly wait longer, so
+/// they learn that the payload was not published.
 const ROOM_WAIT: Duration = Duration::from_secs(5);
 /// Maximum number of topics and prefixes in one request. Each has a queue in the mailbox.
 const MAX_FILTERS: usize = 256;
@@ -353,24 +354,21 @@ async fn publish(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Serve
         _ => return Err(bad("payload has to be a text")),
     };
 
-    let published = match topic {
-        None => peer.publish(payload.to_owned()).await.map_err(TopicError::from),
-        Some(topic) => peer.publish_to(topic, payload).await,
-    };
-    match published {
+    let payload = whole_payload_of(topic, payload)?;
+    if payload.len() > MAX_PAYLOAD {
+        return Err(bad(PublishError::TooLong(payload.len()).to_string()));
+    }
+
+    match peer.publisher().publish_all(&[payload], ROOM_WAIT).await.into_only_id() {
         Ok(id) => Ok(json_of(StatusCode::ACCEPTED, &json!({ "id": id.to_string() }))),
-        Err(error @ (TopicError::Length | TopicError::Publish(PublishError::TooLong(_)))) => {
-            Err(bad(error.to_string()))
-        }
         Err(error) => Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())),
     }
 }
 
 /// Publishes a list of payloads in their order. A mistake in any of them publishes none.
 ///
-/// The list waits while the peer has no room for messages. If that takes too long, the error has
-/// the number and the ids of the payloads that were accepted, so that the client sends only the
-/// others again.
+/// If the wait in line takes too long, the error has the number and the ids of the payloads that
+/// were accepted, so that the client sends only the others again.
 async fn publish_all(peer: &PeerHandle, topic: Option<&str>, payloads: &Value) -> Served {
     let texts = payloads.as_array().ok_or_else(|| bad("payloads has to be a list of texts"))?;
     if texts.len() > MAX_PAYLOADS {
@@ -408,17 +406,17 @@ async fn publish_all(peer: &PeerHandle, topic: Option<&str>, payloads: &Value) -
 /// Makes the payload of a message of the item of `payloads` with this index.
 fn payload_of(index: usize, item: &Value, topic: Option<&str>) -> Result<Bytes, ApiError> {
     let text = item.as_str().ok_or_else(|| bad(format!("payloads[{index}] has to be a text")))?;
-    let payload = match topic {
-        None => Bytes::copy_from_slice(text.as_bytes()),
-        Some(topic) => {
-            with_topic(topic, text.as_bytes()).ok_or_else(|| bad(TopicError::Length.to_string()))?
-        }
-    };
-
+    let payload = whole_payload_of(topic, text)?;
     if payload.len() > MAX_PAYLOAD {
         return Err(bad(format!("payloads[{index}]: {}", PublishError::TooLong(payload.len()))));
     }
     Ok(payload)
+}
+
+/// Puts the topic, if there is one, in front of a text.
+fn whole_payload_of(topic: Option<&str>, text: &str) -> Result<Bytes, ApiError> {
+    let Some(topic) = topic else { return Ok(Bytes::copy_from_slice(text.as_bytes())) };
+    with_topic(topic, text.as_bytes()).ok_or_else(|| bad(TopicError::Length.to_string()))
 }
 
 #[cfg(test)]

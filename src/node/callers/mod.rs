@@ -8,6 +8,7 @@ pub(crate) mod mailbox;
 #[cfg(feature = "http")]
 pub(crate) mod message_feed;
 pub(super) mod message_reader;
+pub(super) mod publish_line;
 #[cfg(feature = "http")]
 pub(super) mod read_marks;
 pub(super) mod recent;

@@ -4,16 +4,15 @@
 //! Each answer, message or event is sent only after the log lines about it are written. A program
 //! that does not take its messages delays no other.
 
-use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 
 use super::claim_waiters::ClaimWaiters;
 use super::history::History;
 use super::mailbox::{Clocks, Mailbox};
+use super::publish_line::{Accepted, PublishLine, Waiting};
 use super::recent::Recent;
 use super::request_queue::{self, RequestQueue};
 use super::subscription::Subscribers;
@@ -26,6 +25,8 @@ use crate::node::library::members::MemberValues;
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
+use crate::proto::base::timers::earliest;
+use crate::proto::gossip::MAX_PAYLOAD;
 use crate::proto::kv::request::{KeyChange, Reply};
 use crate::proto::machine::RequestId;
 use crate::proto::machine::calls::{CallError, CallReply};
@@ -43,47 +44,17 @@ use crate::proto::message::call::CallKind;
 use crate::proto::message::id::MessageId;
 use crate::proto::peer::PeerMachine;
 
-/// Interval at which posted messages are tried again. Room can arise without any input.
-pub(in crate::node) const POSTED_RETRY: Duration = Duration::from_millis(10);
-
 /// The result of publishing.
 type Published = Result<MessageId, PublishError>;
-
-/// The result of publishing a list of payloads.
-#[derive(Debug)]
-pub struct Accepted {
-    /// The ids of the first payloads, which were accepted.
-    pub ids: Vec<MessageId>,
-    /// Why the other payloads were not accepted. `Ok` if there are no others.
-    pub rest: Result<(), PublishError>,
-}
-
-/// A message that waits for room.
-pub struct Posted {
-    pub payload: Bytes,
-    pub is_ordered: bool,
-    /// The caller, if it waits for the result.
-    pub answer: Option<oneshot::Sender<Published>>,
-    /// Its share of the bound for all waiting messages.
-    pub _room: OwnedSemaphorePermit,
-}
-
-impl Posted {
-    /// Whether its caller has waited for the result, and has given up.
-    fn is_abandoned(&self) -> bool {
-        self.answer.as_ref().is_some_and(oneshot::Sender::is_closed)
-    }
-}
 
 /// Callers that wait for answers of a peer, by their request, and the subscribers.
 #[derive(Default)]
 pub struct PeerWaiters {
     requests_made: u64,
     pub published: SortedMap<RequestId, oneshot::Sender<Published>>,
-    pub accepted: SortedMap<RequestId, oneshot::Sender<Accepted>>,
-    /// The messages that wait until the peer has room, in their order.
-    pub posted: VecDeque<Posted>,
-    /// Whether the peer has got the command to stop, so that no message is added to `posted`.
+    /// The publishers that wait until the peer has room.
+    pub(in crate::node) publishers: PublishLine,
+    /// Whether the peer has got the command to stop, so that no publisher joins the line.
     pub is_stopping: bool,
     pub left: Option<oneshot::Sender<LeaveReport>>,
     pub stored: SortedMap<RequestId, oneshot::Sender<Reply>>,
@@ -133,23 +104,28 @@ impl PeerWaiters {
         subscriber
     }
 
-    /// The command to publish a message. `answer` gets the result.
+    /// The command to publish a message without a wait. `answer` gets the result. None if the
+    /// message is refused, because the room is reserved for a publisher that waits.
     pub fn publish(
         &mut self,
         payload: Bytes,
         is_ordered: bool,
-        answer: Option<oneshot::Sender<Published>>,
-    ) -> PeerCommand {
-        let request = self.next_request();
-        if let Some(answer) = answer {
-            self.published.insert(request, answer);
+        answer: oneshot::Sender<Published>,
+    ) -> Option<PeerCommand> {
+        // The machine refuses a payload that is too long, and that caller must not try again.
+        if is_ordered && self.publishers.is_room_reserved() && payload.len() <= MAX_PAYLOAD {
+            let _ = answer.send(Err(PublishError::Busy));
+            return None;
         }
+
+        let request = self.next_request();
+        self.published.insert(request, answer);
 
         let RequestId(token) = request;
         if is_ordered {
-            PeerCommand::Publish { token, payload }
+            Some(PeerCommand::Publish { token, payload })
         } else {
-            PeerCommand::PublishUnordered { token, payload }
+            Some(PeerCommand::PublishUnordered { token, payload })
         }
     }
 
@@ -198,10 +174,8 @@ impl Hosted for PeerMachine {
     type Waiters = PeerWaiters;
 
     fn stop(waiting: &mut PeerWaiters) -> PeerCommand {
-        // A message whose caller still waits was not accepted.
-        waiting.posted.retain(|posted| posted.answer.is_none());
         waiting.is_stopping = true;
-        PeerCommand::Leave { posted: waiting.posted.len() as u64 }
+        PeerCommand::Leave { posted: waiting.publishers.keep_only_posted() }
     }
 
     fn network(&self) -> &Network {
@@ -209,11 +183,8 @@ impl Hosted for PeerMachine {
     }
 
     fn wake_for_callers(waiting: &PeerWaiters, now: Time) -> Option<Time> {
-        let retry = (!waiting.posted.is_empty()).then(|| now + POSTED_RETRY);
-        [retry, waiting.member_values.wake_at(), waiting.mailbox.wake_at()]
-            .into_iter()
-            .flatten()
-            .min()
+        let for_publishers = waiting.publishers.wake_at(now);
+        earliest([for_publishers, waiting.member_values.wake_at(), waiting.mailbox.wake_at()])
     }
 
     fn end_turn(&self, waiting: &mut PeerWaiters, log: &mut HostLog, now: Time) {
@@ -237,23 +208,17 @@ impl Hosted for PeerMachine {
     }
 
     /// Returns the next command that the callers have left for the machine: first a new start time
-    /// of the subscribers, and then the oldest posted message, if the peer has room for it.
+    /// of the subscribers, and then the payloads of the next publisher, if the peer has room.
     fn take_deferred(&self, waiting: &mut PeerWaiters, now: Time) -> Option<PeerCommand> {
         if let Some(time) = waiting.new_since.take() {
             return Some(PeerCommand::NewSince(time));
         }
 
-        // The message of a caller that has given up is not published.
-        while waiting.posted.front()?.is_abandoned() {
-            waiting.posted.pop_front();
-        }
-
-        let first = waiting.posted.front()?;
-        if !self.can_publish(now, first.payload.len(), first.is_ordered) {
-            return None;
-        }
-        let Posted { payload, is_ordered, answer, .. } = waiting.posted.pop_front()?;
-        Some(waiting.publish(payload, is_ordered, answer))
+        let fits = |next: &Waiting| self.can_publish(now, &next.payloads, next.is_ordered);
+        let publisher = waiting.publishers.serve_next(now, &fits)?;
+        let payloads = publisher.payloads.clone();
+        let is_ordered = publisher.is_ordered;
+        Some(PeerCommand::PublishAll { request: waiting.next_request(), payloads, is_ordered })
     }
 
     /// Passes an output of the machine to the caller that waits for it, or to the subscribers of
@@ -262,6 +227,10 @@ impl Hosted for PeerMachine {
     fn on_reply(waiting: &mut PeerWaiters, log: &mut HostLog, clock: Clock, reply: ToHost) {
         match reply {
             ToHost::Published { token, result } => {
+                // The caller may repeat its call at once, and would take each piece of room.
+                if result == Err(PublishError::Busy) {
+                    waiting.publishers.reserve_room();
+                }
                 answer(&mut waiting.published, log, RequestId(token), result)
             }
             ToHost::Stored { token, reply } => {
@@ -285,8 +254,11 @@ impl Hosted for PeerMachine {
                     queue.offer(reply_to, from, payload, is_incomplete);
                 }
             }
-            ToHost::Accepted { request, ids, rest } => {
-                answer(&mut waiting.accepted, log, request, Accepted { ids, rest })
+            ToHost::Accepted { ids, rest, .. } => {
+                if waiting.publishers.is_result_awaited() {
+                    log.flush();
+                }
+                waiting.publishers.on_accepted(clock.now(), Accepted { ids, rest });
             }
             ToHost::Left(report) => {
                 if let Some(left) = waiting.left.take() {

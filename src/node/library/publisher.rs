@@ -6,7 +6,8 @@ use tokio::sync::mpsc::error::TrySendError;
 
 use super::handle::{MAX_POSTED, also_on_node};
 use super::peer::{Peer, PeerHandle};
-use crate::node::callers::waiters::{PeerWaiters, Posted};
+use crate::node::callers::publish_line::{Accepted, WaitLimit, Waiting};
+use crate::node::callers::waiters::PeerWaiters;
 use crate::node::host::inbox::Inbound;
 use crate::proto::gossip::MAX_PAYLOAD;
 use crate::proto::machine::commands::{PeerCommand, PublishError, TopicError};
@@ -33,7 +34,8 @@ pub struct Publisher(PeerHandle);
 impl Publisher {
     /// As [`Peer::publish`], but waits for as long as the peer is [`PublishError::Busy`]. A
     /// loop of these calls publishes as fast as the network passes the messages on. Callers are
-    /// served in order. With a topic, use [`Publisher::publish_to_waiting`].
+    /// served in order, but an [unordered](Peer::unordered) message passes the others. With a
+    /// topic, use [`Publisher::publish_to_waiting`].
     ///
     /// # Errors
     ///
@@ -43,26 +45,34 @@ impl Publisher {
         payload: impl Into<Bytes>,
     ) -> Result<MessageId, PublishError> {
         let payload = payload.into();
-        let is_ordered = self.0.is_ordered;
+        let bytes = room_for(&payload)?;
+
+        // An unordered message also passes the callers that wait for their place in the line.
+        let post_room = self.0.post_room();
+        if !self.0.is_ordered && post_room.available_permits() < bytes as usize {
+            let published = self.0.publish(payload.clone()).await;
+            if published != Err(PublishError::Busy) {
+                return published;
+            }
+        }
 
         // The bytes of all waiting messages are bounded, so wait until this one fits.
-        let room = self.0.post_room().acquire_many_owned(room_for(&payload)?).await;
-        let _room = room.map_err(|_| PublishError::Leaving)?;
+        let share = post_room.acquire_many_owned(bytes).await.map_err(|_| PublishError::Leaving)?;
+        self.wait_in_line(vec![payload], WaitLimit::Bytes { _share: share }).await.into_only_id()
+    }
 
-        // The host takes the message from `posted` once the peer is not busy. At a stop it drops
-        // `answer` instead, and the caller gets `Leaving`.
-        let publish = move |waiting: &mut PeerWaiters, answer| {
+    /// Joins the line of the peer's publishers, and returns the result.
+    async fn wait_in_line(&self, payloads: Vec<Bytes>, limit: WaitLimit) -> Accepted {
+        let is_ordered = self.0.is_ordered;
+        let join = move |waiting: &mut PeerWaiters, answer| {
             if !waiting.is_stopping {
-                waiting.posted.push_back(Posted {
-                    payload,
-                    is_ordered,
-                    answer: Some(answer),
-                    _room,
-                });
+                waiting.publishers.join(Waiting::new(payloads, is_ordered, limit, Some(answer)));
             }
             None
         };
-        self.0.ask(publish).await.unwrap_or(Err(PublishError::Leaving))
+
+        let accepted = self.0.ask(join).await;
+        accepted.unwrap_or(Accepted { ids: Vec::new(), rest: Err(PublishError::Leaving) })
     }
 
     /// Publishes a payload of up to 1 MiB under a topic, and returns the message's id. Subscribers
@@ -97,13 +107,15 @@ impl Publisher {
         // The bytes of all waiting messages are bounded. The peer closes the semaphore when it
         // leaves.
         let room = self.0.post_room().try_acquire_many_owned(room_for(&payload)?);
-        let _room = room.map_err(|error| match error {
+        let room = room.map_err(|error| match error {
             TryAcquireError::Closed => PublishError::Leaving,
             TryAcquireError::NoPermits => PublishError::Busy,
         })?;
 
+        let posted =
+            Waiting::new(vec![payload], is_ordered, WaitLimit::Bytes { _share: room }, None);
         let publish = Box::new(move |waiting: &mut PeerWaiters| {
-            waiting.posted.push_back(Posted { payload, is_ordered, answer: None, _room });
+            waiting.publishers.join(posted);
             // The command to stop gives the machine the number of posted messages that it still has
             // to publish. If that command has overtaken this message, a second one adds it.
             waiting.is_stopping.then_some(PeerCommand::Leave { posted: 1 })
@@ -119,47 +131,21 @@ impl Publisher {
 impl Publisher {
     /// Publishes payloads in their order, and gives up once the peer has been too busy to accept
     /// any for the time `patience`. Returns the ids of those that were accepted, and why the rest
-    /// was not. The peer gets at most `MAX_BURST` at once, so that a long list holds up no other
+    /// was not.
+    ///
+    /// At most `MAX_BURST` payloads join the line at once, so that a long list holds up no other
     /// work.
     pub(crate) async fn publish_all(
         &self,
         payloads: &[Bytes],
         patience: std::time::Duration,
-    ) -> crate::node::callers::waiters::Accepted {
-        use tokio::time::{Instant, sleep};
-
-        use crate::node::callers::waiters::{Accepted, POSTED_RETRY};
-        use crate::proto::message::burst::MAX_BURST;
-
+    ) -> Accepted {
         let mut ids = Vec::new();
-        let mut last_progress = Instant::now();
-        while let Some(burst) = payloads[ids.len()..].chunks(MAX_BURST).next() {
-            let payloads = burst.to_vec();
-            let is_ordered = self.0.is_ordered;
-            let publish = move |waiting: &mut PeerWaiters, answer| {
-                if waiting.is_stopping {
-                    return None;
-                }
-                let request = waiting.next_request();
-                waiting.accepted.insert(request, answer);
-                Some(PeerCommand::PublishAll { request, payloads, is_ordered })
-            };
-
-            // The peer may accept only the start of a burst. The next round begins with the rest.
-            let answer = self.0.ask(publish).await;
-            let accepted =
-                answer.unwrap_or(Accepted { ids: Vec::new(), rest: Err(PublishError::Leaving) });
-            if !accepted.ids.is_empty() {
-                last_progress = Instant::now();
-            }
+        for burst in payloads.chunks(crate::proto::message::burst::MAX_BURST) {
+            let accepted = self.wait_in_line(burst.to_vec(), WaitLimit::Patience(patience)).await;
             ids.extend(accepted.ids);
-
-            match accepted.rest {
-                Ok(()) => {}
-                Err(PublishError::Busy) if last_progress.elapsed() < patience => {
-                    sleep(POSTED_RETRY).await
-                }
-                Err(error) => return Accepted { ids, rest: Err(error) },
+            if accepted.rest.is_err() {
+                return Accepted { ids, rest: accepted.rest };
             }
         }
         Accepted { ids, rest: Ok(()) }
@@ -192,8 +178,9 @@ also_on_node!(
     #[node(Peer)]
     impl PeerHandle {
         /// Publishes a payload to all peers, and returns the message's id. The peer accepts it only
-        /// if it can keep it until it has been passed on. The usual way,
-        /// [`Publisher::publish_to_waiting`], waits for that.
+        /// if it can keep it until it has been passed on. Otherwise it is busy, and this returns at
+        /// once. It is also busy while it gathers room for a publisher that waits in line. The
+        /// usual way, [`Publisher::publish_to_waiting`], joins that line.
         ///
         /// # Errors
         ///
@@ -206,7 +193,7 @@ also_on_node!(
                 if waiting.is_stopping {
                     return None;
                 }
-                Some(waiting.publish(payload, is_ordered, Some(answer)))
+                waiting.publish(payload, is_ordered, answer)
             };
             self.ask(publish).await.unwrap_or(Err(PublishError::Leaving))
         }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::MAX_PAYLOAD;
 use super::bursts::BurstMessage;
 use super::list::Offer;
+use super::origins::rate_cost;
 use super::plumtree::Plumtree;
 use super::receiving::count_refused;
 use crate::proto::base::limits::Limit;
@@ -20,9 +21,12 @@ use crate::proto::message::Gossip;
 use crate::proto::message::id::MessageId;
 
 impl Plumtree {
-    /// Whether this peer has published as fast as other peers allow.
-    pub(crate) fn is_over_rate(&self, now: Time) -> bool {
-        self.list.is_over_publish_rate(now, &self.author.address_and_incarnation())
+    /// Whether this many further small messages would be more than other peers allow.
+    pub(crate) fn is_over_rate(&self, now: Time, count: usize) -> bool {
+        // The last of them comes after the others have used their part of the rate.
+        let others = rate_cost(count.saturating_sub(1) as u32, 0);
+        let me = self.author.address_and_incarnation();
+        self.list.is_over_publish_rate(now.saturating_sub(others), &me)
     }
 
     /// Publishes a message of this peer: adds it to the list, queues it for its delivery here, and
@@ -38,7 +42,7 @@ impl Plumtree {
         if payload.len() > MAX_PAYLOAD {
             return Err(PublishError::TooLong(payload.len()));
         }
-        if self.is_over_rate(turn.now) {
+        if self.is_over_rate(turn.now, 1) {
             turn.over_limit(Limit::Flood, None);
             return Err(PublishError::Busy);
         }

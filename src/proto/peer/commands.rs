@@ -157,7 +157,7 @@ impl PeerMachine {
         for payload in payloads {
             // `accept_message` would report a flood at the rate limit. The sender of a list waits
             // for room and is no flood, so it only gets `Busy`.
-            if self.gossip.is_over_rate(self.cx.now()) {
+            if self.gossip.is_over_rate(self.cx.now(), 1) {
                 rest = Err(PublishError::Busy);
                 break;
             }

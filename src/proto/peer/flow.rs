@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::PeerMachine;
 use super::connections::Session;
 use super::pings::ping;
@@ -71,11 +73,12 @@ impl PeerMachine {
         self.cx.neighbours.values().filter_map(|neighbour| neighbour.round_trip()).max()
     }
 
-    /// Whether a payload of this length would be published now.
-    pub(crate) fn can_publish(&self, now: Time, bytes: usize, is_ordered: bool) -> bool {
+    /// Whether the first of these payloads would be published now, and the rate allows all of them.
+    /// The messages of a list share a signature only if they are published together.
+    pub(crate) fn can_publish(&self, now: Time, payloads: &[Bytes], is_ordered: bool) -> bool {
         self.takes_messages()
-            && !self.gossip.is_over_rate(now)
-            && self.can_keep(now, bytes, is_ordered)
+            && !self.gossip.is_over_rate(now, payloads.len())
+            && self.can_keep(now, payloads.first().map_or(0, Bytes::len), is_ordered)
     }
 
     /// Whether an own payload of this length could be kept until it is passed on.

@@ -79,6 +79,23 @@ async fn a_publisher_is_busy_until_its_only_neighbour_takes_its_messages() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_an_unordered_message_takes_the_room_that_is_reserved_for_the_line() {
+    let (peers, _seeds) = linked_peers(2).await;
+    let (publisher, _blocked) = (peers[0].publisher(), block(&peers[1]).await);
+    while peers[0].publish(vec![0; MIB]).await.is_ok() {}
+    while publisher.post(vec![0; MIB]).is_ok() {}
+
+    // A caller that does not wait passes the line until it finds no room.
+    peers[0].publish("fits").await.unwrap();
+    assert_eq!(peers[0].publish(vec![0; MIB]).await, Err(PublishError::Busy));
+    assert_eq!(peers[0].publish("fits").await, Err(PublishError::Busy));
+
+    let unordered = peers[0].unordered();
+    unordered.publish("alarm").await.unwrap();
+    unordered.publisher().publish_waiting("alarm").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn posts_are_refused_once_too_many_wait() {
     let (peers, _seeds) = linked_peers(2).await;
     let (publisher, _blocked) = (peers[0].publisher(), block(&peers[1]).await);

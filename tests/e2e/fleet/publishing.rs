@@ -1,7 +1,7 @@
 //! Many messages in one request, and from the lines of stdin.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -43,6 +43,33 @@ fn a_list_that_finds_no_room_says_which_payloads_were_accepted() {
     let ids = answer["ids"].as_array().unwrap();
     assert_eq!((status, &answer["accepted"]), (504, &json!(ids.len())), "{}", answer["error"]);
     assert_eq!(Some(&peer.get("/gossip?last=1")["messages"][0]["id"]), ids.last());
+}
+
+#[test]
+fn a_single_message_waits_for_room_and_an_unordered_one_passes_it() {
+    let fleet = Fleet::new();
+    let options = "--suspect-timeout 10m --log-level warn";
+    let (peer, other) = (fleet.start(options), fleet.start(options));
+    peer.until_listed("", 2);
+    other.process.signal("STOP");
+
+    // These messages leave no room for a further one of their size.
+    let large = json!({ "payload": "x".repeat(1 << 20) });
+    for _ in 0..15 {
+        assert_eq!(peer.ask("POST /gossip", &large).0, 202);
+    }
+
+    let mut waiting = TcpStream::connect(peer.addr).unwrap();
+    let body = large.to_string();
+    let head = format!("Host: localhost\r\nContent-Length: {}", body.len());
+    waiting.write_all(format!("POST /gossip HTTP/1.1\r\n{head}\r\n\r\n{body}").as_bytes()).unwrap();
+
+    for _ in 0..50 {
+        assert_eq!(peer.ask("POST /gossip?unordered=true", &json!({ "payload": "alarm" })).0, 202);
+    }
+    other.process.signal("CONT");
+    let status = BufReader::new(waiting).lines().next().unwrap().unwrap();
+    assert_eq!(status, "HTTP/1.1 202 Accepted");
 }
 
 #[test]
