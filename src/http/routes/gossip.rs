@@ -91,8 +91,7 @@ async fn messages(
     let start = match last_id_of(&headers) {
         Some(id) => {
             // An invalid id is a lost position: the client is notified, and gets only new messages.
-            let cursor = id.parse::<Cursor>().ok();
-            let last = if may_repeat { cursor.map(Cursor::with_repeats) } else { cursor };
+            let last = id.parse::<Cursor>().ok();
 
             // A client with `clock` follows the topics that it adds only from `synced` on.
             Start::After { last, wants_added_past: !has_clock }
@@ -106,7 +105,9 @@ async fn messages(
         0 => None,
         bytes => Some(reserve(bytes).await?),
     };
-    let feed = MessageFeed::open(&peer, start, topics.filter.as_deref(), || BUDGET.left()).await?;
+    let filter = topics.filter.as_deref();
+    let mut feed = MessageFeed::open(&peer, start, filter, || BUDGET.left()).await?;
+    feed.may_repeat = may_repeat;
     watch(&long_requests, Form::of(&headers), feed, has_clock, charge)
 }
 
@@ -276,7 +277,8 @@ impl<'a> ShownMessage<'a> {
         }
     }
 
-    fn in_stream(&FedMessage { message, received, .. }: &FedMessage<'a>, has_clock: bool) -> Self {
+    fn in_stream(fed: &FedMessage<'a>, has_clock: bool) -> Self {
+        let &FedMessage { message, received, incomplete, .. } = fed;
         let whole = message.whole_payload();
         let (topic, payload) = split_topic(whole).unzip();
         let by_age = has_clock.then(|| message.published_by_age());
@@ -286,7 +288,7 @@ impl<'a> ShownMessage<'a> {
             payload: payload.unwrap_or(whole),
             origin: message.origin(),
             received,
-            incomplete: message.mark(),
+            incomplete,
             published: Some(Published { by_origin: message.published(), by_age }),
         }
     }

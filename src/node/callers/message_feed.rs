@@ -22,7 +22,7 @@ use crate::node::library::handle::Stopped;
 use crate::node::library::peer::PeerHandle;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::{AGE_ERROR, MAX_AGE};
-use crate::proto::machine::delivery::{Audience, Delivered, Delivery};
+use crate::proto::machine::delivery::{Audience, Delivered, Delivery, Incomplete};
 use crate::proto::message::topic::TopicFilter;
 use crate::proto::peer::PeerMachine;
 
@@ -49,14 +49,6 @@ pub(crate) struct Cursor {
     unfetched: u64,
     /// The reader's subscriber in the mailbox of this run. 0 before it has one.
     subscriber: SubscriberId,
-}
-
-impl Cursor {
-    /// For a reader that recognises messages by their ids. After a restart of the peer it gets all
-    /// messages since it began, so that it misses none that arrive out of order.
-    pub(crate) fn with_repeats(self) -> Self {
-        Self { read: ReadMarks::default(), read_before: ReadMarks::default(), ..self }
-    }
 }
 
 impl fmt::Display for Cursor {
@@ -209,6 +201,8 @@ pub(crate) struct FedMessage<'a> {
     pub message: &'a KeptMessage,
     /// The time of its arrival by the wall clock.
     pub received: Time,
+    /// Why it is incomplete for this client, if it is.
+    pub incomplete: Option<Incomplete>,
     /// The cursor behind it.
     pub cursor: &'a Cursor,
 }
@@ -223,6 +217,9 @@ pub(crate) struct MessageFeed {
     opening: Option<Opening>,
     /// Set if it wants only new messages. The host counts it meanwhile.
     _entry: Option<Arc<()>>,
+    /// Set for a client that recognises messages by their ids. After a restart of the peer it gets
+    /// all messages since it began, so that it misses none that arrive out of order.
+    pub may_repeat: bool,
 }
 
 impl MessageFeed {
@@ -299,7 +296,7 @@ impl MessageFeed {
         let began = cursor.began;
         let _entry = (began != Audience::WITH_HISTORY).then(|| waiting.add_new_subscriber(began));
 
-        Self { subscriber, cursor, first_gap, opening, _entry }
+        Self { subscriber, cursor, first_gap, opening, _entry, may_repeat: false }
     }
 
     /// The cursor behind all that was taken. None until a gap before the first message is taken,
@@ -350,7 +347,9 @@ impl MessageFeed {
                 for item in &messages {
                     if self.pass(item) {
                         let received = clocks.by_wall(item.message.arrived);
-                        show(FedMessage { message: &item.message, received, cursor: &self.cursor });
+                        let incomplete = self.mark_of(&item.message);
+                        let cursor = &self.cursor;
+                        show(FedMessage { message: &item.message, received, incomplete, cursor });
                     }
                 }
                 Missed::Nothing
@@ -386,9 +385,17 @@ impl MessageFeed {
         let Cursor { began, reached, read_before, .. } = &self.cursor;
         match read_before.was_read(message.tag(), message.published()) {
             WasRead::No => message.published_by_age() >= *began,
+            _ if self.may_repeat => message.published_by_age() >= *began,
             WasRead::Yes => false,
             WasRead::Unknown => message.published_by_age() >= *reached,
         }
+    }
+
+    /// Why a message is incomplete for the client. One that is in turn in this run of the peer is
+    /// still out of turn if the client may have had a later one of its publisher in another run.
+    fn mark_of(&self, message: &KeptMessage) -> Option<Incomplete> {
+        let was_read = self.cursor.read_before.was_read(message.tag(), message.published());
+        message.mark().or((was_read != WasRead::No).then_some(Incomplete::OutOfTurn))
     }
 }
 

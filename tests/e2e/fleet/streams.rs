@@ -117,6 +117,28 @@ fn a_stream_has_whole_new_messages_also_at_a_peer_that_fetches_old_ones() {
 }
 
 #[test]
+fn a_message_that_may_be_behind_a_later_one_is_flagged_at_another_peer() {
+    let fleet = Fleet::new();
+    let first = fleet.start("");
+    let path = "/gossip?watch=true&repeats=true&topic=news";
+    let mut stream = first.follow(path, None);
+    for payload in ["1", "2"] {
+        first.publish("news", payload);
+        assert_eq!(stream.event().1.get("incomplete"), None);
+    }
+
+    let second = fleet.start("");
+    first.publish("news", "3");
+    let mut resumed = second.follow(path, Some(&stream.last_id));
+    assert_eq!(resumed.event().0, "missed");
+    for (payload, reason) in [("1", Some("turn")), ("2", Some("turn")), ("3", None)] {
+        let message = resumed.event().1;
+        assert_eq!(message["message"], payload);
+        assert_eq!(message["reason"].as_str(), reason);
+    }
+}
+
+#[test]
 fn topics_and_prefixes_select_each_message_once() {
     let fleet = Fleet::new();
     let peer = fleet.start("");
