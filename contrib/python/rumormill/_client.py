@@ -111,7 +111,7 @@ class Client(Store):
         `subscribe(None)` follows all messages, also those without a topic.
         With `gaps`, it also yields a `Gap` as soon as messages may have been missed.
         """
-        return Subscription(MessageFeed(self._hubs.get(), Topics.of(topic, prefix), gaps, self._retry_for))
+        return Subscription(MessageFeed(self._hubs.get().hub_for, Topics.of(topic, prefix), gaps, self._retry_for))
 
     @contextlib.contextmanager
     def register(self, key: str, value: Any, *, ttl: float = 10) -> Iterator[None]:

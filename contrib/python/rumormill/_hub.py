@@ -1,12 +1,12 @@
 """The streams of messages of a client. A hub is one stream, with its thread and its subscriptions.
 
-A stream that falls too far behind the peer loses messages of all its topics, also of the quiet ones. But a stream for
-each subscription would cost thousands of idle threads. So subscriptions share one hub once the reserve of the budget is
-used. If some of those become busy, they move to a hub of their own, which resumes where the shared one was.
+Subscriptions that want the same messages share a hub, so each message is read once. The others are spread over a few
+hubs, because a stream that falls behind delays all of its topics. A further hub begins only when those have as many
+topics as a request can name. A subscription stays on its one hub, which keeps the order between its topics.
 
 The peer filters the stream, and a request cannot be changed. So a new subscription ends the connection, and the thread
 resumes the stream with the new topics. The peer first sends what the older subscriptions still lack, and then the event
-`synced`. The new subscription begins there. A connection is never replaced before that event, so the older ones make
+`synced`. The new subscription begins there. It never ends a connection before that event, so the older ones make
 progress however many come and go.
 """
 
@@ -14,56 +14,68 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import functools
 import json
-from collections import deque
+from collections import Counter, deque
+from typing import Any
 
-from ._backlogs import Backlogs, ReadAhead
+from ._backlogs import Backlogs, bytes_of
 from ._budget import RESERVE, Share
 from ._connection import Connection
-from ._data import Gap
+from ._data import Gap, Message
 from ._errors import log
-from ._fanout import Fanout
+from ._fanout import Fanout, Ids
 from ._peer import Peer, Query
 from ._process import Worker
 from ._stream import failure_of
 from ._subscription import MessageFeed
-from ._topics import Topics
-from ._waiting import FOR_EVER, Wakeup, backoff, now
+from ._topics import Topics, filter_for
+from ._waiting import Wakeup, backoff, now
 
-# Time in seconds after which the topics of closed subscriptions are taken out of the filter, all at once.
-_NARROW_AFTER = 1.0
-# Number of hubs up to which even a quiet subscription gets its own. It then keeps its connection when others begin or a
-# flood comes. Behind a balancer, a new connection may reach another peer, which reports a gap.
-_OWN_STREAMS = RESERVE
-# Time in seconds after which a paused stream looks whether the program has read on. A reader wakes no thread.
-_LOOK_AGAIN = 0.1
+# Number of hubs over which the subscriptions are spread. A hub for each would cost thousands of idle threads.
+_FEW_HUBS = RESERVE
+# The part of a request up to which a hub takes further topics. The rest is for threads that choose it at the same time.
+_FULL = 0.9
+# Bytes that a stream reads ahead of its fastest subscription. Further messages wait at the peer.
+_READ_AHEAD_BYTES = 4 << 20
+# Number of busy topics that a shortened filter leaves out, although they begin like wanted ones.
+_MOST_AVOIDED = 16
+# Number of unwanted messages after which their busiest topic is left out, if it has sent a sixteenth of them.
+_SAMPLE = 256
+
+# Gives one object for equal texts. Otherwise each unread message would keep a topic and an origin of its own.
+_shared_text = functools.lru_cache(maxsize=4096)(str)
 
 
 class Hubs:
-    """The hubs of one client."""
+    """The hubs of one client, and the limits that they share."""
 
     def __init__(self, peer: Peer) -> None:
-        self._shared = Hub(peer, Share(peer.pool), Backlogs(), may_pause=False)
+        self.peer, self.ids = peer, Ids()
+        self.share = share = Share[Hub](peer.pool)
+        self.backlogs = Backlogs(lambda: {feed for hub in share.users.copy() for feed in hub.feeds.copy()})
 
-    def join(self, feed: MessageFeed) -> None:
-        has_own = len(self._shared.share.users) < _OWN_STREAMS
-        hub = self._shared.sibling(may_pause=True) if has_own else self._shared
-        hub.join([feed])
+    def hub_for(self, topics: Topics) -> Hub:
+        # The hubs with the least traffic come first. Among those that differ by less than a read-ahead, the emptiest.
+        hubs = sorted(self.share.users.copy(), key=lambda hub: (hub.received // _READ_AHEAD_BYTES, hub.topics.size))
+        with_room = [hub for hub in hubs if hub.topics.size + topics.size <= _FULL]
+        covering = [hub for hub in hubs if hub.topics.covers(topics)]
+        if related := covering or [hub for hub in with_room if hub.topics.overlaps(topics)]:
+            return related[0]
 
-    def leave(self, feed: MessageFeed) -> None:
-        if feed.leave_hub:
-            feed.leave_hub(feed)
-        self._shared.backlogs.feeds.discard(feed)
+        if with_room and len(hubs) >= _FEW_HUBS:
+            return with_room[0]
+        return Hub(self) if self.share.has_room() else hubs[0]
 
 
 class Hub:
     """The part that the program's threads share with the thread of the stream."""
 
-    def __init__(self, peer: Peer, share: Share[Hub], backlogs: Backlogs, may_pause: bool) -> None:
-        self.peer, self.share, self.backlogs = peer, share, backlogs
-        self.unread = ReadAhead() if may_pause else backlogs
-        self.worker, self.wakeup = Worker("subscriptions"), Wakeup()
+    def __init__(self, hubs: Hubs) -> None:
+        self.hubs, self.worker, self.wakeup = hubs, Worker("subscriptions"), Wakeup()
         self.feeds: set[MessageFeed] = set()
+        #: The topics of `feeds`, and the bytes of their messages so far. A new subscription chooses its hub by these.
+        self.topics, self.received = Topics(), 0
         #: The changes of `feeds` that the thread has yet to take.
         self.joined: deque[MessageFeed] = deque()
         self.left: deque[MessageFeed] = deque()
@@ -72,34 +84,21 @@ class Hub:
         self.synced: Connection | None = None
         self.interrupted: Connection | None = None
 
-    def sibling(self, may_pause: bool) -> Hub:
-        return Hub(self.peer, self.share, self.backlogs, may_pause)
+    def join(self, feed: MessageFeed) -> None:
+        self.feeds.add(feed)
+        self.topics = Topics.union([self.topics, feed.topics])
+        self.hubs.share.add(self)
 
-    def join(self, feeds: list[MessageFeed], reader: _Reader | None = None) -> None:
-        for feed in feeds:
-            feed.leave_hub = self.leave
-        self.feeds.update(feeds)
-        self.share.add(self)
-        if self.unread is self.backlogs:
-            self.backlogs.feeds.update(feeds)
-        else:
-            self.backlogs.feeds.difference_update(feeds)
-
-        self.joined.extend(feeds)
+        self.joined.append(feed)
         self._interrupt(self.synced)
-        self.worker.ensure(self.feeds, lambda: (reader or _Reader(self, Fanout(self.unread))).run())
-
-        # A subscription may be closed while it moves between two hubs.
-        for feed in feeds:
-            if feed.is_closed:
-                feed.close()
+        self.worker.ensure(self.feeds, lambda: _Reader(self).run())
 
     def leave(self, feed: MessageFeed) -> None:
         if feed in self.feeds:
             self.left.append(feed)
             self.feeds.discard(feed)
         if not self.feeds:
-            self.share.discard(self)
+            self.hubs.share.discard(self)
             self._interrupt(self.connection)
 
     def _interrupt(self, connection: Connection | None) -> None:
@@ -112,9 +111,16 @@ class Hub:
 class _Reader:
     """The state of the stream, from the first subscription until none is left."""
 
-    def __init__(self, hub: Hub, fanout: Fanout, last_id: str | None = None) -> None:
-        self._hub, self._fanout, self._last_id = hub, fanout, last_id
-        self._filter, self._narrow_at, self._pauses = Topics(), FOR_EVER, backoff()
+    def __init__(self, hub: Hub) -> None:
+        self._hub, self._hubs, self._fanout, self._pauses = hub, hub.hubs, Fanout(), backoff()
+        self._last_id: str | None = None
+        # The value of `hub.received` at which the stream waits for its subscriptions.
+        self._pause_at = _READ_AHEAD_BYTES
+        # Whether a subscription has left since the last request, and whether that request has to be replaced.
+        self._has_shrunk = self._needs_new_filter = False
+        # The topics of the last messages that no subscription has wanted, and the busy ones among them.
+        self._unwanted: list[str] = []
+        self._avoided = deque[str](maxlen=_MOST_AVOIDED)
 
     def run(self) -> None:
         hub = self._hub
@@ -125,75 +131,49 @@ class _Reader:
                 if not hub.connection or hub.connection is not hub.interrupted:
                     self._fail(error)
             hub.connection = None
+        self._hubs.ids.forget(hub)
 
     def _take_changes(self) -> bool:
         """Returns whether any subscription is left."""
-        is_covered = True
         while self._hub.joined:
             if (feed := self._hub.joined.popleft()).is_closed:
-                self._hub.feeds.discard(feed)
+                self._hub.leave(feed)
             else:
                 self._fanout.add(feed)
-                is_covered = is_covered and self._filter.covers(feed.topics)
         self._remove_closed()
-        if not is_covered:
-            self._update_filter()
         return bool(self._fanout.feeds) and self._hub.worker.is_here
 
     def _remove_closed(self) -> None:
-        while self._hub.left:
-            feed = self._hub.left.popleft()
+        hub = self._hub
+        while hub.left:
+            feed = hub.left.popleft()
             # An exception may have interrupted `leave`.
-            self._hub.feeds.discard(feed)
+            hub.feeds.discard(feed)
             self._fanout.remove(feed)
-            self._narrow_at = min(self._narrow_at, now() + _NARROW_AFTER)
-
-    def _update_filter(self) -> bool:
-        """Returns whether it has changed."""
-        before, self._filter, self._narrow_at = self._filter, self._fanout.topics().shortened(), FOR_EVER
-        return self._filter != before
+            feed.items.clear()
+            if not hub.left:
+                hub.topics, self._has_shrunk = Topics.union([feed.topics for feed in hub.feeds.copy()]), True
 
     def _read(self) -> None:
         """Reads one connection, until it fails or has to be replaced."""
         hub = self._hub
-        query: Query = {"watch": True, "repeats": True, "clock": True, **self._filter.query()}
-        events = hub.peer.events("/gossip", query, self._last_id, self._opened)
-        with contextlib.closing(events):
+        self._has_shrunk = self._needs_new_filter = False
+        topics = filter_for(Topics.union([feed.topics for feed in self._fanout.feeds]), tuple(self._avoided))
+        query: Query = {"watch": True, "repeats": True, "clock": True, **topics.query()}
+        with contextlib.closing(self._hubs.peer.events("/gossip", query, self._last_id, self._opened)) as events:
             for event in events:
                 self._handle(event)
-                if self._fanout.busy and hub.share.has_room():
-                    self._move_busy()
-                    return
-                self._wait_for_room()
                 self._remove_closed()
-                if not self._fanout.feeds:
+                if self._needs_new_filter or not self._fanout.feeds or (hub.joined and hub.synced is hub.connection):
                     return
-                if hub.synced is hub.connection and (hub.joined or (now() > self._narrow_at and self._update_filter())):
-                    return
+                if hub.received >= self._pause_at:
+                    hub.wakeup.wait_for(self._is_awaited)
+                    self._pause_at = hub.received + _READ_AHEAD_BYTES
 
-    def _move_busy(self) -> None:
-        """Lets a new hub go on from here for the busy subscriptions, so they lose and repeat no message."""
-        feeds = self._fanout.take_busy()
-        # A paused stream spends no time on messages that nobody reads, but leaves them to the peer.
-        hub = self._hub.sibling(may_pause=len(feeds) == 1)
-        try:
-            hub.join(feeds, _Reader(hub, self._fanout.successor(feeds, hub.unread), self._last_id))
-        except RuntimeError:
-            # The process can start no further thread.
-            hub.share.discard(hub)
-            self._hub.join(feeds)
-            return
-
-        for feed in feeds:
-            self._hub.leave(feed)
-        self._remove_closed()
-        self._update_filter()
-
-    def _wait_for_room(self) -> None:
+    def _is_awaited(self) -> bool:
+        """Until then the stream pauses, so messages that nobody reads cost no time."""
         hub = self._hub
-        if isinstance(hub.unread, ReadAhead):
-            while any(map(hub.unread.is_full, self._fanout.feeds)) and not hub.left and hub.worker.is_here:
-                hub.wakeup.wait_for(lambda: hub.left, now() + _LOOK_AGAIN)
+        return not hub.feeds or any(not feed.items for feed in hub.feeds.copy()) or not hub.worker.is_here
 
     def _opened(self, connection: Connection) -> None:
         self._hub.connection = connection
@@ -203,12 +183,37 @@ class _Reader:
         if kind == "missed":
             for feed in self._fanout.feeds:
                 if feed.has_begun:
+                    feed.has_lost_position |= json.loads(event["data"])["missed"] is None
                     feed.add(Gap())
         elif kind == "synced":
             self._begin(json.loads(event["data"])["clock"])
         elif kind is None and "data" in event:
-            self._fanout.deliver(event["data"])
+            self._deliver(json.loads(event["data"]))
         self._last_id = event.get("id", self._last_id)
+
+    def _deliver(self, data: dict[str, Any]) -> None:
+        topic, origin = _shared_text(data.get("topic", "")), _shared_text(data["origin"])
+        followers = self._fanout.feeds_of(topic)
+        if not followers:
+            self._note_unwanted(topic)
+
+        feeds = [feed for feed in followers if feed.is_after_start(origin, data["clock"], data["published"])]
+        message = Message(data["id"], data["message"], origin, data.get("incomplete", False), False, topic)
+        if feeds and self._hubs.ids.add(self._hub, message):
+            for feed in feeds:
+                feed.add(message)
+            self._hubs.backlogs.count(message, len(feeds))
+            self._hub.received += bytes_of(message)
+
+    def _note_unwanted(self, topic: str) -> None:
+        self._needs_new_filter = self._has_shrunk
+        self._unwanted.append(topic)
+        if len(self._unwanted) >= _SAMPLE:
+            [(busiest, count)] = Counter(self._unwanted).most_common(1)
+            self._unwanted.clear()
+            if count * _MOST_AVOIDED >= _SAMPLE:
+                self._avoided.append(busiest)
+                self._needs_new_filter = True
 
     def _begin(self, clock: int) -> None:
         self._hub.synced, self._pauses = self._hub.connection, backoff()
@@ -220,7 +225,7 @@ class _Reader:
                 feed.mark_working()
 
     def _fail(self, error: Exception) -> None:
-        hub, failure = self._hub, failure_of(error, self._hub.peer)
+        hub, failure = self._hub, failure_of(error, self._hubs.peer)
         if self._take_changes():
             for feed in self._fanout.feeds:
                 # Each reader that raises a shared exception would add to its traceback.

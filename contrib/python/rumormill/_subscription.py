@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from ._data import Gap, Message
 from ._stream import Feed, Stream
 from ._topics import Topics
+from ._waiting import Wakeup
 
 if TYPE_CHECKING:
     import typing_extensions
@@ -20,12 +21,14 @@ if TYPE_CHECKING:
 else:
     Item = TypeVar("Item")
 
-# Number of unread items that are never dropped, so a reader that is only a little behind loses nothing.
-ALWAYS_KEPT = 64
+# Microseconds by which two runs of a peer may differ about the time of a message. It lacks the message's time on links.
+_CLOCK_ERROR = 300_000_000
 
 
 class Source(Protocol):
-    """All streams of a client."""
+    """The stream that fills a feed."""
+
+    wakeup: Wakeup
 
     def join(self, feed: MessageFeed) -> None: ...
 
@@ -35,25 +38,47 @@ class Source(Protocol):
 class MessageFeed(Feed[Any]):
     """The threads of the streams change only the end of `items`, and the program only the front."""
 
-    def __init__(self, hubs: Source, topics: Topics, wants_gaps: bool, retry_for: float) -> None:
+    def __init__(self, choose: Callable[[Topics], Source], topics: Topics, wants_gaps: bool, retry_for: float) -> None:
         super().__init__(f"the subscription to {topics}", retry_for)
         self.topics = topics
         self._wants_gaps = wants_gaps
-        self._hubs = hubs
-        #: Takes this feed off the stream that fills it at present.
-        self.leave_hub: Callable[[MessageFeed], None] | None = None
+        self._choose_source = choose
+        self._source: Source | None = None
         #: The time of its start by the peer's clock. Earlier messages are not for it.
         self.since = 0
+        #: Whether its stream has gone on in another run of the peer, or at another peer.
+        self.has_lost_position = False
+        # The time of its first message of each origin, by that origin's clock.
+        self._first_published: dict[str, str] = {}
         self._after_gap = False
         # Guards the end of `items`, because the thread of any stream may drop some. The program never takes it.
         self._writing = threading.Lock()
 
     def _connect(self) -> None:
         self.topics.check()
-        self._hubs.join(self)
+        self._source = self._choose_source(self.topics)
+        self._source.join(self)
 
     def _disconnect(self) -> None:
-        self._hubs.leave(self)
+        if self._source:
+            self._source.leave(self)
+
+    def prepare_item(self) -> bool:
+        # The stream may have paused until this reader has caught up.
+        if not self.items and self._source:
+            self._source.wakeup.notify()
+        return bool(self.items)
+
+    def is_after_start(self, origin: str, clock: int, published: str) -> bool:
+        """Whether a message is for this feed. `clock` is its time by the peer's clock, `published` by its origin's."""
+        if not self.has_begun or clock < self.since:
+            return False
+        if clock > self.since + _CLOCK_ERROR:
+            return True
+
+        # A restarted peer fetches old messages, and may take one from just before the start for a later one.
+        first = self._first_published.setdefault(origin, published)
+        return not self.has_lost_position or published >= first
 
     def add(self, item: Message | Gap) -> None:
         with self._writing:
@@ -61,7 +86,7 @@ class MessageFeed(Feed[Any]):
         self.wakeup.notify()
 
     def backlog(self) -> list[Message | Gap]:
-        """The unread items that may be dropped, oldest first."""
+        """The unread items, oldest first."""
         # Without the GIL, a copy of `items` would fail as soon as the program takes one.
         with self._writing:
             backlog = self._take_backlog()
@@ -84,7 +109,7 @@ class MessageFeed(Feed[Any]):
     def _take_backlog(self) -> list[Message | Gap]:
         newest_first = []
         with contextlib.suppress(IndexError):
-            while len(self.items) > ALWAYS_KEPT:
+            while self.items:
                 newest_first.append(self.items.pop())
         return newest_first[::-1]
 

@@ -190,7 +190,8 @@ class Client(Store):
         self, topic: str | Iterable[str] | None = (), *, prefix: str | Iterable[str] = (), gaps: bool = False
     ) -> _Opening[Subscription[Any]]:
         """Follows messages as `rumormill.Client.subscribe` does, once `await` or `async with` has given the stream."""
-        return _Opening(Subscription(MessageFeed(self._hubs.get(), Topics.of(topic, prefix), gaps, self._retry_for)))
+        feed = MessageFeed(self._hubs.get().hub_for, Topics.of(topic, prefix), gaps, self._retry_for)
+        return _Opening(Subscription(feed))
 
     @contextlib.asynccontextmanager
     async def register(self, key: str, value: Any, *, ttl: float = 10) -> AsyncIterator[None]:

@@ -1,12 +1,12 @@
-"""Subscriptions, with streams of their own and with a shared one."""
+"""Subscriptions, and the streams that they share."""
 
 import asyncio
 import itertools
-import json
 import threading
 import unittest
 import urllib.request
 import uuid
+from collections import Counter
 from typing import Any
 from unittest import mock
 
@@ -15,17 +15,17 @@ import rumormill
 from network import TIMEOUT, NetworkCase, PeerCase, in_thread, until
 from proxy import Proxy
 from rumormill import Gap, aio
-from rumormill._backlogs import ReadAhead
-from rumormill._fanout import Fanout, _Ids
-from rumormill._subscription import ALWAYS_KEPT, MessageFeed
-from rumormill._topics import Topics
+from rumormill._fanout import Ids
+from rumormill._hub import _Reader
+from rumormill._subscription import MessageFeed
+from rumormill._topics import Topics, filter_for
 
 
 def unread(subscription: rumormill.Subscription[Any]) -> list[str]:
     return ["gap" if item == Gap() else item.payload for item in iter(lambda: subscription.next(0), None)]
 
 
-@mock.patch("rumormill._hub._OWN_STREAMS", 0)
+@mock.patch("rumormill._hub._FEW_HUBS", 1)
 class TopicTest(PeerCase):
     def assert_each_gets_its_topics(self, client: rumormill.Client) -> None:
         with client.subscribe(["news", "room/1"], prefix="room/") as many, client.subscribe("room/*") as plain:
@@ -88,11 +88,11 @@ class TopicTest(PeerCase):
             # Once this has begun, the thread is done with all earlier messages.
             client.subscribe("other").close()
             kept = unread(slow)
-            self.assertEqual([kept, unread(quiet)], [[*payloads[:64], "gap", *payloads[65 - len(kept) :]], ["kept"]])
-            self.assertLess(len(kept), 150)
+            self.assertEqual([kept, unread(quiet)], [["gap", *payloads[1 - len(kept) :]], ["kept"]])
+            self.assertIn(len(kept), range(20, 70))
 
 
-@mock.patch("rumormill._hub._OWN_STREAMS", 0)
+@mock.patch("rumormill._hub._FEW_HUBS", 1)
 @mock.patch("rumormill._backlogs._MOST_BYTES", 200_000)
 class BacklogTest(PeerCase):
     def publish(self, client: rumormill.Client, topic: str, payloads: list[str]) -> None:
@@ -114,121 +114,123 @@ class BacklogTest(PeerCase):
             self.assert_has(subscription, payloads)
 
     def test_the_largest_backlog_is_cut_first(self) -> None:
-        client, payloads = self.peer.connect(), [f"{number:3000}" for number in range(84)]
+        client, payloads = self.peer.connect(), [f"{number:3000}" for number in range(20)]
         with client.subscribe("large") as large, client.subscribe("small", gaps=True) as small:
             # Each backlog alone is within the limit.
-            self.publish(client, "large", ["first"] * 64 + [str(number) * 45_000 for number in range(4)])
-            until("all have arrived", lambda: len(large._feed.items) == 68)
+            self.publish(client, "large", [str(number) * 45_000 for number in range(4)])
+            until("all have arrived", lambda: len(large._feed.items) == 4)
             self.publish(client, "small", payloads)
-            until("all have arrived", lambda: len(small._feed.items) == 84)
+            until("all have arrived", lambda: len(small._feed.items) == 20)
             self.assert_has(small, payloads)
-            self.assert_has(large, ["first"] * 64)
             rest = [(message.payload[0], message.after_gap) for message in itertools.islice(large, 2)]
             self.assertEqual(rest, [("2", True), ("3", False)])
 
+    def test_the_limit_holds_for_all_streams_together(self) -> None:
+        client = self.peer.connect()
+        with mock.patch("rumormill._hub._FEW_HUBS", 8):
+            idle = [client.subscribe(str(number)) for number in range(8)]
+        for number in range(8):
+            self.publish(client, str(number), ["x" * 10_000] * 10)
+        self.assertIn(sum(len(unread(subscription)) for subscription in idle), range(10, 24))
 
-class OwnStreamTest(PeerCase):
-    @mock.patch("rumormill._fanout._BUSY_BYTES", 0)
+
+class StreamsTest(PeerCase):
+    def count_reads(self) -> Counter[str]:
+        """The number of messages that the clients parse from now on, by topic."""
+
+        def deliver(reader: _Reader, data: dict[str, Any]) -> None:
+            reads[data.get("topic", "")] += 1
+            real_deliver(reader, data)
+
+        reads, real_deliver = Counter[str](), _Reader._deliver
+        patch = mock.patch.object(_Reader, "_deliver", deliver)
+        patch.start()
+        self.addCleanup(patch.stop)
+        return reads
+
+    def flood(self, topic: str, count: int = 3000) -> list[str]:
+        payloads = [str(number) for number in range(count)]
+        body = {"topic": topic, "payloads": payloads}
+        httpx.post(f"http://{self.peer.address}/gossip", json=body, trust_env=False, timeout=TIMEOUT).raise_for_status()
+        return payloads
+
+    def assert_gets(self, subscription: rumormill.Subscription[Any], payloads: list[str]) -> None:
+        self.assertEqual([getattr(subscription.next(TIMEOUT), "payload", "gap") for _ in payloads], payloads)
+
     def test_the_first_subscriptions_never_resume_which_a_balancer_could_turn_into_a_gap(self) -> None:
         proxy, publisher = Proxy(self), self.peer.connect()
         client = rumormill.connect(proxy.address)
         subscriptions = [client.subscribe(str(number)) for number in range(8)]
         for number, subscription in enumerate(subscriptions):
-            for _ in range(2):
-                self.assertEqual(publisher.publish(str(number), "text"), next(subscription).id)
+            self.assertEqual(publisher.publish(str(number), "text"), next(subscription).id)
         self.assertEqual(proxy.connections, 8)
         self.assertEqual([line.count("topic=") for line in proxy.requests], [1] * 8)
 
-    @mock.patch("rumormill._backlogs._MOST_BYTES", 20_000)
-    @mock.patch("rumormill._backlogs._READ_AHEAD_BYTES", 20_000)
-    def test_an_unread_subscription_leaves_further_messages_at_the_peer(self) -> None:
-        client, payloads = self.peer.connect(), [str(number) for number in range(200)]
-        with client.subscribe("busy", gaps=True) as slow, client.subscribe("busy") as reader:
-            with client.subscribe("busy") as closed:
-                for payload in payloads:
-                    self.assertEqual(client.publish("busy", payload), next(reader).id)
-                until("both have paused", lambda: len(slow._feed.items) == len(closed._feed.items) == 64)
-            with client.subscribe("quiet") as successor:
-                self.assertEqual(client.publish("quiet", "text"), next(successor).id)
-            self.assertEqual([getattr(slow.next(TIMEOUT), "payload", "gap") for _ in payloads], payloads)
+    def test_a_message_is_read_once_however_many_subscriptions_want_it(self) -> None:
+        client, reads = self.peer.connect(), self.count_reads()
+        quiet, viewers = [client.subscribe(f"quiet/{number}") for number in range(20)], []
+        for number in range(4):
+            viewers += [client.subscribe("live"), client.subscribe(["live", str(number)], prefix="li")]
+            payloads = self.flood("live", 1000)
+            for viewer in viewers:
+                self.assert_gets(viewer, payloads)
+        self.assertEqual([reads, unread(quiet[0])], [{"live": 4000}, []])
 
-    def test_a_stream_that_is_behind_holds_up_none_of_the_first_subscriptions(self) -> None:
-        def deliver(fanout: Fanout, text: str) -> None:
-            if '"busy"' in text:
-                done.wait()
-            real_deliver(fanout, text)
+    def test_no_topic_is_read_beside_a_thousand_followed_ones(self) -> None:
+        client, reads = self.peer.connect(), self.count_reads()
+        with mock.patch("rumormill._hub._FEW_HUBS", 1):
+            rooms = [client.subscribe(f"room/{number}") for number in range(1000)]
+        self.flood("room/5000")
+        for number, room in enumerate(rooms):
+            self.assertEqual(client.publish(f"room/{number}", "text"), next(room).id)
+        self.assertEqual([reads.total(), len(client._hubs.get().share.users)], [1000, 5])
 
-        client, done, real_deliver = self.peer.connect(), threading.Event(), Fanout.deliver
-        self.addCleanup(done.set)
-        # A closed subscription leaves its stream to a later one.
-        for _ in range(10):
-            client.subscribe("earlier").close()
-        busy, *quiet, further = map(client.subscribe, ["busy", *["quiet"] * 7, "busy"])
-        with busy, further, mock.patch.object(Fanout, "deliver", deliver):
-            client.publish("busy", "text")
-            client.publish("quiet", "text")
-            for subscription in quiet:
-                self.assertIsNotNone(subscription.next(TIMEOUT))
+    def test_a_busy_topic_leaves_the_filter_of_a_subscription_with_too_many_topics(self) -> None:
+        client, reads = self.peer.connect(), self.count_reads()
+        with client.subscribe([f"room/{number}" for number in range(1000)], gaps=True) as rooms:
+            self.flood("room/5000")
+            sent = [client.publish(f"room/{number}", "text") for number in [500, 50, 999]]
+            self.assertEqual([getattr(next(rooms), "id", "gap") for _ in sent], sent)
+        self.assertEqual(reads["room/5000"], 256)
 
-
-class BusyTest(PeerCase):
-    def flood(self, topic: str) -> list[str]:
-        payloads = [str(number) for number in range(3000)]
-        for first in range(0, len(payloads), 1000):
-            body = {"topic": topic, "payloads": payloads[first : first + 1000]}
-            httpx.post(f"http://{self.peer.address}/gossip", json=body, trust_env=False, timeout=TIMEOUT)
-        return payloads
-
-    def test_a_busy_topic_holds_up_no_other_subscription_and_loses_nothing(self) -> None:
-        def deliver(fanout: Fanout, text: str) -> None:
-            # The stream of the busy topic falls behind for good.
-            if '"message":"2900"' in text:
-                done.wait()
-            real_deliver(fanout, text)
-
-        client, done, real_deliver = self.peer.connect(), threading.Event(), Fanout.deliver
-        self.addCleanup(done.set)
-        *_, busy, twin, alarms = [
-            client.subscribe(topic, gaps=True) for topic in [*"abcdefghi", "busy", "busy", "fire"]
-        ]
-        with mock.patch.object(Fanout, "deliver", deliver):
+    @mock.patch("rumormill._backlogs._MOST_BYTES", 50_000)
+    @mock.patch("rumormill._hub._READ_AHEAD_BYTES", 20_000)
+    def test_an_unread_stream_leaves_further_messages_at_the_peer(self) -> None:
+        client, reads = self.peer.connect(), self.count_reads()
+        with client.subscribe("busy", gaps=True) as slow:
             payloads = self.flood("busy")
-            self.assertEqual(client.publish("fire", "text"), getattr(alarms.next(TIMEOUT), "id", "none"))
-            self.assertLessEqual(len(busy._feed.items), 2900)
+            until("it has read ahead", lambda: reads["busy"] > 50)
+            with client.subscribe("quiet") as quiet:
+                self.assertEqual(client.publish("quiet", "text"), next(quiet).id)
+            self.assertLess(reads["busy"], 60)
+            self.assert_gets(slow, payloads)
 
-        done.set()
-        client.publish("busy", "last")
-        for subscription in [busy, twin]:
-            received = [getattr(subscription.next(TIMEOUT), "payload", "gap") for _ in range(3001)]
-            self.assertEqual(received, [*payloads, "last"])
+    @mock.patch("rumormill._hub._READ_AHEAD_BYTES", 20_000)
+    def test_a_stream_that_is_behind_holds_up_no_other_one_and_gets_no_further_topics(self) -> None:
+        def deliver(reader: _Reader, data: dict[str, Any]) -> None:
+            if data["message"] == "100":
+                done.wait()
+            real_deliver(reader, data)
 
-    @mock.patch("rumormill._hub._OWN_STREAMS", 0)
-    @mock.patch("rumormill._backlogs._READ_AHEAD_BYTES", 0)
-    def test_a_subscription_that_has_moved_leaves_its_unread_messages_to_the_peer(self) -> None:
+        client, done, real_deliver = self.peer.connect(), threading.Event(), _Reader._deliver
+        self.addCleanup(done.set)
+        busy, *quiet = [client.subscribe(topic) for topic in ["busy", *"abcdefg"]]
+        with mock.patch.object(_Reader, "_deliver", deliver):
+            self.assert_gets(busy, self.flood("busy")[:100])
+            quiet += [client.subscribe(topic) for topic in "hijklmnop"]
+            for topic, subscription in zip("abcdefghijklmnop", quiet, strict=True):
+                self.assertEqual(client.publish(topic, "text"), next(subscription).id)
+
+    @mock.patch("rumormill._budget.Share.has_room", lambda share: not share.users)
+    def test_without_a_further_file_a_full_stream_takes_more_topics(self) -> None:
         client = self.peer.connect()
-        kept_by_client = client._hubs.get()._shared.backlogs.feeds
-        with client.subscribe("quiet"), client.subscribe("busy") as busy:
-            payloads = self.flood("busy")
-            until("its stream may pause", lambda: busy._feed not in kept_by_client)
-            self.assertEqual([getattr(busy.next(TIMEOUT), "payload", "gap") for _ in payloads], payloads)
-
-    @mock.patch("rumormill._hub._OWN_STREAMS", 0)
-    def test_a_subscription_stays_on_the_shared_stream_without_room_or_a_thread(self) -> None:
-        client = self.peer.connect()
-        with client.subscribe("quiet"), client.subscribe("busy", gaps=True) as busy:
-            for lack in [
-                mock.patch("rumormill._budget.Share.has_room", return_value=False),
-                mock.patch("threading.Thread.start", side_effect=RuntimeError),
-            ]:
-                with lack as attempts:
-                    payloads = self.flood("busy")
-                    self.assertEqual([getattr(busy.next(TIMEOUT), "payload", "gap") for _ in payloads], payloads)
-                self.assertTrue(attempts.called)
-            # Each attempt to start a thread costs the shared stream its connection.
-            self.assertLess(attempts.call_count, 10)
+        rooms = [client.subscribe([f"{floor}/{room}" for room in range(200)]) for floor in range(3)]
+        for floor, subscription in enumerate(rooms):
+            self.assertEqual(client.publish(f"{floor}/199", "text"), next(subscription).id)
+        self.assertEqual(len(client._hubs.get().share.users), 1)
 
 
-@mock.patch("rumormill._hub._OWN_STREAMS", 0)
+@mock.patch("rumormill._hub._FEW_HUBS", 1)
 class RestartTest(NetworkCase):
     def test_a_gap_comes_at_once_and_no_message_from_before_a_subscription_follows(self) -> None:
         client, publisher = self.peer.connect(), self.other.connect()
@@ -245,6 +247,24 @@ class RestartTest(NetworkCase):
                 message = next(room)
                 self.assertEqual([message.payload, message.after_gap, unread(news)], ["while away", True, []])
 
+    def test_an_old_message_that_a_restarted_peer_takes_for_newer_does_not_come(self) -> None:
+        def deliver(reader: _Reader, data: dict[str, Any]) -> None:
+            # The age of a fetched message lacks its time on links, which is a second here.
+            real_deliver(reader, {**data, "clock": data["clock"] + 1_000_000})
+
+        client, publisher, real_deliver = self.peer.connect(), self.other.connect(), _Reader._deliver
+        with client.subscribe("news") as news:
+            publisher.publish("room", "before")
+            self.assertEqual(publisher.publish("news", "before"), next(news).id)
+            self.assertIsNone(news.next(0.01))
+            with client.subscribe("room") as room:
+                self.assertEqual(publisher.publish("room", "first"), next(room).id)
+                self.peer.kill()
+                publisher.publish("room", "while away")
+                with mock.patch.object(_Reader, "_deliver", deliver):
+                    self.peer.start()
+                    self.assertEqual(next(room).payload, "while away")
+
 
 class PartTest(unittest.TestCase):
     def test_a_shortened_filter_covers_its_topics_and_fits_a_request(self) -> None:
@@ -254,16 +274,23 @@ class PartTest(unittest.TestCase):
             [chr(0x4E00 + number) for number in range(300)],
         ]:
             topics = Topics.of([*names, "a"], "job/")
-            short = topics.shortened()
-            self.assertEqual([short.covers(topics), short._is_too_long()], [True, False])
+            short = filter_for(topics, ())
+            self.assertEqual([short.covers(topics), short.size <= 1], [True, True])
             self.assertEqual(short.covers(Topics.of("other", ())), len(names[0]) == 1)
+
+    def test_a_shortened_filter_leaves_out_the_last_avoided_topics(self) -> None:
+        topics = Topics.of([f"room/{number}" for number in range(20_000)], "room/7/")
+        avoided = (*(f"room/{number}x" for number in range(10_000, 20_000, 700)), "room/7x", "room/")
+        short = filter_for(topics, avoided)
+        self.assertEqual([short.covers(topics), short.size <= 1], [True, True])
+        self.assertEqual([short.covers(Topics.of(topic, ())) for topic in avoided[-6:]], [False] * 6)
 
     def test_a_backlog_is_measured_beside_its_reader(self) -> None:
         """Only a Python without the GIL runs both at once."""
         feed = MessageFeed(mock.Mock(), Topics.of("news", ()), wants_gaps=False, retry_for=0)
         messages = [rumormill.Message(str(number), "", "", False, False) for number in range(50_000)]
         feed.items.extend(messages)
-        self.assertEqual(feed.backlog(), messages[ALWAYS_KEPT:])
+        self.assertEqual(feed.backlog(), messages)
 
         def read() -> rumormill.Message:
             feed.wakeup.wait_for(feed.has_news)
@@ -275,30 +302,9 @@ class PartTest(unittest.TestCase):
             feed.backlog()
         self.assertEqual(reader.result(), messages)
 
-    def test_a_subscription_that_moves_takes_only_its_own_ids_along(self) -> None:
-        def deliver(fanout: Fanout, topic: str, key: str) -> None:
-            fanout.deliver(json.dumps({"id": key, "message": "", "origin": "peer", "topic": topic}))
-
-        shared = Fanout(ReadAhead())
-        busy, quiet = (MessageFeed(mock.Mock(), Topics.of(topic, ()), False, 0) for topic in ["busy", "quiet"])
-        for feed in [busy, quiet]:
-            feed.mark_working()
-            shared.add(feed)
-        deliver(shared, "busy", "1")
-        deliver(shared, "quiet", "2")
-
-        own = shared.successor([busy], ReadAhead())
-        self.assertEqual(own._had._count, 1)
-
-        # A restarted peer sends the first message again.
-        own.add(busy)
-        deliver(own, "busy", "1")
-        deliver(own, "busy", "3")
-        self.assertEqual([message.id for message in busy.items], ["1", "3"])
-
     @mock.patch("rumormill._fanout._KEPT_IDS", 50)
     def test_a_busy_origin_displaces_only_its_own_ids(self) -> None:
-        ids = _Ids()
+        ids = Ids()
         messages = [rumormill.Message(str(n), "", "busy" if n else "quiet", False, False) for n in range(200)]
-        self.assertTrue(all(map(ids.add, messages)))
-        self.assertEqual([ids.add(messages[number]) for number in [0, 199, 1]], [False, False, True])
+        self.assertTrue(all(ids.add("stream", message) for message in messages))
+        self.assertEqual([ids.add("stream", messages[number]) for number in [0, 199, 1]], [False, False, True])
