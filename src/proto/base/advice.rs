@@ -182,6 +182,7 @@ pub(crate) const LINK_PLAIN: &str =
 pub(crate) const LINK_ENCRYPTED: &str =
     "the link is encrypted, and this process has no --key-file (keys() in the library)";
 pub(crate) const WRONG_IDENTITY: &str = "another process is known at that address: put its file `identity` back, or for a seed write the new one into CONFIG (--print-identity) and send SIGHUP, at a quorum of the others (identity() and set_seeds() in the library)";
+pub(crate) const SHARED_IDENTITY: &str = "two running peers have the same file `identity`, as after a start from one disk image: stop one, delete that file in its data directory, and leave it out of the image";
 pub(crate) const UNSIGNED: &str = "they are not signed; give --unsigned-gossip to all peers or to none (signed(false) in the library)";
 pub(crate) const CHECK_VOLUME: &str = "check the volume of --data-dir (data_dir() in the library)";
 pub(crate) const CALLER_SPEAKS_HTTP: &str = "the caller speaks HTTP, but this port takes only rumormill links; HTTP is served at the address of --http (http::serve in the library)";

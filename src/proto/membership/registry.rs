@@ -383,8 +383,9 @@ impl Registry {
             .filter_map(|(_, address)| Some((*address, self.alive(address)?.incarnation)))
     }
 
-    /// The new address of the member at `peer`, if it rejoined elsewhere in a later incarnation.
-    pub(crate) fn moved_to(&self, peer: &Addr) -> Option<Addr> {
+    /// The address of a later member with the identity of the one at `peer`. That member has moved,
+    /// or its disk was copied.
+    pub(crate) fn successor_of(&self, peer: &Addr) -> Option<Addr> {
         let record = self.alive(peer)?;
         let lives = self.lives_of(record.identity?);
 
@@ -620,10 +621,10 @@ mod tests {
         let mut registry = Registry::new();
         registry.merge(addr(1), record(one, 5, Status::Alive));
         registry.merge(addr(2), record(other, 9, Status::Alive));
-        assert_eq!((registry.moved_to(&addr(1)), registry.lives_on(&addr(3))), (None, false));
+        assert_eq!((registry.successor_of(&addr(1)), registry.lives_on(&addr(3))), (None, false));
         registry.merge(addr(3), record(one, 7, Status::Alive));
-        assert_eq!(registry.moved_to(&addr(1)), Some(addr(3)));
-        assert_eq!(registry.moved_to(&addr(3)), None, "the later life stays");
+        assert_eq!(registry.successor_of(&addr(1)), Some(addr(3)));
+        assert_eq!(registry.successor_of(&addr(3)), None, "the later life stays");
         assert_eq!(registry.lives_of(one).collect::<Vec<_>>(), [(addr(1), 5), (addr(3), 7)]);
         registry.merge(addr(1), record(one, 5, Status::Left));
         assert!(registry.lives_on(&addr(1)), "at its new address");

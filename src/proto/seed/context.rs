@@ -230,6 +230,17 @@ impl SeedContext<'_> {
         self.turn.note(if is_news { severity } else { Severity::Debug }, what, keys);
     }
 
+    /// Notes a sign of life from the member at `peer`. Warns if a later member has its identity.
+    pub(crate) fn member_runs(&mut self, peer: Addr) {
+        let Some(twin) = self.registry.note_running(&peer) else { return };
+        let keys = vec![
+            ("peer", peer.to_string()),
+            ("with", twin.to_string()),
+            ("advice", advice::SHARED_IDENTITY.to_owned()),
+        ];
+        self.turn.note(Severity::Warn, "identity shared", keys);
+    }
+
     /// Warns about a seed, unless a recent line about it had the same `outcome`.
     pub(crate) fn warn_once(
         &mut self,

@@ -271,6 +271,11 @@ impl SeedParts {
     /// there is a breach of the protocol, and closes the connection.
     fn received(&mut self, cx: &mut SeedContext<'_>, conn: Conn, message: Envelope) {
         let Some(session) = cx.connections.session(conn) else { return };
+        if let SeedSession::FromPeer(session) = session
+            && session.is_member(cx.registry)
+        {
+            cx.member_runs(session.peer);
+        }
 
         let result = match (session, message) {
             (session, Base(Message::Ping(number))) => {

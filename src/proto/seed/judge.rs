@@ -465,6 +465,12 @@ impl Judge {
             cx.log.clocks.observe(&mut cx.turn, change.peer, welcome.clock);
         }
 
+        // A member that answers at its old address has not moved.
+        if change.is_move() && judge_answer(cx.registry, change, result) == Err(Objection::IsAlive)
+        {
+            cx.member_runs(change.peer);
+        }
+
         // The registry may have changed during the probe.
         let objection = Self::objection(cx, deaths, change)
             .or_else(|| Objection::for_want_of_room(cx.electorate, cx.registry, change));

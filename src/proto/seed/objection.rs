@@ -344,9 +344,11 @@ impl Objection {
         }
 
         // The old address of a member that has moved ends with a leave, and not with a death.
+        // The proposer of a move may have missed the signs of life that rule it out here.
+        let has_successor = || registry.successor_of(&change.peer).is_some();
         let has_moved = || registry.moved_to(&change.peer).is_some();
         match change.kind {
-            ChangeKind::Leave if change.is_move() && !has_moved() => Some(Objection::NotMoved),
+            ChangeKind::Leave if change.is_move() && !has_successor() => Some(Objection::NotMoved),
             ChangeKind::Dead if has_moved() => Some(Objection::Moved),
             _ => None,
         }

@@ -105,6 +105,8 @@ pub(super) struct SeedRegistry {
     /// Cache of the member list for peers, in frames. Empty when invalidated.
     list: IgnoredInEq<Vec<(Records, bool)>>,
     dropped: DroppedLives,
+    /// The members that still ran after another process had joined with their identity.
+    twins: SortedMap<Addr, Incarnation>,
 }
 
 impl Deref for SeedRegistry {
@@ -234,6 +236,25 @@ impl SeedRegistry {
         })
     }
 
+    /// Notes that the member at `peer` runs. If a later member has its identity, that one is a
+    /// copy, and no move. Returns its address the first time.
+    pub(crate) fn note_running(&mut self, peer: &Addr) -> Option<Addr> {
+        let twin = self.moved_to(peer)?;
+        let incarnation = self.registry.alive(peer)?.incarnation;
+
+        self.twins.retain(|member, _| self.registry.alive(member).is_some());
+        self.twins.insert(*peer, incarnation);
+        Some(twin)
+    }
+
+    /// The address to which the member at `peer` has moved: a later member has its identity, and
+    /// this seed has had no sign of life from `peer` since.
+    pub(crate) fn moved_to(&self, peer: &Addr) -> Option<Addr> {
+        let successor = self.registry.successor_of(peer)?;
+        let incarnation = self.registry.alive(peer)?.incarnation;
+        (self.twins.get(peer) != Some(&incarnation)).then_some(successor)
+    }
+
     /// Turns the death of a member into a leave if the member has come back at another address in a
     /// later incarnation.
     pub(crate) fn death_or_move(&self, change: Change) -> Change {
@@ -241,7 +262,7 @@ impl SeedRegistry {
         let is_members_death = change.kind == ChangeKind::Dead
             && member.is_some_and(|record| record.incarnation == change.incarnation);
 
-        match self.registry.moved_to(&change.peer) {
+        match self.moved_to(&change.peer) {
             // A leave with a reporter is a move, and that reporter is the new address.
             Some(home) if is_members_death => {
                 Change { kind: ChangeKind::Leave, reporters: vec![home], ..change }

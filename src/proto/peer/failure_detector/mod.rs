@@ -45,6 +45,8 @@ use crate::proto::membership::registry::{Record, Registry, Status};
 
 /// Maximum number of open suspicions. A peer could not keep probing more suspects anyway.
 const MAX_SUSPICIONS: usize = 4_096;
+/// Time in which the seeds retire the old address of a member that has moved: a probe and a vote.
+const MOVE_TIME: Duration = Duration::from_secs(5);
 /// Initial and maximum backoff between follow-ups of an unresolved suspicion.
 const FOLLOW_UP: Backoff =
     Backoff { first: Duration::from_secs(2), longest: Duration::from_secs(30) };
@@ -230,7 +232,7 @@ impl FailureDetector {
             return false;
         }
 
-        if cx.members.moved_to(&peer).is_some() {
+        if has_just_moved(cx, &peer) {
             // The member has come back at another address, and the seeds are about to retire the
             // old one.
             cx.report(PeerEvent::Unreachable(peer));
@@ -632,6 +634,13 @@ fn dead_node_text(now: Time, peer: &Addr, me: &Addr) -> String {
         IpAddr::V6(ip) => format!("[{ip}]"),
     };
     format!("Dead Node:{}:{}:{now}:{}", bracketed(peer), peer.port(), bracketed(me))
+}
+
+/// Whether a later member with the identity of this one has just joined. If both stay listed, they
+/// are two processes from one disk image.
+fn has_just_moved(cx: &Context, peer: &Addr) -> bool {
+    let successor = cx.members.successor_of(peer).and_then(|home| cx.members.alive(&home));
+    successor.is_some_and(|record| cx.wall().since(Time::from_millis(record.at)) < MOVE_TIME)
 }
 
 #[cfg(test)]

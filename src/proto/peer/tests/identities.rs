@@ -227,20 +227,22 @@ fn a_message_whose_link_has_ended_before_its_record_still_waits_for_earlier_ones
 }
 
 #[test]
-fn a_moved_member_is_not_suspected_at_its_old_address() {
-    for has_moved in [true, false] {
+fn a_member_is_not_suspected_just_after_a_later_one_has_joined_with_its_identity() {
+    for (joined_millis_ago, suspicions) in [(0, 0), (10_000, 1)] {
         let mut stage = stage();
         let conn = stage.dialled(addr(0)).expect("it links to member 0");
         let (role, from, identity) = (Role::Peer, addr(0), OWNER);
         let welcome = Welcome { role, from, incarnation: 1, leaving: false, clock: 0, identity };
         stage.give(Input::Opened { conn, welcome, version: HIGHEST });
-        if has_moved {
-            let record = alive(8).with(|facts| (facts.incarnation, facts.identity) = (2, OWNER));
-            stage.peer.cx.members.merge(addr(8), record);
-        }
+        let record = alive(8).with(|facts| {
+            facts.incarnation = 2;
+            facts.identity = OWNER;
+            facts.at = stage.now.millis() - joined_millis_ago;
+        });
+        stage.peer.cx.members.merge(addr(8), record);
         stage.give(Input::Closed { conn });
         let probe = stage.probing(0).expect("its link broke");
         stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable.into() });
-        assert_eq!(stage.events(suspected), usize::from(!has_moved));
+        assert_eq!(stage.events(suspected), suspicions);
     }
 }
