@@ -157,6 +157,7 @@ impl StoredReplica {
                     self.context.merge(&context);
                     self.lamport = self.lamport.max(lamport);
                 }
+                StoreChange::CutBack(last) => self.context.set_all(vec![last]),
             }
         }
     }

@@ -18,7 +18,7 @@ use rumormill::internals::proto::message::claims::{
     ClaimVote, FencingToken, LineState, NamedClaim, Report, ReportedVote, ToClaimant, ToVoter,
     VoteRequest,
 };
-use rumormill::internals::proto::message::custody::{Custody, PeerState, ReplicaState};
+use rumormill::internals::proto::message::custody::{Custody, PeerState, Recap, ReplicaState};
 use rumormill::internals::proto::message::data_disks::DataDisks;
 use rumormill::internals::proto::message::inquiry::{Inquiry, Sighting};
 use rumormill::internals::proto::message::last_holders::{Gap, LastHolders, NeededWrites, Release};
@@ -142,6 +142,7 @@ kinds! {
     "DataDisks::Remove" Envelope::DataDisks(DataDisks::Remove(_)),
     "Custody::AskTimeLeft" Envelope::Custody(Custody::AskTimeLeft(_)),
     "Custody::TimeLeft" Envelope::Custody(Custody::TimeLeft(_)),
+    "Custody::Recap" Envelope::Custody(Custody::Recap(_)),
     "Ordered::WantsNew" Envelope::Ordered(it) if matches!(*it, Ordered::WantsNew(_)),
 }
 
@@ -208,8 +209,9 @@ fn of_version_17() -> Vec<Envelope> {
         Envelope::DataDisks(DataDisks::Listed(vec![addr(6001)])),
         Envelope::DataDisks(DataDisks::Add),
         Envelope::DataDisks(DataDisks::Remove(vec![addr(6001)])),
-        Custody::AskTimeLeft(vec![("key".into(), write)]).into(),
+        Custody::AskTimeLeft(vec![("key".into(), write.clone())]).into(),
         Custody::TimeLeft(vec![Duration::from_secs(5)]).into(),
+        Custody::Recap(Box::new(Recap { writes: vec![(write, 9)], messages: vec![(5, 2)] })).into(),
     ]
 }
 

@@ -66,6 +66,12 @@ impl Content for ReplicaDisk {
                 }
                 self.lamport = self.lamport.max(lamport);
             }
+            StoreChange::CutBack(last) => {
+                self.context.remove(&last.replica);
+                if last.count > 0 {
+                    self.raise_count(last.replica, last.count);
+                }
+            }
         }
 
         // A delete leaves no tombstone.

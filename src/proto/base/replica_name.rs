@@ -93,14 +93,24 @@ pub(crate) type Fingerprint = [u8; 6];
 /// The fingerprint of a name: FNV-1a, with its high bits folded in. Clients keep it, so it must not
 /// change.
 pub(crate) fn fingerprint(replica: &str) -> Fingerprint {
-    let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
-    for byte in replica.bytes() {
-        hash = (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-    }
-
+    let hash = fnv(replica.bytes());
     let folded = hash ^ hash >> 32;
     let [bytes @ .., _, _] = folded.to_le_bytes();
     bytes
+}
+
+/// The hash FNV-1a, which is the same on each platform and in each release.
+pub(crate) fn fnv(bytes: impl Iterator<Item = u8>) -> u64 {
+    let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
+    for byte in bytes {
+        hash = (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+    }
+    hash
+}
+
+/// The start of a name up to its `@`, which all names at one address share.
+pub(crate) fn address_prefix(name: &str) -> Option<&str> {
+    name.rfind('@').map(|at| &name[..=at])
 }
 
 /// The usual name of a replica: `IP:PORT@MILLISECONDS`.

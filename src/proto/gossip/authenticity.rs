@@ -98,6 +98,7 @@ impl Author {
     pub(crate) fn start_incarnation(&mut self, incarnation: Incarnation) {
         self.incarnation = incarnation;
         self.tag = tag(&self.me, incarnation);
+        self.last_number = 0;
     }
 
     /// Whether a message claims to be from this peer in its present incarnation.
@@ -114,7 +115,7 @@ impl Author {
         self.tag
     }
 
-    /// Number of the messages that this peer has published since its start.
+    /// Number of the messages that this peer has published in its present incarnation.
     pub(crate) fn last_number(&self) -> u64 {
         self.last_number
     }

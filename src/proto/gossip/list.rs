@@ -386,6 +386,12 @@ impl MessageList {
         Some(compared(held.get(place)?)?.number())
     }
 
+    /// The incarnations at an address whose messages were accepted, each with its highest number.
+    pub(crate) fn last_numbers_at(&self, addr: Addr) -> SortedMap<Incarnation, u64> {
+        let origins = self.origins.iter().filter(|(_, origin)| origin.addr == addr);
+        origins.filter_map(|(_, origin)| Some((origin.life, origin.seen.last()?))).collect()
+    }
+
     /// The numbers of all messages that were ever accepted, by origin.
     pub(super) fn numbers(&self) -> impl Iterator<Item = (Tag, Runs)> {
         self.origins.iter().map(|(_, origin)| (origin.tag, origin.seen.to_wire()))

@@ -11,6 +11,7 @@ use super::list::Offer;
 use super::origins::rate_cost;
 use super::plumtree::Plumtree;
 use super::receiving::count_refused;
+use crate::proto::base::address::Incarnation;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
@@ -68,6 +69,18 @@ impl Plumtree {
         self.report_dropped(turn);
         self.send_own(turn, flow, position, gossip);
         Ok(id)
+    }
+
+    /// Numbers further messages from 1 in a new incarnation, as after a restart.
+    pub(crate) fn continue_as(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        flow: &mut Flow,
+        incarnation: Incarnation,
+    ) {
+        // A burst has the messages of one incarnation.
+        self.send_burst(turn, flow);
+        self.author.start_incarnation(incarnation);
     }
 
     /// Passes on a new own message. If this peer checks signatures, the message joins the open

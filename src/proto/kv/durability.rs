@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::renumbering::Renumbering;
 use super::request::{Copies, KeyChange, Reply, StoreChange, StoreError};
 use super::shown::Shown;
 use super::write::Write;
@@ -168,6 +169,27 @@ impl DurableQueue {
             action.add_first_writes(&mut self.first_unconfirmed);
         }
         None
+    }
+
+    /// Changes the dots in all that waits for the disk. Waiting pushes are dropped, because the
+    /// neighbours get renumbered writes in a snapshot.
+    pub(super) fn renumber(&mut self, renumbering: &Renumbering) {
+        self.shown.renumber(renumbering);
+        self.first_unconfirmed = VersionVector::new();
+        self.deferred.retain(|deferred| !matches!(deferred.action, DeferredAction::PushWrites(_)));
+
+        for Deferred { action, .. } in &mut self.deferred {
+            match action {
+                DeferredAction::Answer(_, reply) => renumbering.change_reply(reply),
+                DeferredAction::AwaitCopies(write) => renumbering.change_reply(&mut write.reply),
+                DeferredAction::NotifyFollower(changes, _) => {
+                    for change in changes {
+                        renumbering.change_seen(&mut change.seen);
+                    }
+                }
+                _ => {}
+            }
+        }
     }
 
     /// The first own write that waits for the disk, for each of this replica's names. Anchors and

@@ -174,7 +174,7 @@ impl Merge {
     /// versions here, and `incoming` those in the snapshot. Adds the keys that change to `changed`.
     /// Returns the work done, which is less than a step's only if no key is left.
     fn merge_keys(&mut self, changed: &mut Vec<Arc<str>>) -> Result<usize, WriteError> {
-        let StoreState { seals, table, .. } = &mut self.merged;
+        let StoreState { seals, table, last_writes, .. } = &mut self.merged;
         let ours = seals.view(&self.ours);
         let theirs = seals.view(&self.theirs);
 
@@ -228,6 +228,7 @@ impl Merge {
             }
 
             work += CHANGE + size_of(key, &incoming) / BYTES_PER_VISIT;
+            last_writes.note_versions(key, &incoming);
             Arc::make_mut(table).set(key, incoming);
             changed.push(key.clone());
         }

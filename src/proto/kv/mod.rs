@@ -14,6 +14,8 @@
 //!   that are lost.
 //! - A `snapshot` has what a replica lacks, if that is more than the log holds. `transfers` sends
 //!   it, and `merge` takes it in.
+//! - A `recap` reveals by `checksums` that a replica has used a dot twice, and a `renumbering`
+//!   repairs that.
 //! - `write` and `value` are what is stored. `table` holds the current versions, and a `view` is a
 //!   cheap copy of them.
 //! - `durability` delays all effects until the changes are on disk, and `neighbour_limits` bounds
@@ -27,6 +29,7 @@
 
 mod anchors;
 mod causal_buffer;
+mod checksums;
 mod clock_compaction;
 pub(crate) mod condition;
 pub(crate) mod durability;
@@ -38,6 +41,8 @@ pub mod metadata;
 mod neighbour_limits;
 mod normal_form;
 pub(crate) mod numbered;
+mod recap;
+pub(crate) mod renumbering;
 pub(crate) mod replica;
 pub mod request;
 pub(crate) mod seal;

@@ -21,7 +21,7 @@
 //! - Snapshots: `fetching` has their messages, and `steps` drives their merge and the other long
 //!   jobs.
 //! - Writes without a client: `unasked`.
-//! - The name of this replica: `renaming`.
+//! - The name of this replica: `renaming`, and `reverts` if it has used a dot twice.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -74,6 +74,7 @@ mod progress;
 mod receiving;
 mod renaming;
 mod repairs;
+mod reverts;
 mod shortage;
 mod sources;
 mod steps;
@@ -164,8 +165,8 @@ impl ReplicaTimers {
 /// has shown to anyone.
 ///
 /// The disk itself may have been restored from an old backup, and the counter with it. So a replica
-/// takes a new name at each start. It also does so when other replicas have more of its writes than
-/// it has itself.
+/// takes a new name at each start. A running process may be put back too, with its memory. So it
+/// also takes one after a sleep, and `reverts` repairs the writes that it has made unawares.
 ///
 /// A conditional write is checked and applied in one turn, so no other write at this replica can
 /// come in between. A concurrent write at another replica can, and the two values then become
@@ -199,6 +200,7 @@ pub struct Replication {
     now: Time,
     /// Limits how often this replica takes a new name.
     renames: RateLimit,
+    reverts: reverts::Reverts,
     /// Whether client requests are blocked because other replicas may have newer writes.
     is_on_hold: bool,
     downtime: downtime::Downtime,
@@ -236,6 +238,7 @@ impl Replication {
             announcements: progress::Announcements::default(),
             now: Time::default(),
             renames: RateLimit::default(),
+            reverts: reverts::Reverts::default(),
             is_on_hold: false,
             downtime: downtime::Downtime::default(),
             are_reads_on_hold: false,
@@ -385,6 +388,7 @@ impl Replication {
         paths: &OpenPaths,
     ) -> Result<(), Breach> {
         self.now = turn.now;
+        self.feeds.mark_checked(conn);
 
         let result = match self.backlog.defer(turn, conn, message)? {
             Some(message) => self.dispatch(turn, flow, conn, message, paths),

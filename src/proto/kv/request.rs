@@ -12,7 +12,7 @@ pub use super::write::{Edit, Edited};
 use super::write::{Version, Write, size_of};
 use crate::proto::base::replica_name::Replica;
 use crate::proto::base::sorted::SortedSet;
-use crate::proto::base::version_vector::{Seen, VersionVector};
+use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
 use crate::proto::machine::claims::Fence;
 
 /// Maximum number of writes in one batch. A batch runs in a single turn, which blocks all other
@@ -447,6 +447,9 @@ pub enum StoreChange {
     Versions(Arc<str>, Vec<Version>),
     /// The replica has seen all writes of this version vector, at this Lamport time.
     Seen(VersionVector, u64),
+    /// The replica has the writes of this dot's replica only up to that dot, whose count may be 0.
+    /// Its later ones have got other dots.
+    CutBack(Dot),
 }
 
 impl StoreChange {
@@ -464,6 +467,7 @@ impl StoreChange {
             StoreChange::Write(write) => write.size(),
             StoreChange::Versions(key, versions) => size_of(key, versions),
             StoreChange::Seen(clock, _) => clock.size(),
+            StoreChange::CutBack(last) => last.replica.len(),
         }
     }
 }

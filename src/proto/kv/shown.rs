@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use super::renumbering::Renumbering;
 use super::request::{KeyChange, Reply, seen_of};
 use super::store::StoreState;
 use super::write::Edited;
@@ -89,6 +90,13 @@ impl Shown {
             if self.watched.at_prefixes_of(&change.key).next().is_some() {
                 self.add_seen(&change.seen);
             }
+        }
+    }
+
+    pub(super) fn renumber(&mut self, renumbering: &Renumbering) {
+        renumbering.change_vector(&mut self.writes);
+        for dot in self.confirmed.iter_mut().chain(&mut self.accepted) {
+            renumbering.change_dot(dot);
         }
     }
 

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use super::anchors::Anchors;
 use super::causal_buffer::CausalBuffer;
+use super::checksums::LastWrites;
 use super::metadata::Bounds;
 use super::seal::Seals;
 use super::table::Table;
@@ -126,6 +127,7 @@ pub struct StoreState {
     pub(super) table: Arc<Table>,
     buffer: CausalBuffer,
     log: WriteLog,
+    pub(super) last_writes: LastWrites,
     /// Writes that stand for each delete that was seen, and perhaps for more. It is not kept on
     /// disk. After a start or a snapshot, deletes cannot be distinguished from other writes, so it
     /// then covers all writes that were seen.
@@ -166,6 +168,7 @@ impl StoreState {
         recovered_seals.compact(&mut context);
 
         let mut table = Table::default();
+        let mut last_writes = LastWrites::default();
         for (key, mut versions) in versions {
             for version in &mut versions {
                 version.intern(&context);
@@ -174,6 +177,7 @@ impl StoreState {
                 version.value.make_readable();
             }
             sort_versions(&mut versions);
+            last_writes.note_versions(&key, &versions);
             table.set(&key, versions);
         }
 
@@ -185,6 +189,7 @@ impl StoreState {
             me,
             lamport,
             log: WriteLog::starting_after(&context),
+            last_writes,
             deletes: context.clone(),
             heads: context.clone(),
             neighbour_heads: None,
@@ -216,6 +221,7 @@ impl StoreState {
             table: self.table.clone(),
             buffer: CausalBuffer::default(),
             log: WriteLog::starting_after(&self.context),
+            last_writes: self.last_writes.clone(),
             deletes: self.deletes.clone(),
             heads: self.heads.clone(),
             neighbour_heads: None,
@@ -550,7 +556,13 @@ impl StoreState {
         debug_assert!(self.covers(&self.heads), "a head is no write of this replica's context");
 
         self.raise_lamport(write.lamport);
+        self.last_writes.note_write(write);
         self.log.push(write, &self.seals);
+    }
+
+    /// The writes in the log, in the order in which they were applied.
+    pub(super) fn logged(&self) -> impl DoubleEndedIterator<Item = &Write> {
+        self.log.writes.iter().map(|write| &**write)
     }
 
     /// Removes the versions of a key that the writer had seen, and adds the new version, if any.

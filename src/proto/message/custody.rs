@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::gossip::{Runs, Tag};
+use crate::proto::base::address::Incarnation;
 use crate::proto::base::version_vector::{Dot, VersionVector};
 
 /// Numbers of messages, by origin.
@@ -47,6 +48,30 @@ pub enum Custody {
     AskTimeLeft(Samples),
     /// Those times, in the same order. Since protocol version 17.
     TimeLeft(Vec<Duration>),
+    /// Comes first on a link, unless it is empty. Since protocol version 17.
+    Recap(Box<Recap>),
+}
+
+/// A hash of a write, which tells it from another write with the same dot.
+pub(crate) type Checksum = u64;
+/// Maximum number of entries in each list of a [`Recap`]. It is enough for a peer that returns to
+/// its state of 48 restarts ago.
+pub(crate) const MAX_RECAP: usize = 64;
+
+/// The last writes and messages that the sender has from the receiver's address. They show the
+/// receiver whether it was put back to an earlier state.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Recap {
+    pub writes: Vec<(Dot, Checksum)>,
+    /// Each incarnation that has published, with its highest number.
+    pub messages: Vec<(Incarnation, u64)>,
+}
+
+impl Recap {
+    pub(crate) fn is_sane(&self) -> bool {
+        self.writes.len().max(self.messages.len()) <= MAX_RECAP
+            && self.writes.iter().all(|(dot, _)| dot.is_sane())
+    }
 }
 
 /// How far other members can rely on a peer.

@@ -15,7 +15,9 @@ impl Envelope {
         match self {
             Self::DataDisks(_)
             | Self::Flow(Signal::Limited(_))
-            | Self::Custody(Custody::AskTimeLeft(_) | Custody::TimeLeft(_)) => VERSION_17,
+            | Self::Custody(Custody::AskTimeLeft(_) | Custody::TimeLeft(_) | Custody::Recap(_)) => {
+                VERSION_17
+            }
             _ => LOWEST,
         }
     }
@@ -79,7 +81,8 @@ impl Envelope {
                 | Custody::History(_)
                 | Custody::Recovered
                 | Custody::AskTimeLeft(_)
-                | Custody::TimeLeft(_) => true,
+                | Custody::TimeLeft(_)
+                | Custody::Recap(_) => true,
             },
 
             Self::Numbered(message) => message.goes_ahead(),

@@ -27,6 +27,7 @@ use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Alarm, Timers, earliest};
 use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::kv::durability::Uncopied;
+use crate::proto::kv::renumbering::Renumbering;
 use crate::proto::kv::replica::Replication;
 use crate::proto::kv::request::{Copies, Done, Reply, StoreError, seen_of};
 use crate::proto::kv::write::Edited;
@@ -261,6 +262,19 @@ impl CopyWaits {
     /// Answers all writes, because this peer stops.
     pub(crate) fn stop(&mut self, cx: &mut Context, parts: &Parts<'_>) {
         self.end(cx, parts, self.tokens_of(|_| true));
+    }
+
+    /// Makes the writes wait for copies under their new dots. All links are opened anew, so the
+    /// candidates get their whole time again.
+    pub(crate) fn renumber(&mut self, cx: &Context, states: &PeerStates, change: &Renumbering) {
+        for wait in self.waiting.values_mut() {
+            change.change_vector(&mut wait.writes);
+            change.change_reply(&mut wait.reply);
+        }
+        if let Some(backlog) = &mut self.backlog {
+            change.change_vector(backlog);
+        }
+        self.restart_stall(cx, states);
     }
 
     /// Forgets a write whose client no longer waits.

@@ -240,6 +240,7 @@ impl PeerMachine {
                 return self.replica.answer_time_left(&mut self.cx.turn(), conn, &samples);
             }
             Custody::TimeLeft(left) => self.replica.on_time_left(&mut self.cx.turn(), conn, &left),
+            Custody::Recap(recap) => return self.recap_received(&recap),
             // These are parts of the answer to `Inspection::AskWrites`, which does not use a link.
             Custody::Unconfirmed(_) | Custody::Recovered => return Err(Breach),
 
@@ -287,6 +288,9 @@ impl PeerMachine {
 
     /// Notes writes on a neighbour's disk. They count as copies only if that neighbour stays.
     fn writes_reported(&mut self, link: Remote, writes: &VersionVector) {
+        let renumbering = self.replica.check_report(&mut self.cx.turn(), writes);
+        self.follow_renumbering(renumbering);
+
         let store = self.replica.store();
         if self.states.is_stopping(link.conn) {
             return self.copies.add_stopped(store, writes);
@@ -398,6 +402,7 @@ impl PeerMachine {
             copies: &self.copies,
             states: &self.states,
             has_disk: self.has_disk,
+            has_written: self.replica.counters().written > 0,
         };
         Some(act(hand_over, &mut self.cx, &mut own))
     }

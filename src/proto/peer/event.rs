@@ -88,6 +88,8 @@ pub(super) enum PeerEvent {
     OwnRecord(Record),
     /// This peer has a higher incarnation, which no other node knows yet.
     IncarnationRaised,
+    /// Own writes have got new dots, so all that the links have carried about them is wrong.
+    WritesRenumbered,
     /// This peer is no member any more: an operator has removed it, or its address is lost.
     Withdrawn,
     /// All neighbours have failed to reach this peer at its address for a suspect timeout.

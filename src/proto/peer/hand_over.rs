@@ -70,6 +70,8 @@ pub(super) struct Holdings<'a> {
     pub states: &'a PeerStates,
     /// Whether the store outlasts this process.
     pub has_disk: bool,
+    /// Whether this process has made writes.
+    pub has_written: bool,
 }
 
 /// A *hand-over* under way: it passes this peer's writes and messages to a member that stays. That
@@ -363,7 +365,7 @@ impl HandOver {
         let messages = messages + self.posted;
 
         // A peer that has reached no seed cannot know where its recovered writes are.
-        let has_new_data = messages > 0 || self.writes.get(own.store.name()) > 0;
+        let has_new_data = messages > 0 || (own.has_written && !self.writes.is_empty());
         let may_others_stay = may_one_stay && (self.knows_members || has_new_data);
         LeaveReport { writes, messages, may_others_stay }
     }

@@ -32,7 +32,7 @@
 //! `reactions` each event. `flow` shares the room on the links between gossip and the store.
 //! `custody` connects the parts that keep data safe, `deliveries` those that serve the program in
 //! order, and `holder_store` the claims with the store. `readiness` lists the conditions for being
-//! ready.
+//! ready, and `reverts` finds out that this process was put back to an earlier state.
 
 mod calls;
 mod claims;
@@ -65,6 +65,7 @@ mod pings;
 mod poll_relay;
 mod reactions;
 mod readiness;
+mod reverts;
 mod sync_rounds;
 mod tag_fetch;
 mod tag_table;
@@ -942,6 +943,9 @@ impl PeerMachine {
         self.silence.reset(now);
         self.copy_waits.restart_stall(cx, &self.states);
         self.overlay.mark_all_received(cx);
+
+        // The sleep may be the time since a snapshot to which this process was put back.
+        self.replica.rename_after_sleep(&mut cx.turn());
 
         // After a long sleep, the other sides have closed the links.
         if late > STALE_LINKS {

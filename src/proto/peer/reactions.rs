@@ -205,6 +205,7 @@ impl PeerMachine {
             }
             PeerEvent::StoreWaitEnded => self.replica.release_requests(&mut cx.turn()),
             PeerEvent::Synced => self.synced(),
+            PeerEvent::WritesRenumbered => self.overlay.unlink_all(cx),
 
             // Deliveries to the program, which wait for earlier writes. They include the grants of
             // locks (`WonName`).
@@ -238,7 +239,9 @@ impl PeerMachine {
 
     /// Makes all parts use a new link, and sends the neighbour the first messages of each.
     fn link_up(&mut self, Remote { conn, addr: peer }: Remote, opened_here: bool) {
-        // The neighbour first gets this peer's state: the needs of members, the anchors of the
+        self.send_recap(Remote { conn, addr: peer });
+
+        // The neighbour then gets this peer's state: the needs of members, the anchors of the
         // store, whether this peer stops or is synced, and whether it is slow.
         self.needs.link_up(&mut self.cx, conn);
         self.meet_needs();

@@ -211,6 +211,7 @@ pub(super) fn read_all(
     let name = read_name(&transaction, later.name.as_ref())?.unwrap_or_default();
     let lamport = number(&transaction, LAMPORT_KEY)?.unwrap_or(0).max(later.lamport);
     let mut context = read_context(&transaction)?;
+    context.retain(|name, _| !later.cut_back.iter().any(|replica| **replica == *name));
     context.merge(&later.context);
     let mut seals = read_seals(&transaction)?;
     seals.extend(later.seals.iter().cloned());
@@ -454,7 +455,7 @@ fn write_keys(
 }
 
 /// Stores the changes other than those of keys, when the journal is moved into the database: the
-/// replica's name, the entries of its version vector that have risen, and the new
+/// replica's name, the entries of its version vector that have changed, and the new
 /// [seals](crate::proto::kv::seal::Seals).
 fn write_bookkeeping(
     transaction: &WriteTransaction,
@@ -465,6 +466,9 @@ fn write_bookkeeping(
     }
 
     let mut context = transaction.open_table(CONTEXT)?;
+    for replica in &changes.cut_back {
+        context.remove(&**replica)?;
+    }
     for (replica, count) in changes.context.iter() {
         context.insert(&**replica, count)?;
     }

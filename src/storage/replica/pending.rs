@@ -47,6 +47,8 @@ pub(super) enum Entry {
     Piece(Vec<KeyEntry>),
     /// The snapshot is *adopted*: all its pieces have arrived, and take effect together.
     Adopt,
+    /// The count of this dot's replica in the version vector falls to that of the dot.
+    CutBack(Dot),
 }
 
 /// The versions that a key has now.
@@ -123,6 +125,7 @@ impl Entry {
             }
             StoreChange::Versions(key, versions) => Self::Key(KeyEntry::new(key, versions, shift)),
             StoreChange::Seen(seen, lamport) => Self::Seen(seen, lamport),
+            StoreChange::CutBack(last) => Self::CutBack(last),
         }));
         entries
     }
@@ -149,6 +152,8 @@ impl Entry {
 pub(super) struct Bookkeeping {
     pub name: Option<Replica>,
     pub context: VersionVector,
+    /// The replicas whose counts in the database no longer hold. `context` has their whole counts.
+    pub cut_back: Vec<Replica>,
     pub lamport: u64,
     pub seals: Vec<Arc<Write>>,
 }
@@ -347,6 +352,10 @@ impl Pending {
                 Entry::Seen(seen, lamport) => {
                     bookkeeping.context.merge(&seen);
                     bookkeeping.lamport = bookkeeping.lamport.max(lamport);
+                }
+                Entry::CutBack(last) => {
+                    bookkeeping.cut_back.push(last.replica.clone());
+                    bookkeeping.context.set_all(vec![last]);
                 }
 
                 // Format 4 has written keys without deadlines.

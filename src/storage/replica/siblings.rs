@@ -118,9 +118,11 @@ pub(super) fn store_texts(
         let mut short = version.clone();
         if is_apart(version, versions.len()) {
             match unused.iter().position(|dot| *dot == version.dot) {
-                // The table has this text already, and keeps it.
+                // The table has this text already, and keeps it. After a renumbering it may have
+                // that of another write with the same dot.
                 Some(index) => {
                     unused.swap_remove(index);
+                    growth += correct_text(table, key, version)?;
                 }
                 // Neither the version nor the table has the text. A later delete of the key has
                 // removed it, and the part of the journal with that delete is lost. So the version
@@ -143,6 +145,23 @@ pub(super) fn store_texts(
     }
 
     Ok(Shortened { versions: shortened, growth })
+}
+
+/// Replaces the stored text of a version if the version has another one. Returns the bytes by which
+/// the table has grown.
+fn correct_text(
+    table: &mut Table<'_, TextKey, &'static [u8]>,
+    key: &str,
+    version: &Version,
+) -> Result<i64, redb::StorageError> {
+    let place = text_key(key, &version.dot);
+    let text = &version.value.text()[..];
+    if lacks_text(version) || table.get(place)?.is_some_and(|stored| stored.value() == text) {
+        return Ok(0);
+    }
+
+    let replaced = table.insert(place, text)?.map_or(0, |stored| stored.value().len());
+    Ok(text.len() as i64 - replaced as i64)
 }
 
 /// The dots of the versions of a key whose texts the table has.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::proto::base::time::Time;
-use crate::proto::base::version_vector::{Seen, VersionVector};
+use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
 use crate::proto::kv::value::Value;
 use crate::proto::kv::write::Write;
 use serde_json::json;
@@ -220,6 +220,40 @@ fn keys_in(dir: &Path) -> Vec<String> {
 
 fn format_of(dir: &Path) -> Option<u64> {
     database::read_meta(&open(dir, FILE).unwrap().0).unwrap().format
+}
+
+#[test]
+fn a_count_that_was_cut_back_stays_low_and_its_dots_take_other_texts() {
+    let long = |letter: &str| Value::new(&json!(letter.repeat(1_000))).unwrap();
+    let two_siblings = |second: &str| {
+        let mut store = StoreState::new("127.0.0.1:6000@7".into());
+        store.put(NOW, "k", long("a"), None);
+        store.put(NOW, "k", long(second), Some(&Seen::default()));
+        store
+    };
+    let (cut, fetched) = (two_siblings("b"), two_siblings("c"));
+    let name = cut.name().clone();
+
+    let dir = tempfile::tempdir().unwrap();
+    Running::start(dir.path()).write(vec![
+        StoreChange::Versions("k".into(), cut.get("k").to_vec()),
+        StoreChange::Seen([(name.clone(), 5)].into_iter().collect(), 5),
+    ]);
+    let running = Running::start(dir.path());
+    running.write(vec![
+        StoreChange::CutBack(Dot { replica: name.clone(), count: 0 }),
+        StoreChange::Versions("k".into(), Vec::new()),
+    ]);
+    assert_eq!(OpenReplica::open(crashed(dir.path()).path()).unwrap().store().count(&name), 0);
+
+    running.write(vec![
+        StoreChange::Versions("k".into(), fetched.get("k").to_vec()),
+        StoreChange::Seen(fetched.context().clone(), 5),
+    ]);
+    drop(running);
+    let again = OpenReplica::open(dir.path()).unwrap();
+    assert_eq!(again.store().count(&name), 2);
+    assert_eq!(again.store().get("k"), fetched.get("k"));
 }
 
 #[test]

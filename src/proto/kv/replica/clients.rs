@@ -36,10 +36,13 @@ impl Replication {
     pub(crate) fn on_request(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        client: ClientRequest,
+        mut client: ClientRequest,
         paths: &OpenPaths,
     ) {
         let token = client.token;
+        if let Some(seen) = &mut client.seen {
+            self.renumber_metadata(seen);
+        }
 
         // An invalid request is refused in its turn, after the answers that wait for the disk.
         if let Err(error) = client.request.check(self.config.max_key) {

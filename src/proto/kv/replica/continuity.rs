@@ -28,6 +28,8 @@ pub(crate) struct Runs {
     registered: Option<Incarnation>,
     /// Whether the disk has a name of this replica. That shows a later run that it was synced.
     is_name_kept: bool,
+    /// Whether another replica has shown writes of this run that this one had not made.
+    has_forgotten_writes: bool,
 }
 
 impl Runs {
@@ -61,6 +63,11 @@ impl Runs {
         self.is_name_kept = true;
     }
 
+    /// Notes that another replica has writes of this address that the disk lacks.
+    pub(super) fn mark_interrupted(&mut self) {
+        self.has_forgotten_writes = true;
+    }
+
     /// Whether this replica has restarted with all writes of its address.
     pub(crate) fn is_recovered(&self) -> bool {
         self.earlier.is_some() && !self.is_interrupted()
@@ -70,7 +77,7 @@ impl Runs {
     fn is_interrupted(&self) -> bool {
         let was_marked = self.on_disk == Some(INTERRUPTED);
         let seeds_know_other_run = self.earlier.is_some() && self.earlier != self.on_disk;
-        was_marked || seeds_know_other_run
+        was_marked || seeds_know_other_run || self.has_forgotten_writes
     }
 
     /// The incarnation for the stored name: the last one that has registered with this disk, or the
@@ -89,11 +96,8 @@ impl Runs {
             return None;
         }
         match run_of(name) {
-            Some((address, run)) if run == self.present => {
-                Some(format_name(address, self.incarnation_to_store()).into())
-            }
-            // After `renaming` the disk may be an old copy. No seed names this incarnation.
-            _ => Some(name.clone()),
+            Some((address, _)) => Some(format_name(address, self.incarnation_to_store()).into()),
+            None => Some(name.clone()),
         }
     }
 }

@@ -60,6 +60,9 @@ impl StreamQueue {
 /// The state of the pushes and offers to one neighbour.
 #[derive(Debug, Default)]
 struct Feed {
+    /// Whether the neighbour's replica has sent a message. Its recap of this peer's writes comes
+    /// first, and may show that their dots were used before (`reverts`).
+    is_checked: bool,
     /// Whether a write was left out, so that later pushes could not be applied.
     is_behind: bool,
     /// Whether the neighbour needs an offer.
@@ -102,6 +105,13 @@ impl Feeds {
 
     pub(super) fn link_down(&mut self, conn: Conn) {
         self.links.remove(&conn);
+    }
+
+    /// Lets a neighbour get this peer's own writes, now that its replica has sent a message.
+    pub(super) fn mark_checked(&mut self, conn: Conn) {
+        if let Some(feed) = self.links.get_mut(&conn) {
+            feed.is_checked = true;
+        }
     }
 
     /// Notes that a link needs an offer of writes.
@@ -156,6 +166,8 @@ impl Feeds {
     ) {
         let is_large = writes.iter().map(|write| write.size()).sum::<usize>() >= LARGE;
         for (conn, feed) in self.links.iter_mut().filter(|(conn, _)| Some(**conn) != from) {
+            feed.is_behind |= from.is_none() && !feed.is_checked;
+
             // A queue that grows too long is dropped. The neighbour is then behind, and gets an
             // offer.
             let is_stream = uplink.is_stream(*conn);

@@ -1,11 +1,12 @@
-//! A replica takes a new name if others have seen more of its writes than it has, or have sealed
-//! its name. Each change of the name or of its runs (`continuity`) goes to the disk.
+//! A replica takes a new name after a sleep, and if others have seen writes under its name that it
+//! has not made. Each change of the name or of its runs (`continuity`) goes to the disk.
 
 use super::continuity::Runs;
 use super::pasts::last_own_runs;
 use super::{
     PeerTurn, Replica, Replication, Severity, StoreChange, StoreState, VersionVector, Write,
 };
+use crate::proto::base::replica_name::{format_name, run_of};
 use crate::proto::kv::seal;
 
 /// Maximum number of new names that a replica takes in a minute. Among honest replicas one is
@@ -25,19 +26,39 @@ impl Replication {
     /// count that the other replica has for a name.
     fn rename_if_known(&mut self, turn: &mut PeerTurn<'_>, known: impl Fn(&str) -> u64) {
         let mine = self.store.name().clone();
-        if mine.is_empty() || !names_unmade_writes(&self.store, &known) {
-            return;
+        if !mine.is_empty() && names_unmade_writes(&self.store, &known) {
+            self.leave_name(turn, &mine, known(&mine), &VersionVector::new());
         }
+    }
+
+    /// Takes a new name, because another replica has `number` writes under the name `was`, and this
+    /// one has not made them all. `theirs` are writes of that replica. Returns the new name, or
+    /// None beyond the limit of renames.
+    pub(super) fn leave_name(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        was: &str,
+        number: u64,
+        theirs: &VersionVector,
+    ) -> Option<Replica> {
         if !self.renames.allows(turn.now, MAX_RENAMES_PER_MINUTE) {
-            return;
+            return None;
         }
 
-        // The new name has the same address, and the present time as its incarnation.
-        let address = mine.rsplit_once('@').map_or(&*mine, |(address, _)| address);
-        let name: Replica = format!("{address}@{}", turn.now.millis()).into();
-        let keys = vec![("was", mine.to_string()), ("number", known(&mine).to_string())];
+        let name = unused_name(turn, self.store.name(), theirs)?;
+        let keys = vec![("was", was.to_owned()), ("number", number.to_string())];
         turn.note(Severity::Warn, "replica renamed", keys);
-        self.rename(turn, name);
+        self.update_runs(turn, Runs::mark_interrupted);
+        self.rename(turn, name.clone());
+        Some(name)
+    }
+
+    /// Takes a new name after this process has not run for a while. It may have been put back to a
+    /// snapshot, and would then use dots again. A name without writes costs nothing.
+    pub(crate) fn rename_after_sleep(&mut self, turn: &mut PeerTurn<'_>) {
+        if let Some(name) = unused_name(turn, self.store.name(), self.store.context()) {
+            self.rename(turn, name);
+        }
     }
 
     /// Renames this replica if a received write shows that others have seen more of its writes.
@@ -77,6 +98,16 @@ impl Replication {
             self.disk.persist(turn, vec![StoreChange::Named(name)]);
         }
     }
+}
+
+/// A later name at the address of the `present` one, with the time as its incarnation. A process
+/// that was put back may have read that time before, so the names in `known` are skipped. None if
+/// `present` has no address.
+fn unused_name(turn: &PeerTurn<'_>, present: &Replica, known: &VersionVector) -> Option<Replica> {
+    let (address, time) = run_of(present)?;
+    let earliest = turn.wall().millis().max(time + 1);
+    let mut names = (earliest..).map(|time| format_name(address, time));
+    names.find(|name| known.get(name) == 0).map(Replica::from)
 }
 
 /// Whether the counts that are `known` for its names credit this replica with more writes or seals

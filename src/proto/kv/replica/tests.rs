@@ -74,6 +74,7 @@ impl TestReplica {
     /// Gives a replica its link to the neighbour.
     fn linked(mut replica: Replication, now: Time) -> Self {
         replica.feeds.link_up(LINK);
+        replica.feeds.mark_checked(LINK);
         Self { replica, flow: Flow::default(), now, effects: Vec::new() }
     }
 
@@ -276,9 +277,27 @@ fn a_neighbour_gets_one_repair_for_each_offer_that_it_accepts() {
 }
 
 #[test]
+fn a_new_link_gets_no_own_write_before_its_first_message() {
+    for has_spoken in [false, true] {
+        let mut stage = TestReplica::new();
+        stage.replica.link_down(LINK);
+        stage.replica.feeds.link_up(LINK);
+        if has_spoken {
+            stage.hear(StoreSync::Context { context: VersionVector::new(), answer: false });
+        }
+
+        stage.put("k", value(json!(1)));
+        let pushes =
+            stage.sent(|message| matches!(message, Message::StoreSync(StoreSync::Write(_))));
+        assert_eq!(pushes, usize::from(has_spoken));
+    }
+}
+
+#[test]
 fn a_replica_whose_disk_is_an_old_copy_takes_another_name() {
     for told_by in ["context", "write", "snapshot"] {
         let mut stage = TestReplica::new();
+        stage.replica.runs.note_registration(7);
         let mine = stage.replica.store().name().clone();
         stage.put("k", value(json!(1)));
         // The next write of the replica, before its disk was replaced by an older copy.
@@ -310,7 +329,10 @@ fn a_replica_whose_disk_is_an_old_copy_takes_another_name() {
         }
         let name = stage.replica.store().name().clone();
         assert_ne!(name, mine, "told by a {told_by}");
-        assert!(stage.kept().contains(&StoreChange::Named(name)));
+
+        // The incarnation 0 on the disk shows a later run that it may lack own writes.
+        let (address, _) = name.split_once('@').unwrap();
+        assert!(stage.kept().contains(&StoreChange::Named(format!("{address}@0").into())));
     }
 }
 

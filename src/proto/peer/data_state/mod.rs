@@ -514,8 +514,12 @@ impl DataState {
         self.reports.track(now, store, replica.last_part());
 
         // One report of each neighbour is watched until its writes have arrived. Only then do newly
-        // announced writes start the next one.
-        if self.reports.get(&peer).is_none_or(|report| report.missing == 0) {
+        // announced writes start the next one. So does a context without those writes: the
+        // neighbour has renumbered or forgotten them, and they will never arrive.
+        let is_over = |report: &Report| {
+            report.missing == 0 || (is_whole && !store.is_as_far(writes, &report.writes))
+        };
+        if self.reports.get(&peer).is_none_or(is_over) {
             self.reports.remove(&peer);
             if !store.covers(writes) {
                 self.reports.add(cx, store, peer, ReportKind::Answered, writes);

@@ -2,7 +2,7 @@
 //! records of its death, and the beginning of its leave.
 
 use super::own_state::SeedQuorum;
-use crate::proto::base::address::Addr;
+use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::time::Time;
 use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::event::Severity;
@@ -29,6 +29,7 @@ pub(crate) struct Lifecycle {
     /// Whether the leave has ended, and this peer stops at the end of the turn.
     pub is_leave_over: bool,
     last_refutation: Option<Time>,
+    last_replacement: Option<Time>,
     last_accusation: Option<Accusation>,
 }
 
@@ -87,6 +88,21 @@ impl Lifecycle {
         cx.turn().note(Severity::Warn, "rejoining", keys);
         cx.own.exceed(record.incarnation);
         cx.report(PeerEvent::IncarnationRaised);
+    }
+
+    /// Raises the incarnation above `used`, because this peer has forgotten messages that it has
+    /// published. Returns whether it has. Like a refutation it is limited, against false reports.
+    pub(crate) fn replace_incarnation(&mut self, cx: &mut Context, used: Incarnation) -> bool {
+        let window = cx.config.detection.suspect_timeout;
+        let is_too_soon = self.last_replacement.is_some_and(|at| cx.now().since(at) < window);
+        if is_too_soon || cx.own.is_stopping() || !may_exceed(used, cx.wall()) {
+            return false;
+        }
+
+        self.last_replacement = Some(cx.now());
+        cx.own.exceed(used.max(cx.own.incarnation()));
+        cx.report(PeerEvent::IncarnationRaised);
+        true
     }
 
     /// Reacts to a member that suspects this peer. Returns whether the incarnation was raised.

@@ -4,6 +4,7 @@
 use super::*;
 use crate::proto::machine::config::Membership;
 use crate::proto::message::Members;
+use crate::proto::message::custody::{Custody, MAX_RECAP, Recap};
 
 /// Peer 5 in a network without seeds.
 fn open(contacts: &[u16], now: Time) -> Stage {
@@ -30,6 +31,17 @@ fn shake_hands(stage: &mut Stage, number: u16) -> Conn {
     let conn = stage.link(number);
     stage.hear(conn, Message::Members(Members::Handshake(vec![told(number, 7, Status::Alive)])));
     conn
+}
+
+#[test]
+fn a_recap_beyond_its_limit_closes_the_link() {
+    for (entries, stays) in [(MAX_RECAP, true), (MAX_RECAP + 1, false)] {
+        let mut stage = open(&[], NOW);
+        let conn = shake_hands(&mut stage, 4);
+        let recap = Recap { writes: Vec::new(), messages: vec![(1, 1); entries] };
+        stage.give(Input::Received { conn, message: Custody::Recap(Box::new(recap)).into() });
+        assert_eq!(stage.peer.cx.connections.is_link(conn), stays);
+    }
 }
 
 /// Two members collude. The first keeps sending suspect notices about the second. The second

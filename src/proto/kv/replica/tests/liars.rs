@@ -84,13 +84,14 @@ fn a_snapshot_beyond_the_store_limit_is_abandoned() {
 #[test]
 fn lies_about_its_own_writes_rename_a_replica_only_a_few_times() {
     let mut stage = TestReplica::new();
+    let mut named = 0;
     for _ in 0..200 {
         stage.pass(Duration::from_millis(2));
-        let context = [(stage.replica.store().name().clone(), 1 << 40)].into_iter().collect();
+        let name = stage.replica.store().name().clone();
+        let context = [(name.clone(), 1 << 40)].into_iter().collect();
         stage.hear(Message::StoreSync(StoreSync::Context { context, answer: false }));
+        named += usize::from(*stage.replica.store().name() != name);
     }
-    let names = |change: &StoreChange| matches!(change, StoreChange::Named(_));
-    let named = stage.kept().into_iter().filter(names).count();
     assert!((1..=8).contains(&named), "each is a line and a name for ever: {named}");
 }
 
