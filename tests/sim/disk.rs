@@ -54,6 +54,11 @@ impl<C: Content> Disk<C> {
         self.busy_until
     }
 
+    #[cfg(test)]
+    pub fn unsynced_batches(&self) -> impl Iterator<Item = u64> {
+        self.unsynced.iter().map(|batch| batch.number)
+    }
+
     /// Syncs all writes up to `batch`.
     pub fn sync(&mut self, batch: u64) {
         while self.unsynced.front().is_some_and(|oldest| oldest.number <= batch) {

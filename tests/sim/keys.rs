@@ -83,7 +83,9 @@ pub(super) struct ConfigFile {
 impl World {
     /// The identity of a node, or `None` if links are not encrypted.
     pub fn identity(&self, id: NodeId) -> Option<Identity> {
-        self.keyed.then(|| identity_of(&self.nodes[id]))
+        let is_copy = self.share_one_identity && self.nodes[id].is_peer();
+        let owner = if is_copy { self.nodes.iter().position(Node::is_peer)? } else { id };
+        self.keyed.then(|| identity_of(&self.nodes[owner]))
     }
 
     /// Gives a node a new disk and with it a new identity.

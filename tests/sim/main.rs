@@ -12,6 +12,7 @@
 //!   nodes, and [`dns`] resolves the names of seeds.
 //! - [`processors`] lets all nodes share some cores.
 //! - [`disk`] loses unsynced writes. [`volume`] gives the disk of a replica a size.
+//! - [`snapshots`] copies a running node, and puts the copy back later.
 //! - [`keys`] gives every process an identity, in half of the worlds with seeds. [`versions`] lets
 //!   some nodes speak an earlier protocol version.
 //! - [`faults`] draws the faults of a random run, and [`bounds`] draws its bounds.
@@ -46,7 +47,7 @@
 //! - [`recovery`] moves, wipes and restores seeds, and edits CONFIG.
 //! - [`turnover`] replaces all peers several times. In [`writers`] every member writes.
 //! - [`copies`] has writes that wait for a second disk. In [`absent_data`] new peers lack the data.
-//! - [`sizes`] crosses the usual bounds.
+//! - [`sizes`] crosses the usual bounds. In [`reverts`] nodes go back in time.
 //! - [`data_state`] has crashes and power cuts, after which peers have to be ready.
 //! - [`planted`] shows that the checkers find planted bugs.
 //! - [`heal`] partitions a network for a minute, or loses a fifth of its messages. [`idle`] counts
@@ -168,6 +169,8 @@ mod regions;
 #[cfg(test)]
 mod restarts;
 #[cfg(test)]
+mod reverts;
+#[cfg(test)]
 mod services;
 #[cfg(test)]
 mod settle;
@@ -179,6 +182,8 @@ mod slow_chaos;
 mod slow_links;
 #[cfg(test)]
 mod small_volumes;
+#[cfg(test)]
+mod snapshots;
 mod stores;
 #[cfg(test)]
 #[path = "../support/mod.rs"]

@@ -177,6 +177,8 @@ pub struct Node {
     pub disk_lost_at: Option<Time>,
     /// The machine, or `None` while the node is down.
     pub body: Option<Body>,
+    /// Further machines that get the same inputs, until a snapshot takes them.
+    pub twins: Vec<Body>,
     /// Open and half-open connections: the link of each, and which of its ends this node has.
     pub conns: SortedMap<Conn, Side>,
     /// The number of the next incoming connection. These numbers are odd, and the machine uses the
@@ -212,6 +214,7 @@ impl Node {
             disks_lost: 0,
             disk_lost_at: None,
             body: None,
+            twins: Vec::new(),
             conns: SortedMap::new(),
             incoming: 1,
             opened: 0,

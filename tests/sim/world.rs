@@ -143,6 +143,10 @@ pub struct World {
     pub keyed: bool,
     /// True if a seed that loses its disk gets its old identity back.
     pub keeps_identities: bool,
+    /// True if all peers have one identity, as if they had started from one disk image.
+    pub share_one_identity: bool,
+    /// Number of twins that each further process gets, for its [snapshots](super::snapshots).
+    pub twins_each: usize,
     /// The identities that the operator has written into the CONFIG of the seeds.
     pub(super) named: SortedMap<Addr, Identity>,
     /// True if the CONFIG of the peers has these identities too.
@@ -203,6 +207,8 @@ impl World {
             disks_survive: false,
             keyed: false,
             keeps_identities: false,
+            share_one_identity: false,
+            twins_each: 0,
             named: SortedMap::new(),
             tells_peers: true,
             seed_files: SortedMap::new(),
@@ -239,7 +245,7 @@ impl World {
     /// Adds and starts a process that a test has written.
     pub fn add_script(&mut self, addr: Addr, machine: Box<Script>) -> NodeId {
         let node = self.add(addr, Kind::Script);
-        self.launch(node, Body::Script(machine));
+        self.launch(node, Body::Script(machine), Vec::new());
         node
     }
 
@@ -323,18 +329,21 @@ impl World {
         let rng_seed = self.rng.random();
         let Some(ConfigFile { network, .. }) = self.read_config(id) else { return };
 
-        let body = match self.nodes[id].kind.clone() {
-            Kind::Seed(mut config) => {
-                config.network = network;
-                Body::Seed(Box::new(self.load_seed(id, config, rng_seed)))
-            }
-            Kind::Peer(mut config) => {
-                config.network = network;
-                Body::Peer(Box::new(self.load_peer(id, config, rng_seed)))
-            }
-            Kind::Script => return,
-        };
-        self.launch(id, body);
+        let mut bodies = Vec::new();
+        for _ in 0..=self.twins_each {
+            bodies.push(match self.nodes[id].kind.clone() {
+                Kind::Seed(mut config) => {
+                    config.network = network.clone();
+                    Body::Seed(Box::new(self.load_seed(id, config, rng_seed)))
+                }
+                Kind::Peer(mut config) => {
+                    config.network = network.clone();
+                    Body::Peer(Box::new(self.load_peer(id, config, rng_seed)))
+                }
+                Kind::Script => return,
+            });
+        }
+        self.launch(id, bodies.remove(0), bodies);
     }
 
     /// Makes the machine of a seed from the node's files and its disk.
@@ -407,7 +416,7 @@ impl World {
 
     /// Begins a new life of a node with this machine, and gives the machine its first inputs. It
     /// does nothing unless the node is down.
-    fn launch(&mut self, id: NodeId, body: Body) {
+    fn launch(&mut self, id: NodeId, body: Body, twins: Vec<Body>) {
         let node = &mut self.nodes[id];
         if node.state != State::Down {
             return;
@@ -422,6 +431,7 @@ impl World {
             disk_lost_at: node.disk_lost_at,
             state: State::Up,
             body: Some(body),
+            twins,
             ..Node::new(node.addr, node.kind.clone())
         };
 
@@ -609,6 +619,9 @@ impl World {
         let node = &mut self.nodes[id];
         let clock = node.clock(self.now);
         let Some(body) = &mut node.body else { return };
+        for twin in &mut node.twins {
+            twin.handle(clock, input.clone(), &mut Vec::new());
+        }
         let mut effects = std::mem::take(&mut self.effects);
         body.handle(clock, input, &mut effects);
         self.observe_turn(id, &effects);
