@@ -11,6 +11,7 @@ use rumormill::internals::proto::base::identity::Identity;
 use rumormill::internals::proto::base::signature::Signature;
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::base::version_vector::Dot;
+use rumormill::internals::proto::kv::write::Write;
 use rumormill::internals::proto::membership::seed_list::SeedList;
 use rumormill::internals::proto::message::burst::Burst;
 use rumormill::internals::proto::message::call::{Call, CallKind, Undelivered};
@@ -33,9 +34,11 @@ use rumormill::internals::proto::message::signal::{
 };
 use rumormill::internals::proto::message::slowness::{SlowReport, Slowness};
 use rumormill::internals::proto::message::tags::TagSync;
-use rumormill::internals::proto::message::{Envelope, Hello, Members, Response};
+use rumormill::internals::proto::message::{Envelope, Hello, Members, Response, StoreSync};
 
-use crate::wire::{addr, assert_recorded, clock, golden, gossip, hello, only, record, tagged};
+use crate::wire::{
+    addr, assert_recorded, clock, golden, gossip, hello, only, record, tagged, write,
+};
 
 /// Names all kinds of messages. A missing kind does not compile, and a kind without an example fails a
 /// test.
@@ -212,7 +215,14 @@ fn of_version_17() -> Vec<Envelope> {
         Custody::AskTimeLeft(vec![("key".into(), write.clone())]).into(),
         Custody::TimeLeft(vec![Duration::from_secs(5)]).into(),
         Custody::Recap(Box::new(Recap { writes: vec![(write, 9)], messages: vec![(5, 2)] })).into(),
+        numbered_write(true, codec::HIGHEST),
     ]
+}
+
+/// A message with one write, as the first one of a link. `more` writes of its batch may follow.
+fn numbered_write(more: bool, version: ProtocolVersion) -> Envelope {
+    let message = StoreSync::Writes(vec![Arc::new(Write { more, ..write() })]);
+    Numbering::default().shorten(&message.into(), version).unwrap()
 }
 
 fn of_version_13() -> Vec<Envelope> {
@@ -365,7 +375,7 @@ fn of_version_12() -> Vec<Envelope> {
 fn numbered() -> Vec<Envelope> {
     let all = golden().into_iter().map(Envelope::from).chain(of_flow()).chain(of_version_12());
     let mut link = Numbering::default();
-    all.filter_map(|message| link.shorten(&message)).collect()
+    all.filter_map(|message| link.shorten(&message, codec::LOWEST)).collect()
 }
 
 /// At least one example of each kind. A new one is added at the end.
@@ -447,6 +457,11 @@ fn frames(version: ProtocolVersion) -> Vec<(&'static str, Vec<u8>)> {
         frames.push((kind(&message), frame));
     }
     frames
+}
+
+#[test]
+fn version_16_carries_the_writes_of_a_batch_as_single_ones() {
+    assert_eq!(numbered_write(true, codec::VERSION_16), numbered_write(false, codec::VERSION_16));
 }
 
 #[test]

@@ -82,10 +82,11 @@ fn seal() -> Write {
         key: "".into(),
         replaces: vec![Dot { replica: "127.0.0.1:6002@9".into(), count: 251 }],
         value: None,
+        more: false,
     }
 }
 
-fn write() -> Write {
+pub fn write() -> Write {
     let dot = |count| Dot { replica: "127.0.0.1:6001@7".into(), count };
     let mut past = Seen::of(clock());
     past.extra = vec![Dot { replica: "elsewhere".into(), count: 4 }];
@@ -99,6 +100,7 @@ fn write() -> Write {
         key: "k".into(),
         replaces: vec![dot(1)],
         value: Some(Value::new(&serde_json::json!(["ü"])).unwrap()),
+        more: false,
     }
 }
 

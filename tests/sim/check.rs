@@ -292,6 +292,12 @@ impl Checks {
             self.stores.note_disk(node.addr, disk);
         }
 
+        let in_memory = node.peer().map(|peer| peer.replica().store().context());
+        let mut contexts = in_memory.into_iter().chain(disk);
+        if let Some(what) = contexts.find_map(|context| self.stores.check_batches(context)) {
+            self.violate(7, node.addr, what);
+        }
+
         for effect in effects {
             match effect {
                 Effect::Open { conn, to, .. } if node.is_seed() => {

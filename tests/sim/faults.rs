@@ -111,6 +111,9 @@ pub struct FaultInjector {
 /// Keys of the store. There are few, so that writes conflict.
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
+/// Bytes of a value of which one message carries only one.
+const LONG_VALUE: usize = 140_000;
+
 /// Clients of the store. Each one sends the metadata of its earlier answers.
 const CLIENTS: usize = 4;
 
@@ -438,8 +441,11 @@ impl FaultInjector {
         match self.rng.random_range(0..12) {
             0..=2 => (Request::Get(key.clone()), vec![key]),
             3..=4 => (Request::delete(key.clone()), vec![key]),
-            // Several keys are written or deleted at once.
+            // Several keys are written or deleted at once. Some batches take several messages, so
+            // that a fault can come between them.
             5..=6 => {
+                let long = || Value::new(&format!("{token}{}", " ".repeat(LONG_VALUE)).into());
+                let value = if token.is_multiple_of(4) { long().unwrap() } else { value };
                 let mut keys: Vec<Arc<str>> = KEYS.iter().map(|key| Arc::from(*key)).collect();
                 keys.retain(|_| self.rng.random_bool(0.7));
                 let edits = keys.iter().map(|key| {

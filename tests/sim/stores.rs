@@ -5,7 +5,7 @@
 //! writes in its version vector: each value whose write it has seen, unless it has also seen a
 //! write that overwrote the value. So a replica shows nothing without its causal past, shows no
 //! value that was overwritten or deleted, and loses nothing. Two replicas with the same writes show
-//! the same.
+//! the same. No replica has a part of a batch, in its memory or on its disk.
 //!
 //! The checker also records the values that each client was shown. A write replaces just those of
 //! them that are still there, and no value that the client was never shown. If a client saw that a
@@ -134,6 +134,11 @@ fn has_write(changes: &[StoreChange], replica: &Replica, count: u64) -> bool {
     })
 }
 
+/// True if `copy` is the `original` without the mark that further writes of its batch follow.
+fn is_unmarked_copy(copy: &Write, original: &Write) -> bool {
+    *copy == Write { more: false, ..original.clone() }
+}
+
 /// A request that has no answer yet.
 struct OpenRequest {
     keys: Vec<Arc<str>>,
@@ -179,6 +184,10 @@ pub struct Stores {
     ever_on_disk: SortedMap<Addr, VersionVector>,
     /// Whether a replica has served a client without remembering all its anchors.
     has_lacked_anchors: bool,
+    /// Whether a message has passed a link of the earlier protocol version, which has no batches.
+    pub has_old_links: bool,
+    /// The writes that such a link has parted from the rest of their batch.
+    parted: Dots,
 }
 
 /// The writes, and the values of the replicas.
@@ -193,6 +202,9 @@ impl Stores {
             let StoreChange::Write(write) = change else { continue };
             match self.writes.get(&write.dot) {
                 Some(known) if known == write => {}
+                Some(known) if self.has_old_links && is_unmarked_copy(write, known) => {
+                    self.parted.insert(write.dot.clone());
+                }
                 Some(known) => return Some(format!("{write:?} has the dot of {known:?}")),
                 None if is_by(&write.dot, store.name()) => {
                     self.add_write(write);
@@ -234,6 +246,16 @@ impl Stores {
                 store.anchor_chains().iter().filter(|chain| chain.maker == dot.replica);
             chains.any(|chain| chain.anchors.iter().any(|(number, _)| *number == dot.count))
         })
+    }
+
+    /// Checks that the version vector of a replica or of its disk has all writes of each batch, or
+    /// none. Returns the violation if it ends inside one.
+    pub fn check_batches(&self, context: &VersionVector) -> Option<String> {
+        let mut last =
+            context.iter().map(|(replica, count)| Dot { replica: replica.clone(), count });
+        let is_marked = |dot: &Dot| self.writes.get(dot).is_some_and(|write| write.more);
+        let cut = last.find(|dot| is_marked(dot) && !self.parted.contains(dot))?;
+        Some(format!("has {cut:?}, and not the rest of its batch"))
     }
 
     pub fn note_disk(&mut self, peer: Addr, disk: &VersionVector) {
@@ -466,8 +488,16 @@ impl Stores {
 
         let mut first_violation = None;
         let mut first_context = None;
+        let mut previous: Option<&Dot> = None;
         for (key, edited) in edits {
             if let Some(dot) = edited.dot() {
+                // `check_batches` relies on this mark.
+                if let Some(earlier) = previous.replace(dot)
+                    && self.writes.get(earlier).is_some_and(|write| !write.more)
+                {
+                    return Some(format!("{earlier:?} and {dot:?} are not marked as one batch"));
+                }
+
                 // The writes of one request have not seen each other. So each counts as made in the
                 // context of the first one.
                 if let Some(context) = self.context_before.get_mut(dot) {

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use super::frame::DecodeError;
+use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_17};
 use crate::proto::base::replica_name::{Name, Replica};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::version_vector::{Dot, MAX_CLOCK, Seen, VersionVector};
@@ -65,7 +66,7 @@ impl Numbering {
     ///
     /// Later messages build on the result. So the caller has to send it, or replace this
     /// `Numbering` with a new one.
-    pub fn shorten(&mut self, message: &Envelope) -> Option<Envelope> {
+    pub fn shorten(&mut self, message: &Envelope, version: ProtocolVersion) -> Option<Envelope> {
         let band = &mut self.0[usize::from(message.goes_ahead())];
 
         // A band with too many names starts again. `is_first` makes the receiver do the same.
@@ -75,7 +76,7 @@ impl Numbering {
         let is_first = band.numbers.is_empty();
 
         // The receiver needs the names that this message numbers for the first time.
-        let message = band.message(message)?;
+        let message = band.message(message, version)?;
         let names = std::mem::take(&mut band.new_names);
         Some(Envelope::Numbered(Numbered { is_first, names, message }))
     }
@@ -99,11 +100,18 @@ impl Sent {
 
     /// Converts a message to its numbered form: numbers replace the names of replicas, and a
     /// context is reduced to its changes. None if this kind of message has no such form.
-    fn message(&mut self, message: &Envelope) -> Option<NumberedMessage> {
+    fn message(&mut self, message: &Envelope, version: ProtocolVersion) -> Option<NumberedMessage> {
         let numbered = match message {
             Envelope::Base(Message::StoreSync(sync)) => match sync {
                 StoreSync::Write(write) => {
                     NumberedMessage::Write(self.write(write).into(), sync.ttls())
+                }
+                // A neighbour with an earlier version gets the writes of a batch as single ones.
+                StoreSync::Writes(writes)
+                    if version >= VERSION_17 && writes.iter().any(|write| write.more) =>
+                {
+                    let writes = writes.iter().map(|write| (self.write(write), write.more));
+                    NumberedMessage::Batches(writes.collect(), sync.ttls())
                 }
                 StoreSync::Writes(writes) => NumberedMessage::Writes(
                     writes.iter().map(|write| self.write(write)).collect(),
@@ -170,7 +178,7 @@ impl Sent {
     }
 
     fn write(&mut self, write: &Write) -> NumberedWrite {
-        let Write { dot, past, own, lamport, at, key, replaces, value } = write;
+        let Write { dot, past, own, lamport, at, key, replaces, value, more: _ } = write;
         NumberedWrite {
             dot: (self.number_of(&dot.replica), dot.count),
             clock: self.vector(&past.clock),
@@ -236,12 +244,18 @@ impl Received {
 
         match message {
             NumberedMessage::Write(write, ttls) => {
-                with_ttls(StoreSync::Write(self.write(*write)?), ttls)
+                with_ttls(StoreSync::Write(self.write(*write, false)?), ttls)
             }
             NumberedMessage::Writes(writes, ttls) => {
-                let writes =
-                    writes.into_iter().map(|write| self.write(write)).collect::<Option<_>>()?;
+                let writes = writes
+                    .into_iter()
+                    .map(|write| self.write(write, false))
+                    .collect::<Option<_>>()?;
                 with_ttls(StoreSync::Writes(writes), ttls)
+            }
+            NumberedMessage::Batches(writes, ttls) => {
+                let writes = writes.into_iter().map(|(write, more)| self.write(write, more));
+                with_ttls(StoreSync::Writes(writes.collect::<Option<_>>()?), ttls)
             }
             NumberedMessage::Raised(entries) => {
                 Some(Progress::Raised(self.vector(&entries)?).into())
@@ -286,7 +300,7 @@ impl Received {
         Some(self.context.clone())
     }
 
-    fn write(&self, write: NumberedWrite) -> Option<Arc<Write>> {
+    fn write(&self, write: NumberedWrite, more: bool) -> Option<Arc<Write>> {
         let NumberedWrite { dot, clock, extra, floor, own, lamport, at, key, replaces, value } =
             write;
         let (number, count) = dot;
@@ -299,7 +313,7 @@ impl Received {
         };
         let dot = self.dot(number, count)?;
         let replaces = self.dots(&replaces)?;
-        Some(Arc::new(Write { dot, past, own, lamport, at, key, replaces, value }))
+        Some(Arc::new(Write { dot, past, own, lamport, at, key, replaces, value, more }))
     }
 }
 
@@ -330,7 +344,7 @@ mod tests {
     fn frame(sender: &mut Numbering, message: &Envelope) -> Vec<u8> {
         let mut bytes = Vec::new();
         assert!(Numbering::applies_to(message));
-        encode_envelope(&sender.shorten(message).unwrap(), HIGHEST, &mut bytes).unwrap();
+        encode_envelope(&sender.shorten(message, HIGHEST).unwrap(), HIGHEST, &mut bytes).unwrap();
         bytes
     }
 
@@ -353,10 +367,12 @@ mod tests {
             key: "key".into(),
             replaces: dots.into_iter().skip(1).collect(),
             value: Some(Value::new(&1.into()).unwrap().with_ttl(Duration::from_secs(5))),
+            more: false,
         });
         match kind {
             0 => StoreSync::Write(write).into(),
-            1 => StoreSync::Writes(vec![write.clone(), write]).into(),
+            1 => StoreSync::Writes(vec![Arc::new(Write { more: true, ..(*write).clone() }), write])
+                .into(),
             2 => StoreSync::Context { context, answer: true }.into(),
             3 => Progress::Raised(context).into(),
             4 => Exchange::Offer(context).into(),

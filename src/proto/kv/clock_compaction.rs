@@ -93,6 +93,7 @@ impl StoreState {
             key: "".into(),
             replaces,
             value: None,
+            more: false,
         });
         self.apply(&write);
         Some(write)

@@ -100,9 +100,9 @@ impl StoreState {
     /// client has seen. Without it, the client counts as having seen everything that this replica
     /// has. Returns none, and changes nothing, if the store would then hold more than `most` bytes.
     ///
-    /// Each edit becomes a write with the next dot of this replica, so other replicas apply them
-    /// one after another. The writer of one edit does not count as having seen the others, so they
-    /// do not replace each other's versions.
+    /// Each edit becomes a write with the next dot of this replica, and other replicas apply them
+    /// in one step. The writer of one edit does not count as having seen the others, so they do not
+    /// replace each other's versions.
     pub(crate) fn edit_within(
         &mut self,
         most: usize,
@@ -151,6 +151,11 @@ impl StoreState {
         }
         if !self.has_room_for_writes(&drafts, most) {
             return None;
+        }
+
+        // An import is cut into requests at arbitrary lines, so those are no batches.
+        if !knowledge.is_restore {
+            join_as_batch(&mut drafts);
         }
 
         // Other replicas apply this replica's writes in order, so a write that they refuse would
@@ -214,6 +219,7 @@ impl StoreState {
                 key: write.key.clone(),
                 replaces: replaces.to_vec(),
                 value: None,
+                more: false,
             });
             write.dot.count += 1;
             write.lamport = write.lamport.saturating_add(1).min(MAX_COUNT);
@@ -267,6 +273,7 @@ impl StoreState {
             key,
             replaces,
             value,
+            more: false,
         }
     }
 
@@ -395,5 +402,16 @@ impl StoreState {
         }
 
         new_values <= old_values || self.bytes() - freed + added <= most
+    }
+}
+
+/// Marks the writes of one request as a batch, and gives them one Lamport time. Of two concurrent
+/// batches, the same one is then shown first at each key that both have written.
+fn join_as_batch(drafts: &mut [Write]) {
+    let lamport = drafts.iter().map(|draft| draft.lamport).max().unwrap_or(0);
+    let count = drafts.len();
+    for (index, draft) in drafts.iter_mut().enumerate() {
+        draft.more = index + 1 < count;
+        draft.lamport = lamport;
     }
 }

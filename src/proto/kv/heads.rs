@@ -121,6 +121,7 @@ impl StoreState {
             key: RESERVED_KEY.into(),
             replaces: Vec::new(),
             value: None,
+            more: false,
         });
         self.apply(&write);
         write

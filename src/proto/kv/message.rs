@@ -100,7 +100,8 @@ impl StoreSync {
     /// The messages that carry these writes, which have to be in an order in which they can be
     /// applied.
     pub(super) fn of(mut writes: Vec<Arc<Write>>) -> impl Iterator<Item = Self> {
-        let only = if writes.len() == 1 { writes.pop() } else { None };
+        let is_single = matches!(&writes[..], [only] if !only.more);
+        let only = if is_single { writes.pop() } else { None };
         let many = frames(writes, FRAME, |write: &Arc<Write>| write.size());
         only.map(Self::Write).into_iter().chain(many.map(Self::Writes))
     }

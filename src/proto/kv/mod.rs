@@ -2,7 +2,8 @@
 //! kept as siblings until a client resolves them (docs/design/store.md).
 //!
 //! - `store` is the state of one replica: its versions, and the log of its latest writes. Writes
-//!   that arrive before their causal past wait in `causal_buffer`.
+//!   that arrive before their causal past wait in `causal_buffer`, and those that arrive before
+//!   the end of their batch in `unfinished`.
 //! - `replica` keeps replicas up to date with each other, and serves the clients. `request` has
 //!   their requests and answers, and `condition` their conditions on versions.
 //! - `edits` makes the writes of a client. `session` decides what it has seen, and `metadata` has
@@ -53,6 +54,7 @@ pub mod store;
 mod summary;
 mod table;
 mod transfers;
+mod unfinished;
 pub mod value;
 pub(crate) mod view;
 pub mod write;

@@ -33,10 +33,15 @@ pub enum NumberedMessage {
     Write(Box<NumberedWrite>, Vec<ValueTtl>),
     Writes(Vec<NumberedWrite>, Vec<ValueTtl>),
     Raised(Entries),
-    Context { context: Entries, answer: bool },
+    Context {
+        context: Entries,
+        answer: bool,
+    },
     Offer(Entries),
     Accept(Entries),
     Decline(Entries),
+    /// `Writes`, each with its `Write::more`. Since protocol version 17.
+    Batches(Vec<(NumberedWrite, bool)>, Vec<ValueTtl>),
 }
 
 /// The fields of a `Write`.
@@ -55,6 +60,10 @@ pub struct NumberedWrite {
 }
 
 impl Numbered {
+    pub(crate) fn has_batches(&self) -> bool {
+        matches!(self.message, NumberedMessage::Batches(..))
+    }
+
     /// Whether this message may overtake queued payloads. It is as urgent as the message that it
     /// stands for.
     pub(crate) fn goes_ahead(&self) -> bool {

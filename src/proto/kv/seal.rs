@@ -362,6 +362,7 @@ impl Seals {
                 key: "".into(),
                 replaces,
                 value: None,
+                more: false,
             }))
         });
         writes.collect()

@@ -3,7 +3,8 @@
 //! A write takes the next dot of its replica and carries its causal past. It names the versions
 //! that it replaces: those of its key that the writer had seen. A write is never applied before its
 //! past. Until then it waits, within limits. If a write was dropped or lost on the way, a
-//! comparison of contexts finds it.
+//! comparison of contexts finds it. The writes of a batch are applied in one step, so no context
+//! ends inside a batch.
 //!
 //! The newest writes are kept in the order in which they were applied, so that another replica gets
 //! just those that it lacks. A replica that lacks older ones gets a snapshot ([`super::snapshot`]).
@@ -17,6 +18,7 @@ use super::checksums::LastWrites;
 use super::metadata::Bounds;
 use super::seal::Seals;
 use super::table::Table;
+use super::unfinished::UnfinishedBatches;
 use super::value::{Value, ValueError};
 use super::write::{Edited, sort_versions};
 pub use super::write::{Version, Write};
@@ -46,11 +48,13 @@ const MIN_SNAPSHOT_WRITES: usize = 512;
 /// The result of receiving a write from another replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReceiveResult {
-    /// The write was applied, and so were those that waited for it. They are in the order of
-    /// application.
+    /// The write was applied with the rest of its batch, and so were those that waited for it. They
+    /// are in the order of application.
     Applied(Vec<Arc<Write>>),
     /// It waits for its causal past.
     Held,
+    /// It waits for the last write of its batch.
+    Unfinished,
     /// It was seen before.
     Known,
     /// The write was buffered, evicting the oldest buffered write. Anti-entropy will resend the
@@ -126,6 +130,7 @@ pub struct StoreState {
     pub(super) seals: Seals,
     pub(super) table: Arc<Table>,
     buffer: CausalBuffer,
+    unfinished: UnfinishedBatches,
     log: WriteLog,
     pub(super) last_writes: LastWrites,
     /// Writes that stand for each delete that was seen, and perhaps for more. It is not kept on
@@ -201,6 +206,7 @@ impl StoreState {
             seals: recovered_seals,
             table: Arc::new(table),
             buffer: CausalBuffer::default(),
+            unfinished: UnfinishedBatches::default(),
         }
     }
 
@@ -220,6 +226,7 @@ impl StoreState {
             seals: self.seals.clone(),
             table: self.table.clone(),
             buffer: CausalBuffer::default(),
+            unfinished: UnfinishedBatches::default(),
             log: WriteLog::starting_after(&self.context),
             last_writes: self.last_writes.clone(),
             deletes: self.deletes.clone(),
@@ -239,6 +246,8 @@ impl StoreState {
         fork.me = self.me.clone();
         fork.lamport = fork.lamport.max(self.lamport);
         fork.buffer = std::mem::take(&mut self.buffer);
+        self.unfinished.remove_seen(|dot| fork.has(dot));
+        fork.unfinished = std::mem::take(&mut self.unfinished);
         fork.neighbour_heads = self.neighbour_heads.take();
         fork.anchors = std::mem::take(&mut self.anchors);
 
@@ -396,6 +405,7 @@ impl StoreState {
             at: now,
             key: key.into(),
             value,
+            more: false,
         });
         self.apply(&write);
         Some(write)
@@ -438,7 +448,8 @@ impl StoreState {
         if self.has(&write.dot) {
             return Ok(ReceiveResult::Known);
         }
-        let cause = self.missing_cause(&write);
+        let mut batch = if write.more { Vec::new() } else { self.unfinished.before(&write.dot) };
+        let cause = self.missing_cause(&batch, &write);
         // A write that is ready is applied even if the buffer holds the same dot, because the
         // buffered write may be forged.
         if cause.is_some() && self.buffer.contains(&write.dot) {
@@ -452,26 +463,55 @@ impl StoreState {
         }
         check_value(&mut write)?;
 
+        if write.more {
+            self.unfinished.insert(write);
+            return Ok(ReceiveResult::Unfinished);
+        }
         if let Some(cause) = cause {
             let dropped = self.buffer.insert(write, cause);
             return Ok(if dropped == 0 { ReceiveResult::Held } else { ReceiveResult::Dropped });
         }
 
-        // This check needs the write's past, so it cannot be made earlier.
-        if !self.replaces_only_seen(&write) {
-            return Err(WriteError::Metadata);
-        }
-        self.apply(&write);
+        batch.push(write);
+        self.apply_batch(&batch, ready)?;
 
-        ready.extend(self.buffer.take_ready(&write.dot));
-        let mut applied = vec![write];
-        applied.extend(self.apply_ready(ready, most));
-        Ok(ReceiveResult::Applied(applied))
+        batch.extend(self.apply_ready(ready, most));
+        Ok(ReceiveResult::Applied(batch))
     }
 
-    /// Bytes of the writes that wait for their causal past.
+    /// Applies all writes of a batch whose causal past is here, or none if one is invalid. A single
+    /// write is a batch too. The buffered writes that have waited for them go to `ready`.
+    fn apply_batch(
+        &mut self,
+        batch: &[Arc<Write>],
+        ready: &mut Vec<Arc<Write>>,
+    ) -> Result<(), WriteError> {
+        // This check needs the past of the writes, so it cannot be made earlier.
+        if !batch.iter().all(|write| self.replaces_only_seen(write)) {
+            return Err(WriteError::Metadata);
+        }
+
+        for write in batch {
+            self.apply(write);
+            ready.extend(self.buffer.take_ready(&write.dot));
+        }
+        Ok(())
+    }
+
+    /// Bytes of the writes that wait for their causal past, or for the end of their batch.
     pub(super) fn waiting_bytes(&self) -> usize {
-        self.buffer.bytes()
+        self.buffer.bytes() + self.unfinished.bytes()
+    }
+
+    /// Bytes of the writes with values that are applied with a received write: itself, and the rest
+    /// of the batch that it ends.
+    pub(super) fn bytes_added_by(&self, write: &Arc<Write>) -> usize {
+        if write.more || self.has(&write.dot) {
+            return 0;
+        }
+        let earlier = self.unfinished.before(&write.dot);
+        let with_values = earlier.iter().chain([write]).filter(|write| write.value.is_some());
+        with_values.map(|write| write.size()).sum()
     }
 
     /// Whether the context has room for each replica that has unseen writes in a relayed write's
@@ -481,15 +521,26 @@ impl StoreState {
         clock.iter().all(|(name, count)| is_seen(name, count) || self.context.has_room_for(name))
     }
 
-    /// A dependency of `write` that this replica lacks, if any.
-    fn missing_cause(&self, write: &Write) -> Option<Dot> {
-        let Write { dot, past, .. } = write;
+    /// A write that this replica lacks, and on which `last` or the `earlier` writes of its batch
+    /// depend.
+    fn missing_cause(&self, earlier: &[Arc<Write>], last: &Arc<Write>) -> Option<Dot> {
+        // A batch depends on the previous write of its replica.
+        let first = &earlier.first().unwrap_or(last).dot;
+        let previous = Dot { replica: first.replica.clone(), count: first.count.saturating_sub(1) };
+        if !self.has(&previous) {
+            return Some(previous);
+        }
 
-        // A write depends on the previous one of its replica. A seal also depends on the last
-        // writes of the incarnations that it ends.
-        let previous = Dot { replica: dot.replica.clone(), count: dot.count.saturating_sub(1) };
+        earlier.iter().chain([last]).find_map(|write| self.missing_past(write))
+    }
+
+    /// A write in the past of `write` that this replica lacks, if any.
+    fn missing_past(&self, write: &Write) -> Option<Dot> {
+        let past = &write.past;
+
+        // A seal also depends on the last writes of the incarnations that it ends.
         let ended = if write.is_seal() { &write.replaces[..] } else { &[] };
-        let mut singles = [&previous].into_iter().chain(&past.extra).chain(ended);
+        let mut singles = past.extra.iter().chain(ended);
         if let Some(missing) = singles.find(|single| !self.has(single)) {
             return Some(missing.clone());
         }
@@ -520,12 +571,14 @@ impl StoreState {
 
             // A buffered write waits for one dependency at a time, so it may lack a further one. An
             // invalid write is dropped.
-            if let Some(cause) = self.missing_cause(&write) {
+            let mut batch = self.unfinished.before(&write.dot);
+            if let Some(cause) = self.missing_cause(&batch, &write) {
                 self.buffer.insert(write, cause);
-            } else if self.replaces_only_seen(&write) {
-                self.apply(&write);
-                ready.extend(self.buffer.take_ready(&write.dot));
-                applied.push(write);
+                continue;
+            }
+            batch.push(write);
+            if self.apply_batch(&batch, ready).is_ok() {
+                applied.extend(batch);
             }
         }
         applied
@@ -544,6 +597,7 @@ impl StoreState {
 
     /// Applies a valid write whose causal past this replica has, and adds it to the log.
     pub(super) fn apply(&mut self, write: &Arc<Write>) {
+        self.unfinished.remove(&write.dot);
         self.context.add(&write.dot);
         if write.is_seal() {
             self.apply_seal(write);

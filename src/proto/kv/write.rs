@@ -127,6 +127,10 @@ pub struct Write {
     pub replaces: Vec<Dot>,
     /// The new value. None in a delete or a seal.
     pub value: Option<Value>,
+    /// Whether the next write of its replica belongs to the same batch. Other replicas then apply
+    /// both in one step. Only the numbered form of protocol version 17 carries it.
+    #[serde(skip)]
+    pub more: bool,
 }
 
 impl Write {
@@ -202,10 +206,11 @@ impl Write {
 /// has only other seals. `replaces` has the last write of each ended incarnation, in the order of
 /// their names.
 pub(super) fn is_sane_seal(write: &Write) -> bool {
-    let Write { dot, past, own, key, replaces, value, .. } = write;
+    let Write { dot, past, own, key, replaces, value, more, .. } = write;
     replica_name::is_seal_name(&dot.replica)
         && value.is_none()
         && key.is_empty()
+        && !more
         && own + 1 == dot.count
         && past.extra.is_empty()
         && past.floor.is_empty()

@@ -162,8 +162,8 @@ pub enum ToHost {
         token: u64,
         reply: Reply,
     },
-    /// Keys have changed in this order, and are on disk. `missed` earlier changes were left out,
-    /// because there were too many.
+    /// Keys have changed in one step, and are on disk. If they are too many, `missed` has their
+    /// number instead.
     Changed {
         changes: Vec<KeyChange>,
         missed: u64,

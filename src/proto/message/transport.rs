@@ -18,6 +18,7 @@ impl Envelope {
             | Self::Custody(Custody::AskTimeLeft(_) | Custody::TimeLeft(_) | Custody::Recap(_)) => {
                 VERSION_17
             }
+            Self::Numbered(message) if message.has_batches() => VERSION_17,
             _ => LOWEST,
         }
     }

@@ -21,9 +21,6 @@ use crate::proto::kv::write::{Edit, Edited, exported};
 /// Approximate bytes that the disk gets for a write in addition to its key and value, which it gets
 /// twice: in the write and in the key's versions.
 const WRITE_OVERHEAD: usize = 256;
-/// Maximum number of changed keys reported to the application in one turn. A snapshot may change
-/// every key. The excess is only counted, and the application then has to read the store again.
-pub(super) const MAX_CHANGES: usize = 1_024;
 
 impl Replication {
     /// Maximum number of characters in a key that a client of this peer writes.
@@ -417,23 +414,20 @@ impl Replication {
     }
 
     /// Reports to the program that has subscribed to the store that these keys have just changed,
-    /// once the change is on disk. `earlier` is the number of further changed keys that the caller
-    /// has dropped. The report has the count of all dropped keys, so the program can read again.
+    /// once the change is on disk. They are one *step*, which has all keys of each batch in it.
+    /// `missed` counts changed keys that the caller cannot name, so the program has to read again.
     pub(super) fn notify_follower(
         &mut self,
         turn: &mut PeerTurn<'_>,
         keys: SortedSet<Arc<str>>,
-        earlier: u64,
+        missed: u64,
     ) {
-        if !self.is_followed || keys.is_empty() {
+        if !self.is_followed || (keys.is_empty() && missed == 0) {
             return;
         }
 
-        // A snapshot may change every key, so only the last ones are reported. The others are
-        // counted.
-        let missed = keys.len().saturating_sub(MAX_CHANGES);
-        let mut changes = Vec::with_capacity(keys.len() - missed);
-        for key in keys.into_iter().skip(missed) {
+        let mut changes = Vec::with_capacity(keys.len());
+        for key in keys {
             // Each change has the metadata of a client that has read just this key. `fit` shortens
             // it to the size of a header.
             let versions = exported(self.store.get(&key), turn.now);
@@ -442,7 +436,7 @@ impl Replication {
             changes.push(KeyChange { versions, seen, key });
         }
 
-        let report = DeferredAction::NotifyFollower(changes, earlier + missed as u64);
+        let report = DeferredAction::NotifyFollower(changes, missed);
         self.disk.when_durable(turn, report);
     }
 }

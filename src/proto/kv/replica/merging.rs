@@ -1,13 +1,16 @@
 //! The merge of a fetched snapshot, in steps, and its way to the disk.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::clients::MAX_CHANGES;
 use super::shortage::Attempt;
 use super::{DurableQueue, PeerTurn, SortedSet, StoreChange, StoreState, WriteError};
 use crate::proto::kv::merge::Merge;
 use crate::proto::kv::table::Garbage;
+
+/// Maximum number of changed keys of a snapshot that are reported to the application. A snapshot
+/// may change every key. More are only counted, and the application then has to read the store
+/// again.
+const MAX_CHANGES: usize = 1_024;
 
 /// A snapshot that is being merged. Its changes go to the disk in *pieces*: batches, one for each
 /// step, which take effect only together with the last batch. One batch with all changes would make
@@ -20,9 +23,9 @@ pub(super) struct Merging {
     last_piece_batch: Option<u64>,
     /// The changes so far, for a disk that takes no pieces.
     changes: Vec<StoreChange>,
-    /// The last changed keys, for the program that follows the store.
-    changed: VecDeque<Arc<str>>,
-    /// Number of earlier changed keys.
+    /// The changed keys, for the program that follows the store. Empty if they are too many.
+    changed: Vec<Arc<str>>,
+    /// Number of changed keys, if they are too many.
     missed: u64,
 }
 
@@ -42,7 +45,7 @@ impl Merging {
             attempt,
             last_piece_batch: None,
             changes: Vec::new(),
-            changed: VecDeque::new(),
+            changed: Vec::new(),
             missed: 0,
         }
     }
@@ -100,7 +103,7 @@ impl Merging {
     }
 
     /// Puts the result of the complete merge in place of the store, and persists it. Returns the
-    /// last changed keys, and the number of the others.
+    /// changed keys, or else their number.
     pub(crate) fn finish(
         self,
         turn: &mut PeerTurn<'_>,
@@ -120,13 +123,14 @@ impl Merging {
         (self.changed.into_iter().collect(), self.missed)
     }
 
-    /// Remembers changed keys for the program that follows the store. All but the last
-    /// `MAX_CHANGES` are only counted.
+    /// Remembers changed keys for the program that follows the store. Beyond `MAX_CHANGES` all are
+    /// only counted, because some of them could be a part of a batch.
     fn note_changed(&mut self, keys: Vec<Arc<str>>) {
         self.changed.extend(keys);
-        let excess = self.changed.len().saturating_sub(MAX_CHANGES);
-        self.changed.drain(..excess);
-        self.missed += excess as u64;
+        if self.missed > 0 || self.changed.len() > MAX_CHANGES {
+            self.missed += self.changed.len() as u64;
+            self.changed.clear();
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Receives the writes of other replicas: gives them to the store, persists them and forwards them.
 //!
-//! One turn applies a bounded number of writes, and the others wait in `backlog`. A write for which
-//! there is no room is dropped, and anti-entropy brings it again.
+//! One turn applies a bounded number of writes, rounded up to the end of a batch. The others wait
+//! in `backlog`. A write for which there is no room is dropped, and anti-entropy brings it again.
 
 use std::sync::Arc;
 
@@ -99,22 +99,19 @@ impl Replication {
         {
             // A new value needs room on the disk. Without room, anti-entropy resends this write and
             // the later ones when there is some.
-            if write.value.is_some() && !self.store.has(&write.dot) {
-                received.disk_bytes += disk_bytes_of(&write);
-                if !self.disk.has_room_for_replica(received.disk_bytes) {
-                    let wanted =
-                        [(write.dot.replica.clone(), write.dot.count)].into_iter().collect();
-                    let wasted = write.size() + writes.map(|later| later.size()).sum::<usize>();
-                    let wasted = wasted as u64;
-                    self.room.note_shortage(turn, &mut self.timers, wanted, 2 * wasted, wasted);
-                    return received;
-                }
+            let added = self.store.bytes_added_by(&write);
+            received.disk_bytes += disk_bytes_of(added);
+            if added > 0 && !self.disk.has_room_for_replica(received.disk_bytes) {
+                let wanted = [(write.dot.replica.clone(), write.dot.count)].into_iter().collect();
+                let wasted = (added + writes.map(|later| later.size()).sum::<usize>()) as u64;
+                self.room.note_shortage(turn, &mut self.timers, wanted, 2 * wasted, wasted);
+                return received;
+            }
 
-                // A value that expires gets a deadline by this replica's clock. `NO_LINK` marks a
-                // write that has waited here for its causal past, and has one already.
-                if conn != backlog::NO_LINK {
-                    expiry::import(&mut write, turn.now);
-                }
+            // A value that expires gets a deadline by this replica's clock. `NO_LINK` marks a write
+            // that has waited here for its causal past, and has one already.
+            if conn != backlog::NO_LINK && !self.store.has(&write.dot) {
+                expiry::import(&mut write, turn.now);
             }
 
             self.receive_one(turn, conn, write, &mut received);
@@ -165,12 +162,14 @@ impl Replication {
         match self.store.receive_some(write, most, &mut received.released) {
             Ok(ReceiveResult::Applied(writes)) => {
                 self.backlog.count(turn.now, writes.len());
-                // The first one is the received write, whose bytes the caller has added already.
-                // The others were buffered until it arrived, and now go to the disk too.
-                let released = writes.iter().skip(1);
-                received.disk_bytes += released.map(|write| disk_bytes_of(write)).sum::<usize>();
+                // The caller has added the bytes of the received write and its batch. The later
+                // ones were buffered until it arrived, and now go to the disk too.
+                let released = writes.iter().skip_while(|write| write.dot != dot).skip(1);
+                received.disk_bytes += disk_bytes_of(released.map(|write| write.size()).sum());
                 received.applied.extend(writes);
             }
+            // The write counts against the turn's limit when its batch is applied.
+            Ok(ReceiveResult::Unfinished) => {}
             Ok(ReceiveResult::Known) => self.counters.duplicates += 1,
             // The write is buffered, because a write that it depends on is missing.
             Ok(ReceiveResult::Held) => {
@@ -198,9 +197,9 @@ impl Replication {
     }
 }
 
-/// Bytes that the disk gets for a write: the write itself, and the version that it creates.
-fn disk_bytes_of(write: &Write) -> usize {
-    2 * write.size()
+/// Bytes that the disk gets for writes of this size: the writes, and the versions that they create.
+fn disk_bytes_of(size: usize) -> usize {
+    2 * size
 }
 
 fn log_refused_write(turn: &mut PeerTurn<'_>, dot: &Dot, key: &str, error: &WriteError) {

@@ -3,9 +3,11 @@
 //!
 //! The neighbour gets them only once it has accepted an offer (`feeds`).
 
+use std::sync::Arc;
+
 use super::{
     Conn, DeferredAction, Downlink, FRAME, PeerTurn, Replication, StoreSync, Time, Uplink,
-    VersionVector, expiry, shortage,
+    VersionVector, Write, expiry, shortage,
 };
 use crate::proto::base::bound::Bound;
 use crate::proto::base::frames::frames;
@@ -13,6 +15,9 @@ use crate::proto::base::frames::frames;
 /// Maximum number of writes in one repair, because they are encoded in one turn. The neighbour then
 /// requests the next ones.
 pub(super) const MAX_REPAIRED: usize = 4_096;
+/// Maximum bytes by which a repair grows in order to end with a batch, because they are queued for
+/// the link at once. Any batch of an HTTP request is smaller. A snapshot is sent part by part.
+const MAX_REST_OF_BATCH: usize = 4 << 20;
 
 /// The result of a *repair*, which sends a neighbour the writes beyond its context.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +26,8 @@ pub(super) enum Repaired {
     All,
     /// It gets the first ones, and lacks more.
     Partly,
-    /// It gets none, because the log no longer has them all or a snapshot is smaller.
+    /// It gets none, because the log no longer has them all, a snapshot is smaller, or a batch is
+    /// too large.
     NeedsSnapshot,
 }
 
@@ -53,12 +59,7 @@ impl Replication {
     ) -> Repaired {
         let is_stalled = self.disk.is_stalled();
         let Some(mut writes) = self.store.since(theirs) else {
-            // The size comes first, so that a neighbour without room need not fetch the snapshot.
-            if !is_stalled {
-                shortage::send_size(turn, &self.store, conn);
-                turn.send(conn, StoreSync::SnapshotOffer);
-            }
-            return Repaired::NeedsSnapshot;
+            return self.offer_snapshot(turn, conn);
         };
 
         if is_stalled {
@@ -66,16 +67,16 @@ impl Replication {
             writes.retain(|write| self.store.is_known_with(&confirmed, &write.dot));
         }
 
-        // A repair is bounded in its number of writes, because they are encoded in one turn, and in
-        // bytes.
-        let lacking = writes.len();
-        writes.truncate(Bound::Repaired.applied_to(lacking, MAX_REPAIRED));
-        let writes: Vec<_> = frames(writes, most, |write| write.size()).next().unwrap_or_default();
-        let has_more = writes.len() < lacking;
+        let Some(length) = repair_length(&writes, most) else {
+            return self.offer_snapshot(turn, conn);
+        };
+        let has_more = length < writes.len();
+        writes.truncate(length);
 
         self.counters.repaired += writes.len() as u64;
 
-        for frame in frames(expiry::exported(writes, turn.now), FRAME, |write| write.size()) {
+        let writes = expiry::exported(writes, turn.now);
+        for frame in frames(writes, FRAME.min(most), |write| write.size()) {
             if is_stalled {
                 self.disk.send(turn, vec![conn], StoreSync::Writes(frame));
             } else {
@@ -83,6 +84,16 @@ impl Replication {
             }
         }
         if has_more { Repaired::Partly } else { Repaired::All }
+    }
+
+    /// Offers a snapshot to a neighbour, unless the disk has stopped answering.
+    fn offer_snapshot(&self, turn: &mut PeerTurn<'_>, conn: Conn) -> Repaired {
+        // The size comes first, so that a neighbour without room need not fetch the snapshot.
+        if !self.disk.is_stalled() {
+            shortage::send_size(turn, &self.store, conn);
+            turn.send(conn, StoreSync::SnapshotOffer);
+        }
+        Repaired::NeedsSnapshot
     }
 
     /// Handles a neighbour's context `theirs`. Offers the writes that the neighbour lacks, and
@@ -184,4 +195,25 @@ impl Replication {
             self.schedule_step(turn.now);
         }
     }
+}
+
+/// The number of the `lacking` writes that one repair of about `most` bytes sends. None if the last
+/// batch is too large for that.
+fn repair_length(lacking: &[Arc<Write>], most: usize) -> Option<usize> {
+    // A repair is bounded in its number of writes, because they are encoded in one turn, and in
+    // bytes.
+    let first = lacking.iter().take(Bound::Repaired.applied_to(lacking.len(), MAX_REPAIRED));
+    let fitting: Vec<_> = frames(first, most, |write| write.size()).next().unwrap_or_default();
+
+    // A part of a batch does not raise the neighbour's context, so the next repair would send that
+    // part again.
+    let mut length = fitting.len();
+    let mut rest_bytes = 0;
+    while let Some([last, next]) = lacking.get(length.saturating_sub(1)..=length)
+        && last.more
+    {
+        length += 1;
+        rest_bytes += next.size();
+    }
+    (rest_bytes <= MAX_REST_OF_BATCH).then_some(length)
 }

@@ -12,6 +12,7 @@ use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::event::Event;
 use crate::proto::message::{Envelope, Message};
 
+mod batches;
 mod clients;
 mod expiry;
 mod large;
@@ -522,6 +523,7 @@ fn many_seals_are_applied_in_steps() {
             key: "".into(),
             replaces: vec![first.dot.clone()],
             value: None,
+            more: false,
         })
     };
     let all: Vec<_> = (0..3_000).map(seal).collect();

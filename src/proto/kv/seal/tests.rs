@@ -18,6 +18,7 @@ fn seal(sealer: &str, count: u64, past: &[(&str, u64)], ends: &[(&str, u64)]) ->
         key: "".into(),
         replaces: ends.iter().map(|(name, count)| dot(name, *count)).collect(),
         value: None,
+        more: false,
     }
 }
 

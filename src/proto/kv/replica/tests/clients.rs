@@ -143,7 +143,7 @@ fn changes_are_reported_once_durable_and_only_while_watched() {
 }
 
 #[test]
-fn a_large_change_reports_its_last_keys_and_the_number_missed() {
+fn a_large_change_reports_only_the_number_of_its_keys() {
     let mut stage = TestReplica::new();
     stage.replica.store.rename("127.0.0.1:9@7".into());
     stage.replica.watch(None);
@@ -170,6 +170,5 @@ fn a_large_change_reports_its_last_keys_and_the_number_missed() {
     }
     let told = stage.told();
     let [(missed, changes)] = &told[..] else { panic!("{} times", told.len()) };
-    assert_eq!((*missed, changes.len()), (976, 1_024));
-    assert_eq!(changes.last().unwrap().0, "k1999");
+    assert_eq!((*missed, changes.len()), (2_000, 0));
 }
