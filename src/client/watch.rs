@@ -1,5 +1,6 @@
 //! Follows the changes of keys, and resumes after a lost connection.
 
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -27,7 +28,8 @@ pub struct Change {
 /// A [`Stream`] of the changes of keys.
 ///
 /// The stream reports missed changes, for example after a failover to another replica. This holds
-/// even if the caller cancels calls to `next`.
+/// even if the caller cancels calls to `next`. A program whose keys belong together reads with
+/// [`Watch::next_step`].
 ///
 /// Needs the feature `client`.
 #[derive(Debug)]
@@ -37,6 +39,10 @@ pub struct Watch {
     /// `None` once the replica is lost.
     events: Option<Events>,
     last: Position,
+    /// The changes of a step whose last change has not arrived.
+    unfinished: Vec<Change>,
+    /// The changes of a whole step that were not returned yet.
+    rest: VecDeque<Change>,
     /// The reconnect in progress. It runs as a separate task, so that it survives a cancelled
     /// [`Watch::next`].
     resuming: Tasks<Result<Resumed, ClientError>>,
@@ -71,7 +77,15 @@ impl Client {
         let path = format!("/kvs?watch=true&prefix={}", encoded(prefix));
         let events = Some(client.follow(&path, None).await?);
         let last = Position { replica: client.servers.current, id: String::new() };
-        Ok(Watch { client, path, events, last, resuming: Tasks::new() })
+        Ok(Watch {
+            client,
+            path,
+            events,
+            last,
+            unfinished: Vec::new(),
+            rest: VecDeque::new(),
+            resuming: Tasks::new(),
+        })
     }
 
     /// Marks a change as seen. Later reads by this client return that change or something newer,
@@ -94,11 +108,26 @@ impl Watch {
         poll_fn(|cx| self.poll_change(cx)).await
     }
 
+    /// Waits for the changes of the next step, which has all keys of a batch or none. Apply them
+    /// together. Returns `None` if changes were missed. Cancel safe, like [`Watch::next`].
+    ///
+    /// # Errors
+    ///
+    /// As [`Watch::next`].
+    pub async fn next_step(&mut self) -> Result<Option<Vec<Change>>, ClientError> {
+        let first = self.next().await?;
+        Ok(first.map(|first| [first].into_iter().chain(self.rest.drain(..)).collect()))
+    }
+
     /// The polled form of [`Watch::next`]. Returns the next change of a key, or `None` if changes
     /// may have been missed, so that the caller reads its keys again. A lost stream is reopened on
     /// the way.
     fn poll_change(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Change>, ClientError>> {
         loop {
+            if let Some(change) = self.rest.pop_front() {
+                return Poll::Ready(Ok(Some(change)));
+            }
+
             // Without `events` the stream is lost. Only the same replica can continue it from its
             // last event.
             let Some(events) = &mut self.events else {
@@ -106,6 +135,7 @@ impl Watch {
                 if is_continuous {
                     continue;
                 }
+                self.unfinished.clear();
                 return Poll::Ready(Ok(None));
             };
 
@@ -119,12 +149,16 @@ impl Watch {
             // The server sends `missed` in place of changes that it cannot deliver.
             let Event { kind, data, .. } = event;
             if kind == "missed" {
+                self.unfinished.clear();
                 return Poll::Ready(Ok(None));
             }
 
             // An event without JSON data, such as one that only has an id, is skipped.
-            if let Ok(data) = serde_json::from_str::<Value>(&data) {
-                return Poll::Ready(Ok(Some(change_of(data))));
+            let Ok(data) = serde_json::from_str::<Value>(&data) else { continue };
+            let ends_step = data["more"] != true;
+            self.unfinished.push(change_of(data));
+            if ends_step {
+                self.rest.extend(self.unfinished.drain(..));
             }
         }
     }
@@ -189,20 +223,25 @@ fn change_of(mut data: Value) -> Change {
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
 
     use super::*;
 
+    /// Answers the next request with these events, and closes the connection. The request has to
+    /// resume after the id `last`.
+    async fn answer(listener: &TcpListener, last: Option<&str>, events: &str) {
+        let ((mut stream, _), mut head) = (listener.accept().await.unwrap(), [0; 1_024]);
+        assert!(stream.read(&mut head).await.unwrap() > 0);
+        let head = String::from_utf8_lossy(&head);
+        assert_eq!(head.lines().find_map(|it| it.strip_prefix("last-event-id: ")), last);
+        stream.write_all(format!("HTTP/1.1 200 OK\r\n\r\n{events}").as_bytes()).await.unwrap();
+    }
+
     #[tokio::test]
     async fn watch_stream_yields_changes_and_reports_missed_ones() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = Client::new([listener.local_addr().unwrap().to_string()]);
-        let answer = async |last: Option<&str>, events: &str| {
-            let ((mut stream, _), mut head) = (listener.accept().await.unwrap(), [0; 1_024]);
-            assert!(stream.read(&mut head).await.unwrap() > 0);
-            let head = String::from_utf8_lossy(&head);
-            assert_eq!(head.lines().find_map(|it| it.strip_prefix("last-event-id: ")), last);
-            stream.write_all(format!("HTTP/1.1 200 OK\r\n\r\n{events}").as_bytes()).await.unwrap();
-        };
+        let answer = |last, events| answer(&listener, last, events);
         // The server closes each connection, so the second change arrives after a resumption.
         let serve = async {
             answer(None, "").await;
@@ -219,5 +258,30 @@ mod tests {
         };
         let ((), keys) = tokio::join!(serve, follow);
         assert_eq!(keys, [Some("a".to_owned()), None, Some("b".to_owned())]);
+    }
+
+    #[tokio::test]
+    async fn a_step_is_continued_after_a_lost_connection_and_dropped_at_a_gap() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = Client::new([listener.local_addr().unwrap().to_string()]);
+        let event = |id, key, more| format!("id: {id}\ndata: {{\"key\": \"{key}\"{more}}}\n\n");
+        let more = ", \"more\": true";
+        let serve = async {
+            answer(&listener, None, &event(1, "a", more)).await;
+            let gap = "event: missed\n\n".to_owned();
+            let events = [event(2, "b", ""), event(3, "c", more), gap, event(9, "d", "")];
+            answer(&listener, Some("1"), &events.concat()).await;
+        };
+        let follow = async {
+            let mut watch = client.watch("").await.unwrap();
+            let mut steps: Vec<String> = Vec::new();
+            while steps.len() < 3 {
+                let step = watch.next_step().await.unwrap().unwrap_or_default();
+                steps.push(step.into_iter().map(|change| change.key).collect());
+            }
+            steps
+        };
+        let ((), steps) = tokio::join!(serve, follow);
+        assert_eq!(steps, ["ab", "", "d"]);
     }
 }

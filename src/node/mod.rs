@@ -25,9 +25,9 @@ use tokio::net::{TcpListener, TcpSocket};
 pub use callers::message_reader::Received;
 #[cfg(feature = "http")]
 pub(crate) use callers::publish_line::Accepted;
-pub use callers::recent::{Follower, Missed, News};
 #[cfg(feature = "http")]
-pub(crate) use callers::recent::{Recent, SizedNews};
+pub(crate) use callers::recent::{BatchLimit, Recent, SizedNews};
+pub use callers::recent::{Follower, Missed, News};
 pub use callers::request_queue::Reply;
 #[cfg(feature = "durable")]
 pub(crate) use host::disk::Disk;

@@ -66,6 +66,13 @@ impl Text {
         self.comma_unless_after(b'{').json(name).push(":")
     }
 
+    /// Adds `"more": true` to the object with which this text ends.
+    pub(crate) fn with_more(mut self) -> Self {
+        self.last.pop_if(|byte| *byte == b'}');
+        self.name("more").push("true}");
+        self
+    }
+
     /// Begins an item of a list.
     pub(crate) fn item(&mut self) -> &mut Self {
         self.comma_unless_after(b'[')

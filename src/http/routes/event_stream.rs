@@ -20,11 +20,14 @@ use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::request_body::as_documented;
 use crate::http::json::rfc3339;
 use crate::node::callers::wakers::{MAX_PASSED_BYTES, MAX_PASSED_ITEMS, Wakeup};
-use crate::node::{EventLog, Follower, Logged, Missed, News, SizedNews};
+use crate::node::{BatchLimit, EventLog, Follower, Logged, Missed, News, SizedNews};
 use crate::proto::message::Role;
 
 /// The id with which a client of the log requests all lines that are kept. It reports no gap.
 const FROM_START: u64 = 1;
+
+/// The items of one write to a client. A whole step could take megabytes for each slow client.
+pub(crate) const ONE_WRITE: BatchLimit = BatchLimit { bytes: WRITE_BYTES, cuts_steps: true };
 
 /// Parses the `Last-Event-ID` of a resuming client. A malformed id becomes `u64::MAX`, which
 /// matches no event, like an id from another run.
@@ -73,6 +76,43 @@ impl<T, F: Fn(&T) -> Option<Text>> Show<T> for F {
     }
 }
 
+/// Marks the events of a *step*, which are items that belong together: each one except the last has
+/// `"more": true`.
+///
+/// The filter may leave out the rest of a step. So an event is held back until the next one of its
+/// step is shown, or the step ends.
+#[derive(Default)]
+pub(crate) struct Steps {
+    /// The number of the held item, and the data of its event.
+    held: Option<(u64, Text)>,
+}
+
+impl Steps {
+    /// The data of the events that can be sent after these items, each with the number of its item.
+    pub(crate) fn show<T>(
+        &mut self,
+        taken: &SizedNews<T>,
+        filter: &mut impl Show<T>,
+    ) -> Vec<(u64, Text)> {
+        let mut shown = Vec::new();
+        for ((number, item), ends_step) in taken.news.items.iter().zip(&taken.ends_step) {
+            if let Some(data) = filter.show(item)
+                && let Some((earlier, data)) = self.held.replace((*number, data))
+            {
+                shown.push((earlier, data.with_more()));
+            }
+            if *ends_step {
+                shown.extend(self.held.take());
+            }
+        }
+        shown
+    }
+
+    fn holds_event(&self) -> bool {
+        self.held.is_some()
+    }
+}
+
 pub(crate) fn numbered(number: u64, data: &Value) -> Event {
     Event::default().id(number).data(data)
 }
@@ -95,11 +135,14 @@ pub(crate) async fn pass_on<T>(
     let mut resumes_at = follower.number();
     let mut left_out_bytes = 0;
     let mut position_due = Instant::now() + KEEP_ALIVE;
+    let mut steps = Steps::default();
 
     loop {
         // The follower wakes at each item, and a `wakeup` only at those that may be wanted. So the
-        // wakeup is used whenever all unread items are known to be unwanted.
-        let is_quiet = skippable_to(&follower, wakeup.as_ref()).is_some();
+        // wakeup is used whenever all unread items are known to be unwanted. A held event needs
+        // the end of its step, so then all items are read.
+        let mut wakeup = wakeup.as_mut().filter(|_| !steps.holds_event());
+        let is_quiet = skippable_to(&follower, wakeup.as_deref()).is_some();
         let is_running = match &mut wakeup {
             Some(wakeup) if is_quiet => timeout_at(position_due, wakeup.wait()).await,
             _ => timeout_at(position_due, follower.wait()).await,
@@ -111,35 +154,35 @@ pub(crate) async fn pass_on<T>(
         // Items are taken only when they can be sent, so that a slow client keeps none in memory.
         // Those that are known to be unwanted are skipped unread.
         let room = client.room().await?;
-        let skipped = skippable_to(&follower, wakeup.as_ref());
+        let skipped = skippable_to(&follower, wakeup.as_deref());
         if let Some(next) = skipped {
             follower.skip_to(next);
         }
-        let SizedNews { news: News { missed, items }, bytes } = follower.take(WRITE_BYTES);
+        let taken = follower.take(ONE_WRITE);
+        let News { missed, items } = &taken.news;
 
         // A gap is reported before any later id. Otherwise a client whose connection breaks between
         // the two would resume after the gap, and never learn of it.
         let mut events = Event::default();
-        if let Some(gap) = missed_event_of(missed) {
+        if let Some(gap) = missed_event_of(*missed) {
             resumes_at = items.first().map_or(follower.number(), |(number, _)| *number);
             events = gap.then(client.position(id_before(resumes_at)));
             filter.gap();
+            steps = Steps::default();
         }
 
-        left_out_bytes += bytes;
-        for (number, item) in items {
-            if let Some(data) = filter.show(&item) {
-                events = events.then(Event::default().id(number).text(data));
-                resumes_at = number + 1;
-            }
+        left_out_bytes += taken.bytes;
+        for (number, data) in steps.show(&taken, &mut filter) {
+            events = events.then(Event::default().id(number).text(data));
+            resumes_at = number + 1;
         }
 
         // The position is sent once items were skipped, many were rejected, or some time has
-        // passed.
+        // passed. It must not pass a held event.
         let left_out = follower.number() - resumes_at;
         let is_far =
             skipped.is_some() || left_out >= MAX_PASSED_ITEMS || left_out_bytes >= MAX_PASSED_BYTES;
-        if left_out > 0 && (is_far || position_due <= Instant::now()) {
+        if left_out > 0 && !steps.holds_event() && (is_far || position_due <= Instant::now()) {
             resumes_at = follower.number();
             events = events.then(client.position(id_before(resumes_at)));
         }
@@ -235,6 +278,27 @@ mod tests {
         assert_eq!(json["reason"], "it says \"a=b\" twice");
         assert_eq!((json["n"].as_str(), json["who"].as_str()), (Some("1"), Some("seed")));
         assert_eq!(json["level"], "WARN");
+    }
+
+    #[test]
+    fn the_last_shown_event_of_a_step_lacks_more_wherever_the_step_is_cut() {
+        let recent = crate::node::Recent::new(99, usize::MAX);
+        let mut follower = recent.follow(None);
+        for step in [&[1, 0, 2, 3, 0][..], &[0], &[4], &[0, 5, 6]] {
+            recent.add_step(step.iter().map(|item| (*item, WRITE_BYTES)));
+        }
+
+        let mut filter = |item: &u8| (*item > 0).then(|| json!({ "n": item }).to_string().into());
+        let mut steps = Steps::default();
+        let mut shown = Vec::new();
+        while follower.number() < follower.end() {
+            for (_, data) in steps.show(&follower.take(ONE_WRITE), &mut filter) {
+                let data: Vec<u8> = data.finish().flatten().collect();
+                let data: Value = serde_json::from_slice(&data).unwrap();
+                shown.push(format!("{}{}", data["n"], if data["more"] == true { "+" } else { "" }));
+            }
+        }
+        assert_eq!(shown, ["1+", "2+", "3", "4", "5+", "6"]);
     }
 
     proptest::proptest! {

@@ -10,16 +10,16 @@ use serde_json::json;
 
 use super::metadata::METADATA;
 use super::store_routes::StoreRoutes;
-use crate::http::answer::sse::{Ended, Event, EventSender, Form, StreamEnd, WRITE_BYTES};
+use crate::http::answer::sse::{Ended, Event, EventSender, Form, StreamEnd};
 use crate::http::answer::text::Text;
 use crate::http::answer::{ApiError, Served, out_of_memory};
 use crate::http::guards::budget::{BUDGET, Charge};
 use crate::http::guards::open_views::OpenView;
 use crate::http::routes::event_stream::{
-    Show, first_position, id_before, last_of, missed_event_of, pass_on,
+    ONE_WRITE, Show, Steps, first_position, id_before, last_of, missed_event_of, pass_on,
 };
 use crate::node::callers::wakers::Wakeup;
-use crate::node::{Follower, Missed, News, PeerHandle, Store};
+use crate::node::{Follower, Missed, PeerHandle, Store};
 use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::request::KeyChange;
 use crate::proto::kv::store::Listing;
@@ -72,7 +72,7 @@ pub(crate) async fn answer(
         });
     }
 
-    let is_whole = routes.peer.look(PeerMachine::was_ever_synced).await?;
+    let mut is_whole = routes.peer.look(PeerMachine::was_ever_synced).await?;
     let mut list = InitialList::take(routes, &query).await?;
     let own_routes = Arc::clone(routes);
     routes.long_requests.stream(form, |client| async move {
@@ -83,12 +83,17 @@ pub(crate) async fn answer(
 
         // A new replica that has not yet fetched the store from the others sends what it has,
         // without `synced`. Once it has the store, `missed` withdraws those keys, and the list
-        // begins anew.
-        if !is_whole {
-            let has_keys = list.send_until_synced(&own_routes.peer, &client).await?;
+        // begins anew. So it does after a gap, which may have taken a part of a batch.
+        while !is_whole {
+            let peer = &own_routes.peer;
+            let has_keys = list.send_until_synced(peer, &client).await?;
             // The client tries again if the list cannot be taken.
-            let Ok(whole) = InitialList::take(&own_routes, &query).await else { return Ok(()) };
-            list = whole;
+            let Ok(is_synced) = peer.look(PeerMachine::was_ever_synced).await else {
+                return Ok(());
+            };
+            let Ok(next) = InitialList::take(&own_routes, &query).await else { return Ok(()) };
+            is_whole = is_synced;
+            list = next;
             if has_keys {
                 client.send_all(missed_event_of(Missed::Unknown)).await?;
             }
@@ -189,9 +194,9 @@ impl InitialList {
     }
 
     /// Sends a watching client the keys that exist and their changes, while this new replica has
-    /// not yet fetched the store from the others. Returns once it has, or the peer has stopped. The
-    /// result is whether any key was sent, which the client has to drop before it gets the whole
-    /// list.
+    /// not yet fetched the store from the others. Returns once it has, changes were missed, or the
+    /// peer has stopped. The result is whether any key was sent, which the client has to drop
+    /// before it gets the next list.
     ///
     /// All events have the id `UNSYNCED`, so a client that resumes with it gets the whole list.
     async fn send_until_synced(
@@ -202,6 +207,7 @@ impl InitialList {
         let Watch { mut follower, mut filter, .. } = self.watch;
         let mut has_keys = send_keys(self.open, &self.listing, client).await?;
 
+        let mut steps = Steps::default();
         let mut synced = pin!(peer.until(PeerMachine::was_ever_synced));
         loop {
             tokio::select! {
@@ -211,15 +217,13 @@ impl InitialList {
             }
 
             let room = client.room().await?;
-            let News { missed, items } = follower.take(WRITE_BYTES).news;
-            // The client is not sent an event for missed changes, because the whole list follows
-            // later. Only the filter has to forget which values the client has.
-            if missed != Missed::Nothing {
-                filter.gap();
+            let taken = follower.take(ONE_WRITE);
+            if taken.news.missed != Missed::Nothing {
+                return Ok(has_keys);
             }
 
             let mut events = Event::default();
-            for text in items.iter().filter_map(|(_, change)| filter.show(change)) {
+            for (_, text) in steps.show(&taken, &mut filter) {
                 events = events.then(Event::default().id(UNSYNCED).text(text));
                 has_keys = true;
             }
@@ -228,21 +232,23 @@ impl InitialList {
     }
 }
 
-/// Sends an event for each listed key of a view. Returns whether there were any. Fails if the
-/// client is gone, or reads so slowly that the view has to be freed.
+/// Sends an event for each listed key of a view, as one step. Returns whether there were any. Fails
+/// if the client is gone, or reads so slowly that the view has to be freed.
 async fn send_keys(
     open: Arc<OpenView>,
     listing: &Listing,
     client: &EventSender,
 ) -> Result<bool, StreamEnd> {
-    let mut entries = open.view.entries(listing).take_while(|_| !open.has_to_end()).peekable();
+    let mut entries = open.view.entries(listing).peekable();
     let has_keys = entries.peek().is_some();
 
     // Only the first event has the id `UNSYNCED`. A client keeps an id until it gets another one.
     let mut next_event = Event::default().id(UNSYNCED);
-    let events = entries.map(|(key, versions)| {
-        let change = KeyChange { seen: open.view.seen_with_key(&key), key, versions };
-        std::mem::take(&mut next_event).text(change_text(&change))
+    let events = std::iter::from_fn(|| {
+        let (key, versions) = entries.next_if(|_| !open.has_to_end())?;
+        let text = change_text(&KeyChange { seen: open.view.seen_with_key(&key), key, versions });
+        let text = if entries.peek().is_some() { text.with_more() } else { text };
+        Some(std::mem::take(&mut next_event).text(text))
     });
     client.send_all(events).await?;
 

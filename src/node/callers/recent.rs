@@ -5,6 +5,9 @@
 //! gets none twice, and can compute how many it has missed. Each run of a node starts at a
 //! different, random number. So if a follower resumes at another replica or after a restart, it is
 //! notified that it may have missed items.
+//!
+//! Items that are added together are a *step*, such as the changes of a batch. They appear together
+//! and are dropped together, so a gap never ends inside a step.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -23,6 +26,7 @@ struct Entry<T> {
     number: u64,
     bytes: usize,
     item: Arc<T>,
+    ends_step: bool,
 }
 
 #[derive(Debug)]
@@ -38,8 +42,8 @@ struct RecentItems<T> {
 /// programs that read them as doubles read them exactly.
 const FIRST_NUMBER_LIMIT: u64 = 1 << 52;
 
-/// Maximum bytes of items that a follower gets at once, except for a single larger item. Larger
-/// batches would only tie up memory while a slow follower reads them.
+/// Maximum bytes of items that a follower gets at once, except for the rest of the last step.
+/// Larger batches would only tie up memory while a slow follower reads them.
 const MAX_BATCH_BYTES: usize = 256 << 10;
 
 impl<T> RecentItems<T> {
@@ -48,35 +52,47 @@ impl<T> RecentItems<T> {
         self.items.range(self.items.partition_point(|entry| entry.number < first)..)
     }
 
-    /// The next batch for a follower, and its bytes. It ends before a gap, so that each gap is
-    /// reported.
-    fn batch(&self, first: u64, most_bytes: usize) -> (Vec<(u64, Arc<T>)>, usize) {
-        let mut batch = Vec::new();
+    /// The next batch for a follower. It ends before a gap, so that each gap is reported.
+    fn batch(&self, first: u64, limit: BatchLimit) -> Vec<&Entry<T>> {
+        let mut batch: Vec<&Entry<T>> = Vec::new();
         let mut bytes = 0;
         for entry in self.from(first) {
             // The first item is taken whatever its size.
-            if let Some((last, _)) = batch.last() {
-                let follows_gap = last + 1 < entry.number;
-                let is_full = bytes + entry.bytes > most_bytes;
-                if follows_gap || is_full {
+            if let Some(last) = batch.last() {
+                let follows_gap = last.number + 1 < entry.number;
+                let may_end = last.ends_step || limit.cuts_steps;
+                let is_full = bytes + entry.bytes > limit.bytes;
+                if follows_gap || (may_end && is_full) {
                     break;
                 }
             }
             bytes += entry.bytes;
-            batch.push((entry.number, Arc::clone(&entry.item)));
+            batch.push(entry);
         }
-        (batch, bytes)
+        batch
     }
 
-    /// Drops the oldest items while there are too many items or bytes. The latest one always stays.
-    fn trim(&mut self) {
-        while self.items.len() > 1
-            && (self.items.len() > self.most || self.bytes > self.most_bytes)
+    /// Drops the oldest steps while there are too many items or bytes. The `latest` items, which
+    /// are one step, always stay.
+    fn trim(&mut self, latest: usize) {
+        let mut is_inside_step = false;
+        while self.items.len() > latest
+            && (is_inside_step || self.items.len() > self.most || self.bytes > self.most_bytes)
             && let Some(oldest) = self.items.pop_front()
         {
             self.bytes -= oldest.bytes;
+            is_inside_step = !oldest.ends_step;
         }
     }
+}
+
+/// Where a follower's batch of items ends.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BatchLimit {
+    /// Approximate bytes of the items.
+    pub bytes: usize,
+    /// Whether the batch may end inside a step. Otherwise it grows to the end of that step.
+    pub cuts_steps: bool,
 }
 
 /// The latest items. Cheap to clone.
@@ -96,7 +112,7 @@ impl<T> Clone for Recent<T> {
 }
 
 impl<T> Recent<T> {
-    /// Keeps at most `most` items with at most `most_bytes` bytes, but always the latest one.
+    /// Keeps at most `most` items with at most `most_bytes` bytes, but always the latest step.
     pub(crate) fn new(most: usize, most_bytes: usize) -> Self {
         Self::numbered_by(crate::node::random_seed(), most, most_bytes)
     }
@@ -111,15 +127,24 @@ impl<T> Recent<T> {
 
     /// Adds an item of this size.
     pub(crate) fn add(&self, item: T, bytes: usize) {
+        self.add_step([(item, bytes)].into_iter());
+    }
+
+    /// Adds the items of one step, each with its size.
+    pub(crate) fn add_step(&self, items: impl ExactSizeIterator<Item = (T, usize)>) {
         let mut kept = lock(&self.kept);
-        let number = self.next();
-        kept.bytes = kept.bytes.saturating_add(bytes);
-        kept.items.push_back(Entry { number, bytes, item: Arc::new(item) });
-        kept.trim();
+        let count = items.len();
+        let last = self.newest.get() + count as u64;
+        for (number, (item, bytes)) in (self.next()..).zip(items) {
+            kept.bytes = kept.bytes.saturating_add(bytes);
+            let ends_step = number == last;
+            kept.items.push_back(Entry { number, bytes, item: Arc::new(item), ends_step });
+        }
+        kept.trim(count);
 
         // The number is published under the lock. Otherwise the next item could get the same
         // number, and a follower would miss one of them.
-        self.newest.set(number);
+        self.newest.set(last);
     }
 
     /// Skips `count` sequence numbers for items that were never stored. Followers see a gap.
@@ -183,7 +208,8 @@ pub enum Missed {
 pub struct News<T> {
     /// The number of items missed just before these.
     pub missed: Missed,
-    /// Items and their numbers, in order.
+    /// Items and their numbers, in order. Changes of the store include all keys of a batch of
+    /// writes, or none.
     pub items: Vec<(u64, Arc<T>)>,
 }
 
@@ -193,6 +219,9 @@ pub(crate) struct SizedNews<T> {
     /// The bytes of the items in `news`.
     #[cfg_attr(not(feature = "http"), expect(dead_code))]
     pub bytes: usize,
+    /// For each item, whether it is the last one of its step.
+    #[cfg_attr(not(feature = "http"), expect(dead_code))]
+    pub ends_step: Vec<bool>,
 }
 
 /// A [`Stream`] of the log lines or store changes of a node, in batches.
@@ -231,6 +260,11 @@ impl<T> Follower<T> {
         self.next
     }
 
+    /// The number after that of the latest item.
+    pub(crate) fn end(&self) -> u64 {
+        self.newest.get() + 1
+    }
+
     /// Whether the follower has resumed with a number from another run, and no batch has reported
     /// that yet.
     #[cfg(feature = "http")]
@@ -246,7 +280,6 @@ impl<T> Follower<T> {
 
     /// Waits until there is something to [take](Self::take). False once the node has stopped.
     /// Cancel safe.
-    #[cfg(feature = "http")]
     pub(crate) async fn wait(&mut self) -> bool {
         poll_fn(|cx| self.poll_news(cx)).await
     }
@@ -270,15 +303,18 @@ impl<T> Follower<T> {
         self.next = next;
     }
 
-    /// Takes this subscriber's next batch of numbered items, of about `most_bytes`, without
-    /// waiting. It may be empty. The result also counts the items before it that the subscriber has
-    /// missed.
-    pub(crate) fn take(&mut self, most_bytes: usize) -> SizedNews<T> {
+    /// Takes this subscriber's next batch of numbered items, without waiting. It may be empty. The
+    /// result also counts the items before it that the subscriber has missed.
+    pub(crate) fn take(&mut self, limit: BatchLimit) -> SizedNews<T> {
         // The batch and the newest number are read under one lock, so that no item is added between
         // them.
         let kept = lock(&self.kept);
-        let (items, bytes) = kept.batch(self.next, most_bytes);
-        let end = self.newest.get() + 1;
+        let batch = kept.batch(self.next, limit);
+        let items: Vec<_> =
+            batch.iter().map(|entry| (entry.number, Arc::clone(&entry.item))).collect();
+        let bytes = batch.iter().map(|entry| entry.bytes).sum();
+        let ends_step = batch.iter().map(|entry| entry.ends_step).collect();
+        let end = self.end();
         drop(kept);
 
         // Numbers are consecutive, so a jump shows items that the buffer does not have. A
@@ -295,7 +331,7 @@ impl<T> Follower<T> {
 
         self.is_lost = false;
         self.next = items.last().map_or(end, |(last, _)| last + 1);
-        SizedNews { news: News { missed, items }, bytes }
+        SizedNews { news: News { missed, items }, bytes, ends_step }
     }
 }
 
@@ -306,7 +342,7 @@ impl<T> Stream for Follower<T> {
         if !ready!(self.poll_news(cx)) {
             return Poll::Ready(None);
         }
-        let news = self.take(MAX_BATCH_BYTES).news;
+        let news = self.take(BatchLimit { bytes: MAX_BATCH_BYTES, cuts_steps: false }).news;
         Poll::Ready(Some(news))
     }
 }
@@ -339,6 +375,22 @@ mod tests {
         let number = follower.number();
         drop(recent);
         assert!(follower.next().await.is_none() && follower.number() == number);
+    }
+
+    #[tokio::test]
+    async fn a_step_is_delivered_and_dropped_as_a_whole() {
+        let recent = Recent::new(5, usize::MAX);
+        let add = |items: std::ops::Range<u32>| {
+            recent.add_step(items.map(|item| (u64::from(item), MAX_BATCH_BYTES)));
+        };
+        let mut follower = recent.follow(None);
+        add(0..3);
+        add(3..5);
+        assert_eq!(told(&mut follower).await, (Missed::Nothing, vec![0, 1, 2]));
+        add(5..9);
+        assert_eq!(told(&mut follower).await, (Missed::Some(2), vec![5, 6, 7, 8]));
+        add(9..16);
+        assert_eq!(told(&mut follower).await, (Missed::Nothing, (9..16).collect()));
     }
 
     #[tokio::test]

@@ -285,8 +285,7 @@ fn deliver(waiting: &mut PeerWaiters, log: &mut HostLog, delivered: &Delivered) 
     waiting.mailbox.add(delivered);
 }
 
-/// Passes changes of the store to its followers. `missed` earlier changes were left out, and leave
-/// a gap.
+/// Passes the changes of one step of the store to its followers, or else a gap of `missed` changes.
 fn add_changes(waiting: &mut PeerWaiters, log: &mut HostLog, changes: Vec<KeyChange>, missed: u64) {
     let Some(kept) = &waiting.changes else { return };
     log.flush();
@@ -295,15 +294,19 @@ fn add_changes(waiting: &mut PeerWaiters, log: &mut HostLog, changes: Vec<KeyCha
         kept.skip(missed);
         #[cfg(feature = "http")]
         waiting.change_streams.add_gap(kept.next());
+        return;
     }
 
-    for change in changes {
-        #[cfg(feature = "http")]
-        let key = Arc::clone(&change.key);
-        let bytes = change.size();
-        kept.add(change, bytes);
-        #[cfg(feature = "http")]
-        waiting.change_streams.add_change(&key, kept.next(), bytes);
+    // The streams are woken only once the whole step can be read.
+    let sizes: Vec<usize> = changes.iter().map(KeyChange::size).collect();
+    #[cfg(feature = "http")]
+    let keys: Vec<(u64, Arc<str>)> =
+        (kept.next()..).zip(changes.iter().map(|change| Arc::clone(&change.key))).collect();
+    kept.add_step(changes.into_iter().zip(sizes.iter().copied()));
+
+    #[cfg(feature = "http")]
+    for ((number, key), bytes) in keys.into_iter().zip(sizes) {
+        waiting.change_streams.add_change(&key, number + 1, bytes);
     }
 }
 

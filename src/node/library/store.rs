@@ -378,8 +378,7 @@ impl Store {
     /// Writes and deletes several distinct keys atomically. Returns the result for each key, and
     /// the updated `Seen`.
     ///
-    /// Atomicity holds only for this peer and its disk. Other peers apply the writes one after
-    /// another, in this order. A peer that serves the client later has all of them.
+    /// The writes are a *batch*. Each read, list and watch at each peer shows all of them or none.
     ///
     /// # Errors
     ///
@@ -468,7 +467,8 @@ impl Store {
     }
 
     /// Follows the changes of keys at this peer, including writes from other peers. It begins now,
-    /// or after the change with the number `last`.
+    /// or after the change with the number `last`. The changes of a [batch](Store::edit_all) come
+    /// in one [`News`](crate::node::News).
     ///
     /// # Errors
     ///

@@ -1,6 +1,6 @@
 //! The store's values as the types of a program.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,14 +12,16 @@ use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
 use super::store::{Store, Written};
-use crate::node::callers::recent::{Follower, Missed};
-use crate::proto::base::sorted::{SortedMap, SortedSet};
+use crate::node::callers::recent::{BatchLimit, Follower, Missed};
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::kv::request::{KeyChange, StoreError};
 use crate::proto::kv::store::Listing;
 use crate::proto::kv::value::{Cid, Value, ValueError};
 
 /// A key with its value. None if it is absent.
 type Current = (Arc<str>, Option<Value>);
+/// The items that take a watch from one state of the store to a later one.
+type Step = Vec<Result<Current, StoreError>>;
 
 fn read<T: DeserializeOwned>(key: &str, value: &Value) -> Result<T, StoreError> {
     serde_json::from_slice(value.text())
@@ -93,7 +95,7 @@ impl Store {
         &self,
         key: impl Into<Arc<str>>,
     ) -> Result<Values<T>, StoreError> {
-        Ok(Values(self.watch(key.into(), false).await?, PhantomData))
+        Ok(Values::of(self.watch(key.into(), false).await?))
     }
 
     /// Follows all keys that begin with `prefix`. The first items are their present values.
@@ -105,7 +107,7 @@ impl Store {
         &self,
         prefix: &str,
     ) -> Result<Values<T>, StoreError> {
-        Ok(Values(self.watch(prefix.into(), true).await?, PhantomData))
+        Ok(Values::of(self.watch(prefix.into(), true).await?))
     }
 
     async fn first_value(&self, key: &Arc<str>) -> Result<Option<Value>, StoreError> {
@@ -119,10 +121,10 @@ impl Store {
         &self,
         name: Arc<str>,
         is_prefix: bool,
-    ) -> Result<mpsc::Receiver<Result<Current, StoreError>>, StoreError> {
+    ) -> Result<mpsc::Receiver<Step>, StoreError> {
         // The peer tracks which writes its program has seen, because the next holder of a lock
         // waits for those. The first argument is the prefix of the keys whose changes count as
-        // seen, and None means that none does. Here changes only trigger a read, which counts.
+        // seen, and None means that none does. Here each change causes a read, which counts.
         let changes = self.changes_showing(None, None).await.map_err(|_| StoreError::Stopped)?;
         let (items, receiver) = mpsc::channel(1);
         let watch = Watch {
@@ -132,7 +134,6 @@ impl Store {
             changes,
             // So the first items are the present values.
             must_read_all: true,
-            stale: SortedSet::new(),
             shown: SortedMap::new(),
         };
 
@@ -147,7 +148,8 @@ impl Store {
     }
 }
 
-/// Reads each key anew after its change, so no item is older than the one before it.
+/// Makes the steps of a watch. Each ends at a state that the store has had, so it has all of a
+/// batch or none.
 struct Watch {
     store: Store,
     name: Arc<str>,
@@ -155,74 +157,93 @@ struct Watch {
     changes: Follower<KeyChange>,
     /// Whether any key may have changed.
     must_read_all: bool,
-    /// The keys that have to be read again.
-    stale: SortedSet<Arc<str>>,
     /// The content id of the last item of each key, or None if it was absent. A prefix keeps no
     /// absent keys.
     shown: SortedMap<Arc<str>, Option<Cid>>,
 }
 
 impl Watch {
-    /// Sends items until the peer stops or a read fails. A value is read only once the channel has
+    /// Sends steps until the peer stops or a read fails. A step is made only once the channel has
     /// room for it.
-    async fn run(mut self, items: &mpsc::Sender<Result<Current, StoreError>>) {
+    async fn run(mut self, items: &mpsc::Sender<Step>) {
         while let Ok(room) = items.reserve().await {
             match self.next().await {
-                Ok(item) => room.send(Ok(item)),
+                Ok(step) => room.send(step),
                 Err(StoreError::Stopped) => return,
                 Err(StoreError::Joining | StoreError::DiskStalled) => {
                     // If the peer stops meanwhile, the next read reports that.
                     let _ = self.store.peer.until(|peer| peer.replica().serves()).await;
                 }
-                Err(error) => return room.send(Err(error)),
+                Err(error) => return room.send(vec![Err(error)]),
             }
         }
     }
 
-    /// Waits until a watched key has another value than was last returned for it, and returns it
-    /// with its present value. A change only marks its key as stale. The value is then read from
-    /// the store.
-    async fn next(&mut self) -> Result<Current, StoreError> {
+    /// Waits until watched keys have other values than were last returned for them, and returns
+    /// those keys with their present values.
+    async fn next(&mut self) -> Result<Step, StoreError> {
         loop {
+            let mut present = SortedMap::new();
             if self.must_read_all {
-                self.mark_all_stale().await?;
+                present = self.read_all().await?;
+            } else if !self.changes.wait().await {
+                return Err(StoreError::Stopped);
+            }
+
+            // After a gap or a failed read, any key may have changed.
+            self.must_read_all = true;
+            if let Some(changed) = self.take_changes() {
+                for (key, value) in changed {
+                    // The read makes the change count as seen, and fails for a former holder.
+                    self.store.first_value(&key).await?;
+                    present.insert(key, value);
+                }
                 self.must_read_all = false;
             }
 
-            // A key stays stale until it is read, so that a failed read is repeated.
-            while let Some(key) = self.stale.iter().next().cloned() {
-                let value = self.store.first_value(&key).await?;
-                self.stale.remove(&key);
-                let has_changed = self.record(&key, value.as_ref());
-                if has_changed {
-                    return Ok((key, value));
-                }
-            }
-
-            // If changes were missed, any key may have changed.
-            let news = self.changes.next().await.ok_or(StoreError::Stopped)?;
-            self.must_read_all = news.missed != Missed::Nothing;
-            for (_, change) in &news.items {
-                if self.is_watched(&change.key) {
-                    self.stale.insert(Arc::clone(&change.key));
-                }
+            present.retain(|key, value| self.record(key, value.as_ref()));
+            if !present.is_empty() {
+                return Ok(present.into_iter().map(Ok).collect());
             }
         }
     }
 
-    /// Marks each watched key to be read again. That includes the keys shown so far, which may have
+    /// Reads all watched keys at one moment. That includes the keys shown so far, which may have
     /// been deleted.
-    async fn mark_all_stale(&mut self) -> Result<(), StoreError> {
+    async fn read_all(&mut self) -> Result<SortedMap<Arc<str>, Option<Value>>, StoreError> {
         if !self.is_prefix {
-            self.stale.insert(Arc::clone(&self.name));
-            return Ok(());
+            return Ok([(Arc::clone(&self.name), self.store.first_value(&self.name).await?)].into());
         }
 
-        let listing = Listing { prefix: self.name.to_string(), ..Listing::default() };
+        let listing = Listing { prefix: self.name.to_string(), values: true, ..Listing::default() };
         let (entries, _) = self.store.list(listing, None).await?;
-        let present = entries.into_iter().map(|(key, _)| key);
-        self.stale.extend(present.chain(self.shown.keys().cloned()));
-        Ok(())
+        let shown = self.shown.keys().map(|key| (Arc::clone(key), None));
+        let mut all: SortedMap<_, _> = shown.collect();
+        for (key, versions) in entries {
+            all.insert(key, versions.into_iter().next().map(|version| version.value));
+        }
+        Ok(all)
+    }
+
+    /// Takes all changes so far, and returns the last value of each watched key among them. None if
+    /// changes were missed. The peer reports a change before it answers a read that shows it, so no
+    /// value is older than that of an earlier read.
+    fn take_changes(&mut self) -> Option<SortedMap<Arc<str>, Option<Value>>> {
+        let mut changed = SortedMap::new();
+        let mut has_gap = false;
+
+        let end = self.changes.end();
+        while self.changes.number() < end {
+            let news = self.changes.take(BatchLimit { bytes: usize::MAX, cuts_steps: false }).news;
+            has_gap |= news.missed != Missed::Nothing;
+            for (_, change) in news.items.iter().filter(|(_, change)| self.is_watched(&change.key))
+            {
+                let value = change.versions.first().map(|version| version.value.clone());
+                changed.insert(Arc::clone(&change.key), value);
+            }
+        }
+
+        (!has_gap).then_some(changed)
     }
 
     /// Records the present value of a key. Returns whether it differs from the last item of that
@@ -243,7 +264,8 @@ impl Watch {
 /// A [`Stream`] of keys with their values, or None once they are deleted.
 ///
 /// A slow reader skips values, and always ends with the present ones. A value that is no `T` is an
-/// error, after which the stream goes on.
+/// error, after which the stream goes on. A program whose keys belong together reads with
+/// [`Values::next_step`].
 ///
 /// ```
 #[doc = include_str!("../../example_setup.txt")]
@@ -255,12 +277,30 @@ impl Watch {
 /// # Ok(()) }
 /// ```
 #[derive(Debug)]
-pub struct Values<T>(mpsc::Receiver<Result<Current, StoreError>>, PhantomData<fn() -> T>);
+pub struct Values<T> {
+    steps: mpsc::Receiver<Step>,
+    /// The items of the present step that were not returned yet.
+    rest: VecDeque<Result<Current, StoreError>>,
+    value_type: PhantomData<fn() -> T>,
+}
 
 impl<T: DeserializeOwned> Values<T> {
+    fn of(steps: mpsc::Receiver<Step>) -> Self {
+        Self { steps, rest: VecDeque::new(), value_type: PhantomData }
+    }
+
     /// The next item. None once the peer has stopped. Cancel safe.
     pub async fn next(&mut self) -> Option<Result<(Arc<str>, Option<T>), StoreError>> {
         std::future::poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+    }
+
+    /// The items of the next step, which has all keys of a [batch](Store::edit_all) or none. Apply
+    /// them together. The first step has all present values. None once the peer has stopped. Cancel
+    /// safe.
+    pub async fn next_step(&mut self) -> Option<Vec<<Self as Stream>::Item>> {
+        let first = self.next().await?;
+        let rest = self.rest.drain(..).map(typed);
+        Some([first].into_iter().chain(rest).collect())
     }
 }
 
@@ -268,9 +308,18 @@ impl<T: DeserializeOwned> Stream for Values<T> {
     type Item = Result<(Arc<str>, Option<T>), StoreError>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let typed = |(key, value): Current| {
-            Ok((Arc::clone(&key), value.map(|stored| read(&key, &stored)).transpose()?))
-        };
-        Poll::Ready(ready!(self.0.poll_recv(cx)).map(|item| item.and_then(typed)))
+        // No step is empty.
+        if self.rest.is_empty() {
+            self.rest = ready!(self.steps.poll_recv(cx)).unwrap_or_default().into();
+        }
+        Poll::Ready(self.rest.pop_front().map(typed))
     }
+}
+
+fn typed<T: DeserializeOwned>(
+    item: Result<Current, StoreError>,
+) -> Result<(Arc<str>, Option<T>), StoreError> {
+    let (key, value) = item?;
+    let value = value.map(|stored| read(&key, &stored)).transpose()?;
+    Ok((key, value))
 }

@@ -290,12 +290,20 @@ async fn follow(
     show: &mut (dyn FnMut(Value) -> bool + Send),
 ) -> Result<(), ClientError> {
     let mut last = None;
+    let mut step: Vec<Value> = Vec::new();
     loop {
         let mut events = client.follow(path, last.as_deref()).await?;
         while let Ok(Some(event)) = events.next().await {
-            if let Ok(data) = serde_json::from_str(&event.data)
-                && !show(data)
-            {
+            let Ok(data) = serde_json::from_str::<Value>(&event.data) else { continue };
+
+            // The changes of a batch are shown once all have arrived. A gap takes the place of a
+            // step that it has cut.
+            if event.kind == "missed" {
+                step.clear();
+            }
+            let ends_step = data["more"] != true;
+            step.push(data);
+            if ends_step && !step.drain(..).all(&mut *show) {
                 return Ok(());
             }
         }

@@ -36,3 +36,32 @@ async fn a_typed_watch_begins_with_the_present_values_and_ends_with_them() {
     assert_eq!(all.next().await, Some(Ok(("n/10".into(), None))));
     assert_eq!(store.list_as::<u32>("n/").await.unwrap(), [("n/1".into(), 2)].into());
 }
+
+#[tokio::test(start_paused = true)]
+async fn each_step_of_a_typed_watch_has_all_of_a_batch_or_none() {
+    let network = rumormill::testing::TestNetwork::new(1);
+    let writer = network.peer(0).peer().await.unwrap();
+    let other = network.peer(1).peer().await.unwrap();
+    other.ready().await.unwrap();
+
+    // A batch has more writes than one turn applies, and the batches do not wait for each other.
+    let store = writer.store().copies(1, Duration::ZERO);
+    let write = async {
+        for round in 1..=10 {
+            let value = Some(Value::new(&round.into()).unwrap());
+            let edit = |key| Edit { key: format!("n/{key}").into(), value: value.clone() };
+            store.edit_all((0..700).map(edit).collect(), None).await.unwrap();
+        }
+    };
+    let follow = async |store: rumormill::Store| {
+        let mut watch = store.watch_prefix_as::<u32>("n/").await.unwrap();
+        let mut round = None;
+        while round != Some(10) {
+            let step = watch.next_step().await.unwrap();
+            let values: Vec<Option<u32>> = step.into_iter().map(|item| item.unwrap().1).collect();
+            round = values[0];
+            assert_eq!(values, [round; 700]);
+        }
+    };
+    tokio::join!(follow(writer.store()), follow(other.store()), write);
+}

@@ -261,6 +261,25 @@ fn the_changes_of_keys_can_be_followed_and_resumed() {
 }
 
 #[test]
+fn a_batch_is_one_step_of_each_watch_at_each_peer() {
+    let network = Nodes::with_peers(2);
+    let query = "watch=true&prefix=a/";
+    let watches: Vec<_> = network.peers.iter().map(|peer| follow(peer, query, None)).collect();
+
+    // The batch takes several messages and turns, and its last keys are not watched.
+    let keys = (0..1_000).map(|n| format!("{}/{n:03}", if n < 600 { "a" } else { "b" }));
+    let writes: Vec<Value> =
+        keys.map(|key| json!({"key": key, "value": "x".repeat(500)})).collect();
+    assert_eq!(ask(&network.peers[0], "POST", "/kvs", &json!({ "writes": writes })).0, 200);
+
+    let initial = follow(&network.peers[0], "watch=true&prefix=a/&initial=true", None);
+    for mut events in watches.into_iter().chain([initial]) {
+        let last = events.find(|(_, _, event)| event.get("more").is_none()).unwrap();
+        assert_eq!(last.2["key"], "a/599");
+    }
+}
+
+#[test]
 fn a_slow_watcher_gets_the_number_of_missed_changes() {
     let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
