@@ -10,6 +10,7 @@ mod clients;
 #[path = "../../tests/support/drawn_load.rs"]
 mod drawn_load;
 mod programs;
+mod visitors;
 
 use std::net::SocketAddr;
 use std::process::{Command, ExitCode, Stdio};
@@ -29,25 +30,47 @@ use tokio::time::sleep;
 use self::clients::Shared;
 use self::drawn_load::Load;
 use self::programs::{Outcome, Program};
+use self::visitors::Visitor;
 
 const DRAWS: u64 = 50;
 const SECOND: Duration = Duration::from_secs(1);
 /// The variable with the load of a child process. Namespaces and their router end only with their process.
 const CHILD: &str = "LOAD";
+/// The figures of a run that have to be zero.
+const FAULTS: [&str; 7] = [
+    "lacking",
+    "out of order",
+    "flagged",
+    "locks lost",
+    "programs lack",
+    "gaps of programs",
+    "failures of visitors",
+];
+
+/// A load with the clients that run beside it.
+struct Case {
+    load: Load,
+    programs: Vec<Program>,
+    visitors: Vec<Visitor>,
+}
+
+impl Case {
+    fn plain(load: Load) -> Self {
+        Self { load, programs: Vec::new(), visitors: Vec::new() }
+    }
+}
 
 fn main() -> ExitCode {
     if let Ok(name) = std::env::var(CHILD) {
-        let (load, programs) = load_of(&name);
         make_bridge().expect("root, and the program ip");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        println!("{}", runtime.block_on(run(load, programs)));
+        println!("{}", runtime.block_on(run(case_of(&name))));
         return ExitCode::SUCCESS;
     }
     let mut names: Vec<String> =
         std::env::args().skip(1).filter(|word| word != "--bench").collect();
     if names.is_empty() {
-        names.extend(Load::named().iter().map(|(name, _)| (*name).to_owned()));
-        names.extend(programs::named().iter().map(|(name, ..)| (*name).to_owned()));
+        names.extend(named_cases().map(|(name, _)| name.to_owned()));
         names.extend((0..DRAWS).map(|number| number.to_string()));
     }
     let results: Vec<(String, Value)> = names.into_iter().map(run_in_child).collect();
@@ -58,12 +81,8 @@ fn main() -> ExitCode {
             println!("{many} has {:.2} of the rate of {one}", of_many / of_one);
         }
     }
-    let faults = |result: &Value| {
-        ["lacking", "out of order", "flagged", "locks lost", "programs lack", "gaps of programs"]
-            .map(|kind| result[kind].as_u64().unwrap())
-            .iter()
-            .sum::<u64>()
-    };
+    let faults =
+        |result: &Value| FAULTS.iter().map(|kind| result[kind].as_u64().unwrap()).sum::<u64>();
     let (name, worst) = results
         .iter()
         .max_by_key(|(_, result)| (faults(result), result["latest ms"].as_u64()))
@@ -72,19 +91,26 @@ fn main() -> ExitCode {
     if faults(worst) == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// The load with this name or number, and the programs that subscribe beside it.
-fn load_of(name: &str) -> (Load, Vec<Program>) {
-    let plain = Load::named().into_iter().map(|(name, load)| (name, load, Vec::new()));
-    if let Some((_, load, programs)) =
-        plain.chain(programs::named()).find(|(other, ..)| *other == name)
-    {
-        return (load, programs);
+fn named_cases() -> impl Iterator<Item = (&'static str, Case)> {
+    let plain = Load::named().into_iter().map(|(name, load)| (name, Case::plain(load)));
+    let with_programs = programs::named()
+        .into_iter()
+        .map(|(name, load, programs)| (name, Case { programs, ..Case::plain(load) }));
+    let with_visitor = visitors::named()
+        .into_iter()
+        .map(|(name, load, visitor)| (name, Case { visitors: vec![visitor], ..Case::plain(load) }));
+    plain.chain(with_programs).chain(with_visitor)
+}
+
+/// The case with this name or number.
+fn case_of(name: &str) -> Case {
+    if let Some((_, case)) = named_cases().find(|(other, _)| *other == name) {
+        return case;
     }
 
     let number = name.parse().expect("a load's name or number");
     let load = Load::draw(number);
-    let programs = programs::draw(number, &load);
-    (load, programs)
+    Case { programs: programs::draw(number, &load), visitors: visitors::draw(number, &load), load }
 }
 
 fn run_in_child(name: String) -> (String, Value) {
@@ -154,7 +180,7 @@ fn hold_back(load: &Load, pids: &[u32]) {
     }
 }
 
-async fn run(load: Load, programs: Vec<Program>) -> Value {
+async fn run(Case { load, programs, visitors }: Case) -> Value {
     let (cluster, spaces) = start(&load).await;
     let pids: Vec<u32> = cluster.peers.iter().map(|peer| peer.process.pid()).collect();
     let used = || pids.iter().copied().map(processor_time).sum::<f64>();
@@ -170,6 +196,13 @@ async fn run(load: Load, programs: Vec<Program>) -> Value {
         let run = program.run(Arc::clone(&shared));
         running.extend(spaces[program.peer].host.run(async { [tokio::spawn(run)] }).await);
     }
+    let mut visiting = Vec::new();
+    for visitor in visitors {
+        let other_peer = (visitor.peer + 1) % pids.len();
+        let foreign_id = spaces[other_peer].host.run(visitors::first_id()).await;
+        let run = visitor.run(Arc::clone(&shared), foreign_id);
+        visiting.extend(spaces[visitor.peer].host.run(async { [tokio::spawn(run)] }).await);
+    }
     let mut subscribers = Vec::new();
     for (peer, space) in spaces[..pids.len()].iter().enumerate() {
         let shared = Arc::clone(&shared);
@@ -182,6 +215,10 @@ async fn run(load: Load, programs: Vec<Program>) -> Value {
     let mut outcomes = Vec::new();
     for program in running {
         outcomes.push(program.await.unwrap());
+    }
+    let mut visits = Vec::new();
+    for visitor in visiting {
+        visits.push(visitor.await.unwrap());
     }
     let at_end = used();
     sleep(2 * SECOND).await;
@@ -199,6 +236,8 @@ async fn run(load: Load, programs: Vec<Program>) -> Value {
         "flagged": sum(&|report| report.subscriber.flagged),
         "programs lack": of_programs(|outcome| outcome.lacking),
         "gaps of programs": of_programs(|outcome| outcome.gaps),
+        "failures of visitors": visits.iter().map(|visit| visit.failures).sum::<u64>(),
+        "longest ms of each visitor": visits.iter().map(|visit| visit.longest_wait.as_millis() as u64).collect::<Value>(),
         "locks lost": u64::from(holder.is_none()),
     })
 }

@@ -1,4 +1,4 @@
-//! Subscribers that behave as programs do: they work on each message, pause, or go away and resume.
+//! Subscribers that behave as programs do: they work on each message, pause, go away, or go back.
 //! Each has to get all messages of its topics, whatever is published on the others.
 
 use std::sync::Arc;
@@ -9,8 +9,9 @@ use harness::spaces::HTTP;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::io::{AsyncBufReadExt, BufReader, copy_buf, sink};
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::clients::{STUCK, Shared, Stamp};
@@ -18,6 +19,8 @@ use super::drawn_load::{Load, Publisher, Subscriber};
 
 /// Bytes by which a subscriber may be behind, according to the contract.
 const PROMISED_BYTES: u64 = 64 << 20;
+/// Bytes of its topic by which a stream may go back, according to the contract.
+const READ_BYTES: u64 = 32 << 20;
 /// Bytes that each message counts beside its payload.
 const OVERHEAD: u64 = 200;
 /// Least time for which a slow program sleeps. Timers cannot measure the work on one message.
@@ -36,6 +39,9 @@ enum Manner {
     Pauses(Duration),
     /// After its first message it closes its stream, and resumes after this time.
     Resumes(Duration),
+    /// It receives messages for this time, as do streams of the other topics at its peer. Then it
+    /// resumes after its first message, which is the only one that it has finished.
+    GoesBack(Duration),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -67,9 +73,15 @@ pub fn named() -> Vec<(&'static str, Load, Vec<Program>)> {
     let away = Manner::Resumes(Duration::from_secs(10));
     let away = Program { peer: 0, publisher: Some(1), manner: away };
 
+    // The message list no longer has the first messages when the program goes back.
+    let jobs = Load::flood(4, 4, 20_000, 500).with_rate(2_000.0);
+    let back = Manner::GoesBack(Duration::from_secs(15));
+    let back = Program { peer: 0, publisher: Some(1), manner: back };
+
     vec![
         ("slow-program", Load::flood(2, 1, 100_000, 100), vec![slow]),
         ("away-beside-a-busy-topic", alerts, vec![away]),
+        ("back-beside-other-topics", jobs, vec![back]),
         ("long-floods", Load::flood(4, 3, 150_000, 128), Vec::new()),
     ]
 }
@@ -85,7 +97,11 @@ pub fn draw(number: u64, load: &Load) -> Vec<Program> {
         let publisher = *choices.choose(rng).unwrap();
         let time = Duration::from_millis(rng.random_range(1_000..15_000));
         let for_each_message = time / count_of(load, publisher) as u32;
-        let manners = [Manner::Slow(for_each_message), Manner::Pauses(time), Manner::Resumes(time)];
+        let mut manners =
+            vec![Manner::Slow(for_each_message), Manner::Pauses(time), Manner::Resumes(time)];
+        if bytes_of(load, publisher) <= READ_BYTES {
+            manners.push(Manner::GoesBack(time));
+        }
         programs.push(Program { peer, publisher, manner: *manners.choose(rng).unwrap() });
     }
     programs
@@ -112,6 +128,21 @@ impl Program {
         let filter = self.publisher.map(|peer| format!("&topic={}", topic_of(peer)));
         let path = format!("/gossip?watch=true&old=true{}", filter.unwrap_or_default());
         resume_stream(HTTP, &path, last_id).await.unwrap()
+    }
+
+    /// Receives this program's stream, and one of each other topic, for some time.
+    async fn receive_with_others(&self, own: BufReader<TcpStream>, load: &Load, time: Duration) {
+        let mut streams = vec![own];
+        for publisher in (0..load.peers()).map(Some).filter(|other| *other != self.publisher) {
+            streams.push(Self { publisher, ..*self }.connect("").await);
+        }
+
+        // The tasks end when the set is dropped.
+        let mut receiving = JoinSet::new();
+        for mut stream in streams {
+            receiving.spawn(async move { copy_buf(&mut stream, &mut sink()).await });
+        }
+        sleep(time).await;
     }
 
     /// Reads until the last message of each wanted publisher has come, or nothing comes any more.
@@ -141,7 +172,11 @@ impl Program {
                     sleep(time).await;
                     stream = self.connect(&last_id).await;
                 }
-                Manner::Pauses(_) | Manner::Resumes(_) => {}
+                Manner::GoesBack(time) if is_first => {
+                    self.receive_with_others(stream, &shared.load, time).await;
+                    stream = self.connect(&last_id).await;
+                }
+                Manner::Pauses(_) | Manner::Resumes(_) | Manner::GoesBack(_) => {}
             }
         }
 

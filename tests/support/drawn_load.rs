@@ -142,7 +142,7 @@ impl Load {
     }
 
     /// Returns this load with each publisher limited to `rate` messages a second.
-    fn with_rate(mut self, rate: f64) -> Self {
+    pub fn with_rate(mut self, rate: f64) -> Self {
         for publisher in &mut self.publishers {
             publisher.rate = Some(rate);
         }
