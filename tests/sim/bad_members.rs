@@ -6,6 +6,7 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
+use rumormill::internals::proto::base::time::Time;
 
 use super::bandwidth::Rates;
 use super::conditions::Traffic;
@@ -20,6 +21,11 @@ const LOADS: [(usize, u32); 5] =
     [(10_000, 3_200), (200, 32_000), (2_000, 13_000), (100_000, 330), (1_000_000, 34)];
 /// The time over which a stream publishes its load.
 const STREAM: Duration = Duration::from_secs(20);
+/// Seconds that a healthy member may wait.
+const TOLERATED: f64 = 2.0;
+/// Further seconds for each bad member and each megabyte of a payload, until the rates of the links
+/// are known (docs/CONTRACT.md).
+const TOLERATED_AT_FIRST: f64 = 3.0;
 
 #[derive(Clone, Copy, Debug)]
 enum Trouble {
@@ -75,10 +81,12 @@ fn linked_peers(load: &Workload, count: usize, rng: &mut SmallRng) -> Vec<NodeId
     linked
 }
 
-/// The longest time from a message's due time to its delivery at one of these peers.
-fn longest_wait(load: &Workload, peers: &[NodeId]) -> Option<Duration> {
+/// The longest time from a message's due time to its delivery at one of these peers, for the
+/// messages that are due `from` then on.
+fn longest_wait(load: &Workload, peers: &[NodeId], from: Time) -> Option<Duration> {
     let deliveries = peers.iter().flat_map(|id| &load.delivered[id]);
-    deliveries.map(|(message, at)| at.since(load.accepted[message].due)).max()
+    let times = deliveries.map(|(message, at)| (load.accepted[message].due, at));
+    times.filter(|(due, _)| *due >= from).map(|(due, at)| at.since(due)).max()
 }
 
 #[test]
@@ -102,12 +110,18 @@ fn healthy_members_do_not_wait_however_many_others_are_bad() {
         }
 
         let (bytes, messages) = LOADS[number as usize % LOADS.len()];
+        let began = load.world.now;
         load.offer(healthy[0], &Job::Publish(bytes), messages, STREAM / messages);
         deliver(&mut load, &healthy);
+
+        let wait_from = |from| ratio(longest_wait(&load, &healthy, from), SECOND);
+        let at_first = TOLERATED_AT_FIRST * ((peers - count) * bytes) as f64 / 1e6;
         let figures = vec![
             ("never accepted", load.unaccepted() as f64, ZERO),
             ("lost deliveries", load.undelivered(&healthy) as f64, ZERO),
-            ("longest wait", ratio(longest_wait(&load, &healthy), SECOND), Goal::Always(2.0)),
+            ("longest wait", wait_from(began), Goal::None),
+            ("beyond the first transfers", wait_from(began) - at_first, Goal::Always(TOLERATED)),
+            ("in the last quarter", wait_from(began + STREAM * 3 / 4), Goal::Always(TOLERATED)),
         ];
         (load, figures)
     });
