@@ -334,10 +334,12 @@ impl Downlink {
                 }
 
                 let since = busy_since.unwrap_or(now).min(fetch.since);
-                self.own_limit.add(now, since, conn, &fetch);
+                let bytes = fetch.bytes as u64;
+                let transfer = Transfer { since: fetch.since, progress: now, bytes, partial: 0 };
+                self.own_limit.add(now, since, conn, &transfer);
                 if !is_far {
                     self.rate.fade();
-                    self.rate.add(now, since, fetch.bytes as u64);
+                    self.rate.add(now, since, bytes);
                 }
             }
         }

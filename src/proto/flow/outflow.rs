@@ -7,7 +7,6 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::average::Average;
-use super::uplink::{OfferRoom, Served};
 use super::window::{FrameSize, MeasuredRate, Window};
 use super::{
     ASSUMED_RATE, LARGE, LONG_TRANSFER, MAX_DELAY, MAX_UNCONFIRMED, ROUND_TRIPS, SILENCE,
@@ -48,6 +47,23 @@ pub(crate) enum Traffic {
     #[default]
     Messages,
     Writes,
+}
+
+/// The bytes by which an offer over a link may be longer than `WINDOW`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct OfferRoom {
+    /// For messages of any size.
+    pub bytes: usize,
+    /// Further bytes for small messages.
+    pub extra_for_small: usize,
+}
+
+/// A finished transfer of offered payloads.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Served {
+    pub ended: Time,
+    /// Its duration without the round trip.
+    pub took: Duration,
 }
 
 /// Payloads that wait for their receipt.

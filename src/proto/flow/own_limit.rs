@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use super::average::Average;
-use super::downlink::Fetch;
 use super::outflow::RATE_LIFETIME;
+use super::transfer::Transfer;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
@@ -72,12 +72,12 @@ pub(super) struct OwnLimit {
 
 impl OwnLimit {
     /// Counts a fetch that ends now. This peer has been fetching without a pause `since` then.
-    pub(super) fn add(&mut self, now: Time, since: Time, conn: Conn, fetch: &Fetch) {
+    pub(super) fn add(&mut self, now: Time, since: Time, conn: Conn, fetch: &Transfer) {
         let sample =
             self.sample.get_or_insert_with(|| Sample { began: since, ..Sample::default() });
         sample.fetches += 1;
-        sample.all.add(now, since, fetch.bytes as u64);
-        sample.by_link.entry(conn).or_default().add(now, fetch.since, fetch.bytes as u64);
+        sample.all.add(now, since, fetch.bytes);
+        sample.by_link.entry(conn).or_default().add(now, fetch.since, fetch.bytes);
 
         let length = now.since(sample.began);
         let has_enough = sample.fetches >= ENOUGH_FETCHES || length >= LONGEST_SAMPLE;

@@ -6,28 +6,11 @@
 use std::time::Duration;
 
 use super::LARGE;
-use super::outflow::{Outflow, Traffic};
+use super::outflow::{OfferRoom, Outflow, Served, Traffic};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::message::signal::Intake;
-
-/// The bytes by which an offer over a link may be longer than [`WINDOW`](super::WINDOW).
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct OfferRoom {
-    /// For messages of any size.
-    pub bytes: usize,
-    /// Further bytes for small messages.
-    pub extra_for_small: usize,
-}
-
-/// A finished transfer of offered payloads.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Served {
-    pub ended: Time,
-    /// Its duration without the round trip.
-    pub took: Duration,
-}
 
 /// The sending sides of all links, which gossip and the store share.
 #[derive(Debug, Default)]

@@ -14,7 +14,7 @@ use crate::proto::base::bound::Bound;
 use crate::proto::base::runs::{BitWindow, count_of, gather, is_sane};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Backoff, Time};
-use crate::proto::flow::uplink::OfferRoom;
+use crate::proto::flow::outflow::OfferRoom;
 use crate::proto::flow::{GOSSIP_BYTES, LARGE, WINDOW};
 use crate::proto::gossip::list::MessageList;
 use crate::proto::machine::turn::PeerTurn;
