@@ -169,6 +169,8 @@ async fn a_cancelled_wait_for_an_item_loses_none() {
     other.store().put_as("k", &1).await.unwrap();
     assert_eq!(next(async || values.next().await).await, Ok(("k".into(), Some(1))));
     assert_eq!(next(async || changes.next().await).await.items.len(), 1);
+    other.store().put_as("k", &2).await.unwrap();
+    assert_eq!(next(async || values.next_step().await).await, [Ok(("k".into(), Some(2)))]);
     for is_full in [false, true] {
         let serve = async {
             let request = next(async || requests.next().await).await;
