@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use super::average::Average;
-use super::outflow::RATE_LIFETIME;
 use super::transfer::Transfer;
+use super::{SILENCE, SLOW_FACTOR};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
@@ -47,12 +47,15 @@ enum Finding {
 }
 
 impl Sample {
-    fn finding(&self, length: Duration) -> Finding {
+    /// `known` is the limit that the sample before has shown, or 0. The bytes of a fetch count only
+    /// at its end, so one sample alone may show far less than the link carries.
+    fn finding(&self, length: Duration, known: u64) -> Finding {
         let rate = self.all.rate().unwrap_or(0);
+        let quick = rate.max(known) * u64::from(SLOW_FACTOR);
         let mut rates_of_links = self.by_link.values().filter_map(Average::rate);
         if 2 * self.all.time() < length || rate >= FAIR_RATE {
             Finding::KeepsUp
-        } else if rates_of_links.any(|of_link| of_link > 2 * rate) {
+        } else if rates_of_links.any(|of_link| of_link > quick) {
             Finding::QuickSource
         } else {
             Finding::Limit(rate)
@@ -63,6 +66,8 @@ impl Sample {
 #[derive(Debug, Default)]
 pub(super) struct OwnLimit {
     sample: Option<Sample>,
+    /// When the sample before has ended.
+    sampled: Time,
     /// Number of further samples for which the last quick source counts.
     excused: u32,
     /// The verdict of the last sample, and the time until which it holds.
@@ -73,11 +78,16 @@ pub(super) struct OwnLimit {
 impl OwnLimit {
     /// Counts a fetch that ends now. This peer has been fetching without a pause `since` then.
     pub(super) fn add(&mut self, now: Time, since: Time, conn: Conn, fetch: &Transfer) {
+        // A long fetch may have been under way during earlier samples too.
+        let since = since.max(self.sampled);
         let sample =
             self.sample.get_or_insert_with(|| Sample { began: since, ..Sample::default() });
         sample.fetches += 1;
         sample.all.add(now, since, fetch.bytes);
         sample.by_link.entry(conn).or_default().add(now, fetch.since, fetch.bytes);
+
+        // The verdict holds for as long as fetches go on ending at this pace.
+        self.until = now + 2 * (now.since(fetch.since) + SILENCE);
 
         let length = now.since(sample.began);
         let has_enough = sample.fetches >= ENOUGH_FETCHES || length >= LONGEST_SAMPLE;
@@ -85,7 +95,7 @@ impl OwnLimit {
             return;
         }
 
-        let finding = sample.finding(length);
+        let finding = sample.finding(length, self.limit.unwrap_or(0));
         self.limit = match finding {
             Finding::Limit(rate) if self.excused == 0 => Some(rate),
             _ => None,
@@ -94,7 +104,7 @@ impl OwnLimit {
             Finding::QuickSource => EXCUSED_SAMPLES,
             _ => self.excused.saturating_sub(1),
         };
-        self.until = now + length + RATE_LIFETIME;
+        self.sampled = now;
         self.sample = None;
     }
 
