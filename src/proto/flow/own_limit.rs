@@ -68,6 +68,8 @@ pub(super) struct OwnLimit {
     sample: Option<Sample>,
     /// When the sample before has ended.
     sampled: Time,
+    /// Whether this peer has failed to keep up in that sample.
+    was_behind: bool,
     /// Number of further samples for which the last quick source counts.
     excused: u32,
     /// The verdict of the last sample, and the time until which it holds.
@@ -100,10 +102,14 @@ impl OwnLimit {
             Finding::Limit(rate) if self.excused == 0 => Some(rate),
             _ => None,
         };
+
+        // After a pause, a rate limiter lets the first fetches through at once. So a quick source
+        // counts for later samples only if this peer was behind already.
         self.excused = match finding {
-            Finding::QuickSource => EXCUSED_SAMPLES,
+            Finding::QuickSource if self.was_behind => EXCUSED_SAMPLES,
             _ => self.excused.saturating_sub(1),
         };
+        self.was_behind = !matches!(finding, Finding::KeepsUp);
         self.sampled = now;
         self.sample = None;
     }

@@ -135,15 +135,19 @@ fn most_neighbours_are_slow_only_if_each_is_limited_itself() {
 #[test]
 fn a_peer_is_limited_only_if_it_is_busy_and_has_no_quick_source() {
     let step = 100 * MILLISECOND;
-    // Link 0 brings `THIN`, in a tenth of the time or in all of it. Link 1 may bring a little too.
-    for (took, has_quick_source, limit) in
-        [(step, false, Some(THIN)), (step / 10, false, None), (step, true, None)]
-    {
+    // Link 0 brings `THIN`, in a tenth of the time or in all of it. Link 1 may bring a little at
+    // once: in the first second, as a rate limiter allows, or later.
+    for (took, quick_at, limit) in [
+        (step, None, Some(THIN)),
+        (step / 10, None, None),
+        (step, Some(1), Some(THIN)),
+        (step, Some(15), None),
+    ] {
         let mut rig = Rig::with_rates(&[0, 0]);
-        for serial in 1..=30 {
+        for serial in 1..=40 {
             rig.fetch(0, THIN as usize / 10, took);
             rig.now = rig.now + (step - took);
-            if has_quick_source && serial == 3 {
+            if quick_at == Some(serial) {
                 rig.fetch(1, LARGE, MILLISECOND);
             }
         }
