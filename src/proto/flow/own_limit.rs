@@ -37,28 +37,27 @@ struct Sample {
 }
 
 /// What a sample shows.
+#[derive(Clone, Copy, PartialEq)]
 enum Finding {
     /// This peer has time to spare, or takes messages at a fair rate.
     KeepsUp,
     /// One neighbour is much quicker than all together, so the bottleneck lies before the others.
     QuickSource,
-    /// Bytes a second.
-    Limit(u64),
+    /// All neighbours serve this peer slowly.
+    Limit,
 }
 
 impl Sample {
-    /// `known` is the limit that the sample before has shown, or 0. The bytes of a fetch count only
-    /// at its end, so one sample alone may show far less than the link carries.
-    fn finding(&self, length: Duration, known: u64) -> Finding {
-        let rate = self.all.rate().unwrap_or(0);
-        let quick = rate.max(known) * u64::from(SLOW_FACTOR);
+    /// `rate` is that of all links together.
+    fn finding(&self, length: Duration, rate: u64) -> Finding {
+        let quick = rate * u64::from(SLOW_FACTOR);
         let mut rates_of_links = self.by_link.values().filter_map(Average::rate);
         if 2 * self.all.time() < length || rate >= FAIR_RATE {
             Finding::KeepsUp
         } else if rates_of_links.any(|of_link| of_link > quick) {
             Finding::QuickSource
         } else {
-            Finding::Limit(rate)
+            Finding::Limit
         }
     }
 }
@@ -68,8 +67,8 @@ pub(super) struct OwnLimit {
     sample: Option<Sample>,
     /// When the sample before has ended.
     sampled: Time,
-    /// Whether this peer has failed to keep up in that sample.
-    was_behind: bool,
+    /// The rate of that sample, unless this peer has kept up in it.
+    last_rate: Option<u64>,
     /// Number of further samples for which the last quick source counts.
     excused: u32,
     /// The verdict of the last sample, and the time until which it holds.
@@ -97,19 +96,20 @@ impl OwnLimit {
             return;
         }
 
-        let finding = sample.finding(length, self.limit.unwrap_or(0));
-        self.limit = match finding {
-            Finding::Limit(rate) if self.excused == 0 => Some(rate),
-            _ => None,
-        };
+        // The bytes of a fetch count only at its end, so one sample alone may show far less than
+        // the link carries.
+        let measured = sample.all.rate().unwrap_or(0);
+        let rate = measured.max(self.last_rate.unwrap_or(0));
+        let finding = sample.finding(length, rate);
+        self.limit = (finding == Finding::Limit && self.excused == 0).then_some(rate);
 
         // After a pause, a rate limiter lets the first fetches through at once. So a quick source
         // counts for later samples only if this peer was behind already.
         self.excused = match finding {
-            Finding::QuickSource if self.was_behind => EXCUSED_SAMPLES,
+            Finding::QuickSource if self.last_rate.is_some() => EXCUSED_SAMPLES,
             _ => self.excused.saturating_sub(1),
         };
-        self.was_behind = !matches!(finding, Finding::KeepsUp);
+        self.last_rate = (finding != Finding::KeepsUp).then_some(measured);
         self.sampled = now;
         self.sample = None;
     }
