@@ -338,6 +338,16 @@ pub(crate) fn flag_of(
     }
 }
 
+/// Removes a parameter with a whole number from a query. `meaning` is for the error.
+pub(crate) fn number_of<T: std::str::FromStr>(
+    parameters: &mut SortedMap<String, String>,
+    name: &str,
+    meaning: &str,
+) -> Result<Option<T>, ApiError> {
+    let number = parameters.remove(name).map(|text| text.parse());
+    number.transpose().map_err(|_| bad(format!("{name} is {meaning}")))
+}
+
 /// Removes the parameter `unordered` from a query. Returns a handle whose messages, requests,
 /// tags and grants are delivered only after the writes before them, unless the client has sent
 /// `unordered=true`.

@@ -31,10 +31,15 @@ pub(crate) fn rfc3339(micros: u64) -> Option<String> {
 /// The fields of a member, in the order of the console's tables. `openapi.json` has their types.
 pub(crate) const MEMBER_FIELDS: [&str; 5] = ["address", "status", "incarnation", "joined", "gone"];
 
+/// Formats the status of a current or former member.
+pub(crate) fn status(status: Status, is_suspected: bool) -> Value {
+    if is_suspected { json!("suspect") } else { json!(status) }
+}
+
 /// Formats the record of a current or former member.
 pub(crate) fn member(member: &MemberView) -> Value {
     let record = &member.record;
-    let status = if member.suspected { json!("suspect") } else { json!(record.status) };
+    let status = status(record.status, member.suspected);
 
     // For a former member, `at` is when it left or died, not when it joined.
     let at = rfc3339(record.at.saturating_mul(1_000));

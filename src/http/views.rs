@@ -1,6 +1,9 @@
 //! Copies of a machine's state for HTTP and the console. A node handles no messages while its
 //! machine is read. So the state is only copied during that time, and formatted later.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use crate::proto::base::address::Addr;
@@ -14,18 +17,18 @@ use crate::proto::machine::delivery::Incomplete;
 use crate::proto::membership::change::Decision;
 use crate::proto::membership::registry::{Record, Status};
 use crate::proto::membership::tags::TagMap;
+use crate::proto::membership::topology::Topology;
 use crate::proto::message::id::MessageId;
-use crate::proto::message::topic::{TopicFilter, topic_of};
+use crate::proto::message::topic::{TopicFilter, split_topic, topic_of};
 use crate::proto::peer::PeerMachine;
-use crate::proto::seed::{Held, SeedMachine};
-use std::time::Duration;
+use crate::proto::seed::{Accusation, Held, Outcome, SeedMachine};
 
 /// A current or former member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemberView {
     pub address: Addr,
     pub record: Record,
-    /// Whether this peer suspects it.
+    /// Whether this process suspects it.
     pub suspected: bool,
     /// Whether this peer has a link to it.
     pub neighbour: bool,
@@ -47,6 +50,11 @@ impl MemberView {
             tags: machine.last_tags_of(address).cloned().unwrap_or_default(),
             ..Self::of_record(address, record)
         }
+    }
+
+    /// A member as a seed sees it.
+    fn at_seed(machine: &SeedMachine, now: Time, address: &Addr, record: &Record) -> Self {
+        Self { suspected: machine.suspects(now, address), ..Self::of_record(address, record) }
     }
 
     /// A member with only the facts of its record: no suspicion, no link and no tags.
@@ -117,27 +125,70 @@ pub(crate) fn member(
 pub(crate) struct MarkedMessage {
     pub message: MessageView,
     pub incomplete: Option<Incomplete>,
+    /// Whether the payload is only the beginning of the real one.
+    pub is_cut: bool,
 }
 
-/// Copies the last `most` messages that match `filter`, in the order of their delivery. Each has
-/// its flag `incomplete`, which is set if it was delivered although earlier writes or messages may
-/// be missing.
+impl MarkedMessage {
+    /// Keeps only the first characters of the payload.
+    pub(crate) fn cut(&mut self, characters: usize) {
+        let text = String::from_utf8_lossy(&self.message.payload);
+        if let Some((end, _)) = text.char_indices().nth(characters) {
+            self.message.payload = text[..end].to_owned().into();
+            self.is_cut = true;
+        }
+    }
+}
+
+/// The messages that a list has.
+pub(crate) struct MessageSelection {
+    pub topics: Option<Arc<TopicFilter>>,
+    /// Only those that were delivered before this one.
+    pub before: Option<MessageId>,
+    /// Only those with this text in their payload, topic or origin.
+    pub contains: Option<String>,
+    /// Only the newest so many of those.
+    pub most: usize,
+}
+
+impl MessageSelection {
+    fn matches(&self, entry: &HeldMessage<'_>) -> bool {
+        if self.topics.as_ref().is_some_and(|topics| !topics.matches(&entry.payload())) {
+            return false;
+        }
+        let Some(wanted) = &self.contains else { return true };
+
+        let whole = entry.payload();
+        let (topic, payload) = split_topic(&whole).unwrap_or(("", &whole));
+        topic.contains(wanted)
+            || String::from_utf8_lossy(payload).contains(wanted)
+            || entry.origin.addr.to_string().contains(wanted)
+    }
+}
+
+/// Copies the selected messages, in the order of their delivery. Each has its flag `incomplete`,
+/// which is set if it was delivered although earlier writes or messages may be missing.
 pub(crate) fn marked_messages(
     machine: &PeerMachine,
-    filter: Option<&TopicFilter>,
-    most: usize,
+    selection: &MessageSelection,
 ) -> Vec<MarkedMessage> {
     let list = machine.rumors().list();
     let deliveries = machine.rumors().deliveries();
 
     // The search begins at the newest message, so that it can stop when it has enough.
-    let newest_first = deliveries.with_history(list).rev();
+    let mut newest_first = deliveries.with_history(list).rev();
+    if let Some(before) = selection.before {
+        // This skips all messages up to that one, or all if it is no longer held.
+        newest_first.find(|(entry, _)| *entry.id == before);
+    }
+
     let mut messages: Vec<_> = newest_first
-        .filter(|(entry, _)| filter.is_none_or(|filter| filter.matches(&entry.payload())))
-        .take(most)
+        .filter(|(entry, _)| selection.matches(entry))
+        .take(selection.most)
         .map(|(entry, incomplete)| MarkedMessage {
             message: MessageView::of(machine, entry),
             incomplete,
+            is_cut: false,
         })
         .collect();
 
@@ -178,9 +229,15 @@ pub(crate) fn links(machine: &PeerMachine) -> Vec<LinkView> {
 }
 
 /// Copies a seed's registry, including former members.
-pub(crate) fn registry(machine: &SeedMachine) -> Vec<MemberView> {
+pub(crate) fn registry(machine: &SeedMachine, now: Time) -> Vec<MemberView> {
     let records = machine.registry().iter();
-    records.map(|(address, record)| MemberView::of_record(address, record)).collect()
+    records.map(|(address, record)| MemberView::at_seed(machine, now, address, record)).collect()
+}
+
+/// Copies the overlay, and the sorted members that the seed suspects.
+pub(crate) fn topology(machine: &SeedMachine, now: Time) -> (Topology, Vec<Addr>) {
+    let members = machine.registry().members().map(|(address, _)| *address);
+    (machine.topology(), members.filter(|address| machine.suspects(now, address)).collect())
 }
 
 /// A seed in the current seed list.
@@ -236,19 +293,22 @@ pub(crate) struct HistoryView {
     /// The seeds that accepted the record, with their signatures.
     pub votes: Vec<(Addr, Option<Signature>)>,
     /// The decisions about the address since the seed started.
-    pub history: Vec<Decision>,
+    pub history: Vec<Outcome>,
+    /// The reports of its death.
+    pub accusation: Accusation,
     /// Since when the history is complete.
     pub since: Time,
 }
 
 /// Copies the record of an address, and the decisions about it since the seed started.
-pub(crate) fn history(machine: &SeedMachine, address: &Addr) -> Option<HistoryView> {
+pub(crate) fn history(machine: &SeedMachine, now: Time, address: &Addr) -> Option<HistoryView> {
     let record = machine.registry().get(address)?;
     Some(HistoryView {
-        member: MemberView::of_record(address, record),
+        member: MemberView::at_seed(machine, now, address, record),
         identity: record.identity,
         votes: machine.votes_for(record),
-        history: machine.history(address).cloned().collect(),
+        history: machine.history(address).collect(),
+        accusation: machine.accusation(address).cloned().unwrap_or_default(),
         since: machine.remembers_since(address),
     })
 }
@@ -264,7 +324,7 @@ pub(crate) struct VotesView {
     /// The open proposals of this seed.
     pub open: Vec<Decision>,
     /// The last decisions, newest first.
-    pub decisions: Vec<Decision>,
+    pub decisions: Vec<Outcome>,
 }
 
 /// Copies what a seed knows of each seed's registry, its open proposals, and its last decisions.
@@ -273,6 +333,6 @@ pub(crate) fn votes(machine: &SeedMachine) -> VotesView {
     VotesView {
         held: machine.seed_list().seeds.iter().filter_map(held).collect(),
         open: machine.proposals().take(SHOWN_PROPOSALS).collect(),
-        decisions: machine.decisions().cloned().collect(),
+        decisions: machine.decisions().collect(),
     }
 }

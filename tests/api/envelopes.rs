@@ -16,8 +16,8 @@ use rumormill::internals::proto::membership::seed_list::SeedList;
 use rumormill::internals::proto::message::burst::Burst;
 use rumormill::internals::proto::message::call::{Call, CallKind, Undelivered};
 use rumormill::internals::proto::message::claims::{
-    ClaimVote, FencingToken, LineState, NamedClaim, Report, ReportedVote, ToClaimant, ToVoter,
-    VoteRequest,
+    ClaimVote, FencingToken, LineState, NamedClaim, Report, ReportedLine, ReportedVote, ToClaimant,
+    ToVoter, VoteRequest,
 };
 use rumormill::internals::proto::message::custody::{Custody, PeerState, Recap, ReplicaState};
 use rumormill::internals::proto::message::data_disks::DataDisks;
@@ -28,6 +28,7 @@ use rumormill::internals::proto::message::needs::{Need, NeedyMember};
 use rumormill::internals::proto::message::order::{Cargo, Notice, Ordered, TagOrder};
 use rumormill::internals::proto::message::poll::{PollStep, RelayedPoll};
 use rumormill::internals::proto::message::progress::{AnchorChain, Progress};
+use rumormill::internals::proto::message::seed::DeathVote;
 use rumormill::internals::proto::message::seed_lists::{Intent, ListLookup, ListNews};
 use rumormill::internals::proto::message::signal::{
     Answer, Evicted, Exchange, Intake, Offer, Signal,
@@ -143,6 +144,8 @@ kinds! {
     "DataDisks::Listed" Envelope::DataDisks(DataDisks::Listed(_)),
     "DataDisks::Add" Envelope::DataDisks(DataDisks::Add),
     "DataDisks::Remove" Envelope::DataDisks(DataDisks::Remove(_)),
+    "DeathVote" Envelope::DeathVote(_),
+    "ToClaimant::Waiters" Envelope::ToClaimant(ToClaimant::Waiters { .. }),
     "Custody::AskTimeLeft" Envelope::Custody(Custody::AskTimeLeft(_)),
     "Custody::TimeLeft" Envelope::Custody(Custody::TimeLeft(_)),
     "Custody::Recap" Envelope::Custody(Custody::Recap(_)),
@@ -207,6 +210,8 @@ fn of_claims() -> Vec<Envelope> {
 
 fn of_version_17() -> Vec<Envelope> {
     let write = Dot { replica: "127.0.0.1:6000@5".into(), count: 3 };
+    let vote = DeathVote { peer: addr(6001), incarnation: 5, accept: true, reason: "no".into() };
+    let line = ReportedLine { name: "job".into(), length: 2, first: vec![(7, addr(6001))] };
     vec![
         Signal::Limited(Some(125_000)).into(),
         Envelope::DataDisks(DataDisks::Listed(vec![addr(6001)])),
@@ -216,6 +221,8 @@ fn of_version_17() -> Vec<Envelope> {
         Custody::TimeLeft(vec![Duration::from_secs(5)]).into(),
         Custody::Recap(Box::new(Recap { writes: vec![(write, 9)], messages: vec![(5, 2)] })).into(),
         numbered_write(true, codec::HIGHEST),
+        Envelope::DeathVote(Box::new(vote)),
+        ToClaimant::Waiters { number: 4, lines: vec![line] }.into(),
     ]
 }
 

@@ -453,6 +453,11 @@ impl World {
     /// Sends a message of a seed. Returns false if it has no consequences: the connection is gone,
     /// or it only updates a peer's member list.
     fn send(&mut self, scenario: &Scenario, seed: usize, conn: Conn, message: Envelope) -> bool {
+        // Only operators see this message. Its place among the others would multiply the states.
+        if matches!(message, Envelope::DeathVote(_)) {
+            return false;
+        }
+
         // A message to another seed waits until the checker delivers it.
         if let Some(name) = self.accepted_link(seed, conn)
             && let Some(link) = self.links.get_mut(&name)

@@ -176,12 +176,18 @@ fn grant_json(claim: &Claim) -> Value {
 
 // Holders.
 
-/// Lists all locks that members hold.
+/// Lists all locks that members hold, with the peers that wait for each.
 async fn claims(State(peer): State<PeerHandle>) -> Served {
-    let claims = peer.claims().await?;
-    let claims = claims
-        .iter()
-        .map(|claim| json!({ "name": claim.name, "holder": claim.holder, "token": claim.token }));
+    let (claims, lines) = peer.look_up(None).await?;
+    let claims = claims.iter().map(|claim| {
+        let mut shown = json!({ "name": claim.name, "holder": claim.holder, "token": claim.token });
+        if let Some(lines) = &lines {
+            let line = lines.get(&claim.name).cloned().unwrap_or_default();
+            shown["waiters"] = json!(line.first);
+            shown["waiting"] = line.length.into();
+        }
+        shown
+    });
     Ok(ok(&json!({ "claims": claims.collect::<Value>() })))
 }
 

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use super::routing::get;
 use crate::http::answer::sse::{Ended, Event, EventSender, Form, KEEP_ALIVE, WRITE_BYTES};
 use crate::http::answer::text::Text;
-use crate::http::answer::{Served, bad, parameters_of};
+use crate::http::answer::{Served, bad, flag_of, number_of, ok, parameters_of};
 use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::request_body::as_documented;
 use crate::http::json::rfc3339;
@@ -213,14 +213,24 @@ pub(crate) fn routes(log: EventLog, long_requests: LongRequests) -> Router {
 /// Answers `GET /events` with a stream of the log. A client that resumes continues after its
 /// `Last-Event-ID`, except that the id `FROM_START` requests all lines that are kept. Another
 /// client begins with the next line, or with the newest N lines if it sends `?last=N`.
+///
+/// With `watch=false` the answer is a list of the kept lines instead.
 async fn events(
     log: EventLog,
     long_requests: LongRequests,
     uri: Uri,
     headers: HeaderMap,
 ) -> Served {
-    let earlier_lines = parameters_of(&uri)?.remove("last").map(|count| count.parse::<u64>());
-    let earlier_lines = earlier_lines.transpose().map_err(|_| bad("last is a number of lines"))?;
+    let mut parameters = parameters_of(&uri)?;
+    let earlier_lines = number_of(&mut parameters, "last", "a number of lines")?;
+    let after = number_of(&mut parameters, "after", "the position of an earlier answer")?;
+    let is_list = parameters.contains_key("watch") && !flag_of(&mut parameters, "watch")?;
+    if is_list {
+        return Ok(ok(&list(&log, after, earlier_lines.unwrap_or(u64::MAX))));
+    }
+    if after.is_some() {
+        return Err(bad("after goes with watch=false; a stream resumes with Last-Event-ID"));
+    }
 
     // Subscribe before responding, so that the client gets every line logged after the response.
     let follower = match (last_of(&headers), earlier_lines) {
@@ -233,6 +243,22 @@ async fn events(
         client.send_all(first_position(&follower, &client)).await?;
         let show = |line: &Logged| Some(to_json(line).to_string().into());
         pass_on(follower, None, show, client).await
+    })
+}
+
+/// Lists the newest kept lines, up to `most`. A client that polls sends the `position` of its last
+/// answer as `after`. It then gets only later lines, and `missed` shows if that is not all of them.
+fn list(log: &EventLog, after: Option<u64>, most: u64) -> Value {
+    let mut follower = if after.is_some() { log.follow(after) } else { log.follow_newest(most) };
+    let all = BatchLimit { bytes: usize::MAX, cuts_steps: false };
+    let News { missed, items } = follower.take(all).news;
+
+    let left_out = items.len().saturating_sub(usize::try_from(most).unwrap_or(usize::MAX));
+    let lines = items.iter().skip(left_out).map(|(_, line)| to_json(line));
+    json!({
+        "lines": lines.collect::<Value>(),
+        "position": id_before(follower.number()),
+        "missed": after.is_some() && (missed != Missed::Nothing || left_out > 0),
     })
 }
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Bytes;
-use axum::extract::State;
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::middleware::from_fn;
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -17,19 +18,20 @@ use super::routing::{get, post};
 use crate::http::answer::sse::{Event, EventSender, Form, KEEP_ALIVE};
 use crate::http::answer::text::Text;
 use crate::http::answer::{
-    ApiError, Served, TOPIC, TOPIC_PREFIX, bad, flag_of, json_of, ordered_as_asked, out_of_memory,
-    pairs_of, parameters_of, reserve,
+    ApiError, Served, TOPIC, TOPIC_PREFIX, bad, flag_of, json_of, number_of, ok, ordered_as_asked,
+    out_of_memory, pairs_of, parameters_of, path_of, reserve,
 };
 use crate::http::guards::budget::{BUDGET, Charge, MAX_CLIENT_BYTES};
 use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::request_body::{as_documented, body_of};
 use crate::http::json;
 use crate::http::store::dump::{in_pieces, joined, plain};
-use crate::http::views::{self, MarkedMessage, MessageView};
+use crate::http::views::{self, MarkedMessage, MessageSelection, MessageView};
 use crate::node::callers::mailbox::{Portion, SELECTOR_BYTES};
 use crate::node::callers::message_feed::{Cursor, FedMessage, MessageFeed, Start};
 use crate::node::{Accepted, PeerHandle, Stopped};
 use crate::proto::base::address::Addr;
+use crate::proto::base::hex;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::MAX_PAYLOAD;
 use crate::proto::machine::commands::{PublishError, TopicError};
@@ -58,6 +60,7 @@ pub(crate) fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
     let messages = move |peer, uri, headers| messages(peer, long_requests, uri, headers);
     Router::new()
         .route("/gossip", get(messages).merge(post(publish)))
+        .route("/gossip/{id}", get(message))
         .route_layer(from_fn(as_documented))
 }
 
@@ -76,13 +79,22 @@ async fn messages(
     // With `clock`, each event of a stream also has its time of publication by this peer's clock.
     let has_clock = flag_of(&mut parameters, "clock")?;
     let topics = Topics::of(&uri)?;
-    let most = match parameters.remove("last") {
-        None => usize::MAX,
-        Some(_) if is_watch => return Err(bad("last does not go with watch=true; old=true does")),
-        Some(last) => last.parse().map_err(|_| bad("last is a number of messages"))?,
-    };
     if !is_watch {
-        return list(&peer, topics.filter, most).await;
+        let selection = MessageSelection {
+            topics: topics.filter,
+            before: parameters.remove("before").as_deref().map(id_of).transpose()?,
+            contains: parameters.remove("contains"),
+            most: number_of(&mut parameters, "last", "a number of messages")?.unwrap_or(usize::MAX),
+        };
+        let cut = number_of(&mut parameters, "cut", "a number of characters")?;
+        return list(&peer, selection, cut).await;
+    }
+
+    // Each parameter that is left, other than the topics, belongs to a list.
+    match parameters.keys().map(String::as_str).find(|name| ![TOPIC, TOPIC_PREFIX].contains(name)) {
+        Some("last") => return Err(bad("last does not go with watch=true; old=true does")),
+        Some(name) => return Err(bad(format!("{name} does not go with watch=true"))),
+        None => {}
     }
 
     // A client that resumes sends the id of its last event. With `repeats` it prefers getting a
@@ -111,14 +123,33 @@ async fn messages(
     watch(&long_requests, Form::of(&headers), feed, has_clock, charge)
 }
 
-/// Answers with the newest gossip messages that match the `filter`, up to `most` of them. The
+/// Parses the id of a message.
+pub(super) fn id_of(text: &str) -> Result<MessageId, ApiError> {
+    let id = hex::parse(text).and_then(|bytes| bytes.try_into().ok());
+    id.map(MessageId).ok_or_else(|| bad("an id is 64 hexadecimal digits"))
+}
+
+pub(super) fn no_such_message() -> ApiError {
+    ApiError::new(StatusCode::NOT_FOUND, "no such message")
+}
+
+/// Answers `GET /gossip/ID` with one whole message.
+async fn message(
+    State(peer): State<PeerHandle>,
+    id: Result<Path<String>, PathRejection>,
+) -> Served {
+    let id = id_of(&path_of(id)?)?;
+    let message = peer.look(move |machine| views::message(machine, id)).await?;
+    Ok(ok(&json::message(&message.ok_or_else(no_such_message)?)))
+}
+
+/// Answers with the selected gossip messages, whose payloads are `cut` to so many characters. The
 /// answer is streamed from a copy of those, which counts against the clients' budget of memory.
-async fn list(peer: &PeerHandle, filter: Option<Arc<TopicFilter>>, most: usize) -> Served {
+async fn list(peer: &PeerHandle, selection: MessageSelection, cut: Option<usize>) -> Served {
     // The size of the copy is known only once it is made, so room for the largest one is reserved.
     let held = peer.look(|machine| machine.rumors().list().len()).await?;
-    let reserved = reserve(held.min(most) * size_of::<MessageView>()).await?;
-    let mut newest =
-        peer.look(move |machine| views::marked_messages(machine, filter.as_deref(), most)).await?;
+    let reserved = reserve(held.min(selection.most) * size_of::<MessageView>()).await?;
+    let mut newest = peer.look(move |machine| views::marked_messages(machine, &selection)).await?;
     drop(reserved);
 
     // The copy keeps its payloads even if the peer drops their messages, so they are charged too. A
@@ -126,6 +157,10 @@ async fn list(peer: &PeerHandle, filter: Option<Arc<TopicFilter>>, most: usize) 
     // is charged separately, once for all answers that refer to it.
     let mut copied = newest.len() * size_of::<MessageView>();
     for marked in &mut newest {
+        if let Some(characters) = cut {
+            marked.cut(characters);
+        }
+
         let payload = &mut marked.message.payload;
         if payload.is_unique() {
             copied += payload.len();
@@ -248,6 +283,7 @@ struct ShownMessage<'a> {
     id: MessageId,
     topic: Option<&'a str>,
     payload: &'a [u8],
+    is_cut: bool,
     origin: Addr,
     received: Time,
     /// Set if it was delivered although earlier writes or messages of its publisher may be missing.
@@ -265,11 +301,12 @@ struct Published {
 }
 
 impl<'a> ShownMessage<'a> {
-    fn in_list(MarkedMessage { message, incomplete }: &'a MarkedMessage) -> Self {
+    fn in_list(MarkedMessage { message, incomplete, is_cut }: &'a MarkedMessage) -> Self {
         Self {
             id: message.id,
             topic: message.topic.as_deref(),
             payload: &message.payload,
+            is_cut: *is_cut,
             origin: message.origin,
             received: message.received,
             incomplete: *incomplete,
@@ -286,6 +323,7 @@ impl<'a> ShownMessage<'a> {
             id: message.id,
             topic,
             payload: payload.unwrap_or(whole),
+            is_cut: false,
             origin: message.origin(),
             received,
             incomplete,
@@ -303,6 +341,9 @@ impl<'a> ShownMessage<'a> {
         }
         if let Some(time) = self.published.and_then(|published| published.by_age) {
             text.name("clock").json(&time.micros());
+        }
+        if self.is_cut {
+            text.name("cut").push("true");
         }
         text.name("id").push("\"").display(self.id).push("\"");
         if self.incomplete.is_some() {
@@ -435,7 +476,7 @@ mod tests {
             received: Time::from_micros(2),
         };
         let written = |incomplete, published| {
-            let marked = MarkedMessage { message: message.clone(), incomplete };
+            let marked = MarkedMessage { message: message.clone(), incomplete, is_cut: false };
             let mut text = Text::default();
             ShownMessage { published, ..ShownMessage::in_list(&marked) }.write(&mut text);
             String::from_utf8(text.finish().flatten().collect()).unwrap()

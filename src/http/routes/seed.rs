@@ -23,8 +23,9 @@ use crate::node::{EventLog, SeedHandle};
 use crate::proto::base::address::Addr;
 use crate::proto::base::hex::Hex;
 use crate::proto::membership::change::Decision;
+use crate::proto::membership::topology::Topology;
 use crate::proto::message::Role;
-use crate::proto::seed::SeedMachine;
+use crate::proto::seed::{Outcome, SeedMachine};
 use crate::{http::json, http::views};
 
 /// Returns all routes of a seed. A program may `nest` them below a path of its own, chosen as for
@@ -97,14 +98,14 @@ async fn members(State(seed): State<SeedHandle>, uri: Uri) -> Served {
     }
 
     require_members(&seed).await?;
-    let members = seed.look(views::registry).await?;
+    let members = seed.look_now(views::registry).await?;
     let members: Vec<Value> = members.iter().map(json::member).collect();
     Ok(ok(&json!({ "members": members })))
 }
 
 /// Answers `GET /members/IP:PORT` with this seed's record of one member, the `votes` of the seeds
-/// that have accepted that record, and the `history` of decisions about the member. The history is
-/// complete from the time `since` on.
+/// that have accepted that record, the `reports` of its death, and the `history` of decisions about
+/// the member. The history is complete from the time `since` on.
 async fn member(
     State(seed): State<SeedHandle>,
     address: Result<Path<String>, PathRejection>,
@@ -114,8 +115,9 @@ async fn member(
     };
 
     require_members(&seed).await?;
-    let found = seed.look(move |machine| views::history(machine, &address)).await?;
-    let Some(views::HistoryView { member, identity, votes, history, since }) = found else {
+    let found = seed.look_now(move |machine, now| views::history(machine, now, &address)).await?;
+    let Some(views::HistoryView { member, identity, votes, history, accusation, since }) = found
+    else {
         return Err(ApiError::new(StatusCode::NOT_FOUND, "no such member"));
     };
 
@@ -123,7 +125,15 @@ async fn member(
         let signature = signature.map(|signature| signature.to_string());
         json!({ "seed": seed.to_string(), "signature": signature })
     });
+    let reports = accusation.reports.iter().map(
+        |report| json!({ "reporter": report.reporter, "time": json::rfc3339(report.at.micros()) }),
+    );
+
     let mut member = json::member(&member);
+    member["reports"] = reports.collect();
+    if accusation.has_more_reports {
+        member["more_reports"] = true.into();
+    }
     member["identity"] = identity.map(|identity| identity.to_string()).into();
     member["votes"] = votes.collect();
     member["history"] = history.iter().map(decision_json).collect();
@@ -139,7 +149,8 @@ async fn votes(State(seed): State<SeedHandle>) -> Served {
         json!({ "address": seed.to_string(), "records": records, "digest": Hex(digest).to_string() })
     });
     let open = open.iter().map(|proposal| with_peer(proposal_json(proposal), proposal));
-    let decisions = decisions.iter().map(|decision| with_peer(decision_json(decision), decision));
+    let decisions =
+        decisions.iter().map(|outcome| with_peer(decision_json(outcome), &outcome.decision));
 
     Ok(ok(&json!({
         "registries": registries.collect::<Value>(),
@@ -154,10 +165,13 @@ fn with_peer(mut json: Value, decision: &Decision) -> Value {
     json
 }
 
-fn decision_json(decision: &Decision) -> Value {
+fn decision_json(Outcome { decision, reason }: &Outcome) -> Value {
     let mut json = proposal_json(decision);
     json["committed"] = decision.committed.into();
     json["time"] = json::rfc3339(decision.decided.saturating_mul(1_000)).into();
+    if let Some(reason) = reason {
+        json["reason"] = reason.as_str().into();
+    }
     json
 }
 
@@ -179,12 +193,21 @@ fn proposal_json(decision: &Decision) -> Value {
 /// Answers with the graph of the links between peers, as JSON or for Graphviz.
 async fn topology(State(seed): State<SeedHandle>, uri: Uri) -> Served {
     let format = parameters_of(&uri)?.remove("format");
-    let topology = seed.look(SeedMachine::topology).await?;
+    let (topology, suspects) = seed.look_now(views::topology).await?;
     match format.as_deref() {
-        None | Some("json") => Ok(text_answer("application/json", topology.to_json())),
+        None | Some("json") => Ok(ok(&topology_json(&topology, &suspects))),
         Some("dot") => Ok(text_answer("text/vnd.graphviz; charset=utf-8", topology.to_dot())),
         Some(_) => Err(bad("format is json or dot")),
     }
+}
+
+/// Formats the graph, with the status that `GET /members` gives each node. `suspects` is sorted.
+fn topology_json(topology: &Topology, suspects: &[Addr]) -> Value {
+    let nodes = topology.nodes.iter().map(|node| {
+        let status = json::status(node.status, suspects.binary_search(&node.address).is_ok());
+        json!({ "address": node.address, "degree": node.degree, "status": status })
+    });
+    json!({ "nodes": nodes.collect::<Value>(), "links": topology.links })
 }
 
 /// Answers with a text, which is charged to the budget until it is sent.

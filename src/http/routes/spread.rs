@@ -4,21 +4,22 @@ use std::time::Duration;
 
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
-use axum::http::{StatusCode, Uri};
+use axum::http::Uri;
 use serde_json::{Value, json};
 
+use super::gossip::{id_of, no_such_message};
 use crate::clock::wall_clock;
-use crate::http::answer::{ApiError, Served, bad, ok, parameters_of, path_of};
+use crate::http::answer::{Served, bad, ok, parameters_of, path_of};
+use crate::http::json;
 use crate::http::views::MessageView;
 use crate::node::PeerHandle;
 use crate::proto::base::address::Addr;
-use crate::proto::base::hex;
 use crate::proto::base::sorted::sort;
 use crate::proto::base::time::Time;
 use crate::proto::machine::operator::{Arrival, Holding, OperatorCommand, OperatorReply, Topic};
+use crate::proto::membership::registry::Record;
 use crate::proto::message::id::MessageId;
 use crate::task::Tasks;
-use crate::{http::json, http::views};
 
 /// Maximum number of members that are asked, in the order of their addresses. They show how a
 /// message spreads. Asking a thousand would cost more than the message did.
@@ -26,12 +27,38 @@ const MAX_ASKED: usize = 256;
 /// Number of members that are asked at the same time.
 const AT_ONCE: usize = 16;
 
+/// A member that is asked.
+#[derive(Clone, Copy)]
+struct Member {
+    address: Addr,
+    /// The start of its present run, by its own clock.
+    started: Time,
+    /// When that run joined the network.
+    joined: Time,
+}
+
+impl Member {
+    fn of(address: &Addr, record: &Record) -> Self {
+        // An incarnation is the time of its start in milliseconds.
+        let started = Time::from_millis(record.incarnation);
+        Self { address: *address, started, joined: Time::from_millis(record.at) }
+    }
+}
+
+/// How a member got a message.
+struct Receipt {
+    /// By this peer's clock.
+    at: Time,
+    /// Whether the member started or joined after the publication, and then fetched the message.
+    /// Its time then shows nothing about the spread. An earlier run may have had the message.
+    is_fetched: bool,
+}
+
 /// What a member has answered about a message.
 struct Report {
     member: Addr,
-    /// When the member received the message, by this peer's clock. None if it does not have the
-    /// message, and an error if it does not answer.
-    received: Result<Option<Time>, String>,
+    /// None if it does not have the message, and an error if it does not answer.
+    received: Result<Option<Receipt>, String>,
 }
 
 /// Converts a time of another clock to this one. The other clock showed `theirs` at some time
@@ -58,23 +85,35 @@ fn by_our_clock(time: Time, theirs: Time, asked: Time, answered: Time) -> Time {
     Time::from_micros(u64::try_from(shifted).unwrap_or_default())
 }
 
-/// Asks one member when it received a message.
-async fn ask(peer: PeerHandle, member: Addr, id: MessageId) -> Report {
+/// Asks one member when it received a message, which was `published` at that time of this clock.
+async fn ask(peer: PeerHandle, member: Member, id: MessageId, published: Time) -> Report {
     let asked = wall_clock();
-    let command = OperatorCommand::Ask { peer: member, topic: Topic::Message(id) };
+    let command = OperatorCommand::Ask { peer: member.address, topic: Topic::Message(id) };
     let received = match peer.operate(command).await {
         Ok(OperatorReply::Asked(Ok(Holding::Arrival(Arrival { received, now })))) => {
-            Ok(received.map(|at| by_our_clock(at, now, asked, wall_clock())))
+            let answered = wall_clock();
+            let convert = |time| by_our_clock(time, now, asked, answered);
+            Ok(received.map(convert).map(|at| {
+                let was_meanwhile = |time| published < time && time <= at;
+                let is_fetched =
+                    was_meanwhile(convert(member.started)) || was_meanwhile(member.joined);
+                Receipt { at, is_fetched }
+            }))
         }
         Ok(OperatorReply::Asked(Err(why))) => Err(why),
         Ok(other) => Err(format!("unexpected answer: {other:?}")),
         Err(stopped) => Err(stopped.to_string()),
     };
-    Report { member, received }
+    Report { member: member.address, received }
 }
 
 /// Asks the members, a few at a time.
-async fn ask_all(peer: &PeerHandle, members: Vec<Addr>, id: MessageId) -> Vec<Report> {
+async fn ask_all(
+    peer: &PeerHandle,
+    members: Vec<Member>,
+    id: MessageId,
+    published: Time,
+) -> Vec<Report> {
     let mut reports = Vec::with_capacity(members.len());
     let mut asking = Tasks::new();
     for member in members {
@@ -83,7 +122,7 @@ async fn ask_all(peer: &PeerHandle, members: Vec<Addr>, id: MessageId) -> Vec<Re
         {
             reports.push(report);
         }
-        asking.spawn(ask(peer.clone(), member, id));
+        asking.spawn(ask(peer.clone(), member, id, published));
     }
 
     while let Some(report) = asking.join_next().await {
@@ -101,40 +140,44 @@ pub(crate) async fn answer(
 ) -> Served {
     let only = parameters_of(&uri)?.remove("member").map(|member| member.parse::<Addr>());
     let only = only.transpose().map_err(|_| bad("member is IP:PORT"))?;
-    let id = hex::parse(&path_of(id)?).and_then(|bytes| bytes.try_into().ok());
-    let Some(id) = id.map(MessageId) else { return Err(bad("an id is 64 hexadecimal digits")) };
+    let id = id_of(&path_of(id)?)?;
 
-    let (message, members) = peer
-        .look(move |machine| {
-            let members = machine.members().members().map(|(address, _)| *address);
-            (views::message(machine, id), members.collect::<Vec<Addr>>())
-        })
-        .await?;
-    let Some(message) = message else {
-        return Err(ApiError::new(StatusCode::NOT_FOUND, "no such message"));
-    };
+    let found = peer.look(move |machine| {
+        let entry = machine.rumors().list().find(&id)?;
+        let published = machine.by_wall(entry.published_by_age());
+        let members = machine.members().members();
+        let members: Vec<_> =
+            members.map(|(address, record)| Member::of(address, record)).collect();
+        Some((MessageView::of(machine, entry), published, members))
+    });
+    let (message, published, members) = found.await?.ok_or_else(no_such_message)?;
 
     // The client may name the only member to ask. Otherwise up to `MAX_ASKED` are asked, because
     // asking a thousand would cost more than the message did.
     let member_count = members.len();
-    let asked: Vec<Addr> = members
+    let asked: Vec<Member> = members
         .into_iter()
-        .filter(|member| only.is_none_or(|only| only == *member))
+        .filter(|member| only.is_none_or(|only| only == member.address))
         .take(MAX_ASKED)
         .collect();
-    let reports = ask_all(&peer, asked, id).await;
-    Ok(ok(&spread_json(&message, member_count, reports)))
+    let reports = ask_all(&peer, asked, id, published).await;
+    Ok(ok(&spread_json(&message, published, member_count, reports)))
 }
 
 /// Formats the spread of a message. Each member that was asked is in one of three lists: `arrivals`
 /// if it has the message, `missing` if it does not, and `silent` if it has not answered.
-fn spread_json(message: &MessageView, member_count: usize, reports: Vec<Report>) -> Value {
+fn spread_json(
+    message: &MessageView,
+    published: Time,
+    member_count: usize,
+    reports: Vec<Report>,
+) -> Value {
     let mut arrivals = Vec::new();
     let mut missing = Vec::new();
     let mut silent = Vec::new();
     for Report { member, received } in reports {
         match received {
-            Ok(Some(at)) => arrivals.push((at, member)),
+            Ok(Some(Receipt { at, is_fetched })) => arrivals.push((at, member, is_fetched)),
             Ok(None) => missing.push(member),
             Err(reason) => silent.push((member, reason)),
         }
@@ -143,12 +186,18 @@ fn spread_json(message: &MessageView, member_count: usize, reports: Vec<Report>)
     sort(&mut missing);
     sort(&mut silent);
 
-    // Each arrival also has the time since the first one. That is capped, so that its microseconds
-    // fit 64 bits.
-    let first = arrivals.first().map(|(at, _)| *at).unwrap_or_default();
-    let arrivals = arrivals.iter().map(|(at, member)| {
+    // Each arrival also has the time since the first one that was not fetched. That is capped, so
+    // that its microseconds fit 64 bits.
+    let first = arrivals.iter().find(|(_, _, is_fetched)| !is_fetched);
+    let first = first.map_or(published, |(at, ..)| *at);
+    let arrivals = arrivals.iter().map(|(at, member, is_fetched)| {
         let after = at.since(first).min(Duration::from_secs(1 << 32)).as_micros() as u64;
-        json!({ "address": member, "received": json::rfc3339(at.micros()), "after_us": after })
+        let mut arrival =
+            json!({ "address": member, "received": json::rfc3339(at.micros()), "after_us": after });
+        if *is_fetched {
+            arrival["fetched"] = true.into();
+        }
+        arrival
     });
     let silent =
         silent.iter().map(|(member, reason)| json!({ "address": member, "reason": reason }));

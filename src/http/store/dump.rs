@@ -40,24 +40,41 @@ pub(crate) fn answer_all(open: Arc<OpenView>) -> Response {
     in_pieces("application/json", parts, open)
 }
 
+/// What a list shows about the keys that have siblings.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct SiblingOptions {
+    /// Whether it has no other keys (`siblings=true`).
+    pub are_alone: bool,
+    /// Whether it names them once more (`conflicts=true`).
+    pub are_named: bool,
+}
+
 /// Answers `GET /kvs` with keys, with their values if they are requested, and with the client's
-/// metadata if it is given. With `conflicts` it also names the keys that have siblings.
+/// metadata if it is given.
 pub(crate) fn answer_list(
     open: Arc<OpenView>,
     listing: &Listing,
-    conflicts: bool,
+    siblings: SiblingOptions,
     seen: Option<&Seen>,
 ) -> Response {
-    let conflicts = conflicts.then(|| {
-        let entries = open.view.entries(&Listing { values: true, ..listing.clone() });
+    let view = open.view.clone();
+    let entries = move |listing: &Listing| -> Box<dyn Iterator<Item = Entry> + Send> {
+        if siblings.are_alone {
+            Box::new(view.entries_with_siblings(listing))
+        } else {
+            Box::new(view.entries(listing))
+        }
+    };
+
+    let conflicts = siblings.are_named.then(|| {
+        let entries = entries(&Listing { values: true, ..listing.clone() });
         plain(",\"conflicts\":[").chain(joined(entries, conflict)).chain(plain("]"))
     });
 
-    let view = open.view.clone();
     let listing = listing.clone();
     let values = listing.values;
     let parts =
-        list(move || view.entries(&listing), values, seen).chain(conflicts.into_iter().flatten());
+        list(move || entries(&listing), values, seen).chain(conflicts.into_iter().flatten());
     in_pieces("application/json", parts.chain(plain("}")), open)
 }
 

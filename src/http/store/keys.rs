@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::condition::condition_of;
 use super::copies::{Writer, note_one_copy};
-use super::dump;
+use super::dump::{self, SiblingOptions};
 use super::errors::explained;
 use super::fence::Fence;
 use super::key_watch::{self, WatchQuery};
@@ -39,11 +39,7 @@ const EDIT_BYTES: usize = 1 << 10;
 
 /// The query of `GET /kvs`.
 enum KeysQuery {
-    /// With `conflicts`, the list also names its keys that have siblings.
-    List {
-        listing: Listing,
-        conflicts: bool,
-    },
+    List { listing: Listing, siblings: SiblingOptions },
     Watch(WatchQuery),
 }
 
@@ -79,8 +75,14 @@ impl KeysQuery {
             Some(_) => return Err(bad("limit is a number of keys, at least 1")),
         };
         let after = parameters.remove("after");
-        let conflicts = flag_of(&mut parameters, "conflicts")?;
-        Ok(Self::List { listing: Listing { prefix, after, limit, values }, conflicts })
+        let siblings = SiblingOptions {
+            are_alone: flag_of(&mut parameters, "siblings")?,
+            are_named: flag_of(&mut parameters, "conflicts")?,
+        };
+        if siblings.are_alone && values {
+            return Err(bad("values does not go with siblings=true; read each listed key"));
+        }
+        Ok(Self::List { listing: Listing { prefix, after, limit, values }, siblings })
     }
 }
 
@@ -98,8 +100,8 @@ pub(crate) async fn read(
     let fence = Fence::take(&mut parameters)?;
     let peer = &routes.peer;
     let body = sent_metadata.with_body(&body, &[METADATA])?;
-    let (listing, conflicts) = match KeysQuery::of(parameters)? {
-        KeysQuery::List { listing, conflicts } => (listing, conflicts),
+    let (listing, siblings) = match KeysQuery::of(parameters)? {
+        KeysQuery::List { listing, siblings } => (listing, siblings),
         KeysQuery::Watch(query) => {
             fence.refuse("a watch")?;
             wait_for_past(peer, &body).await?;
@@ -112,14 +114,13 @@ pub(crate) async fn read(
     let seen = seen_of(peer, &body).await?;
     let has_metadata_field = listing.values || seen.is_some();
 
-    // A short list is answered from a copy of its entries, unless it has to name the keys with
-    // several values (`conflicts`). This request is made for other lists too, because it checks the
-    // lock.
+    // A short list is answered from a copy of its entries, unless it has to know which keys have
+    // siblings. This request is made for other lists too, because it checks the lock.
     let listed = &listing;
     let seen_before = seen.clone();
     let list = |store: Store| async move { store.short_list(listed, seen_before).await };
     if let Some((entries, seen)) = fence.run(peer.store(), list).await??
-        && !conflicts
+        && siblings == SiblingOptions::default()
         && bytes_of(&entries) <= MAX_COPIED
     {
         let answer =
@@ -130,7 +131,7 @@ pub(crate) async fn read(
     // Any other list is streamed from a view, which shows the store at one moment.
     let open = routes.views.open(peer, seen.clone()).await?;
     let seen = Store::seen_with(&open.view, &listing, seen).await?;
-    let answer = dump::answer_list(open, &listing, conflicts, has_metadata_field.then_some(&seen));
+    let answer = dump::answer_list(open, &listing, siblings, has_metadata_field.then_some(&seen));
     Ok(attach_metadata(answer, seen.to_metadata()))
 }
 

@@ -12,7 +12,7 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::RequestId;
-use crate::proto::machine::claims::{ClaimError, ClaimReply, LastHolder};
+use crate::proto::machine::claims::{ClaimError, ClaimReply, LastHolder, WaitingLines};
 use crate::proto::message::claims::{FencingToken, NamedClaim};
 
 /// The time up to which a claim is valid, with the host's clock. So any thread can compare the two.
@@ -54,7 +54,7 @@ type Found = Result<Vec<NamedClaim>, ClaimError>;
 
 /// A caller that waits for the holders of names.
 pub enum Lookup {
-    Once(oneshot::Sender<Found>),
+    Once(oneshot::Sender<(Found, Option<WaitingLines>)>),
     Watch(mpsc::Sender<Found>),
 }
 
@@ -103,7 +103,7 @@ impl ClaimWaiters {
                     let _ = caller.send(was_held);
                 }
             }
-            ClaimReply::Found { request, claims } => self.found(request, claims),
+            ClaimReply::Found { request, claims, lines } => self.found(request, claims, lines),
         }
     }
 
@@ -126,9 +126,9 @@ impl ClaimWaiters {
     }
 
     /// Passes on the result of a lookup. A watch ends if its caller does not keep up.
-    fn found(&mut self, id: RequestId, found: Found) {
+    fn found(&mut self, id: RequestId, found: Found, lines: Option<WaitingLines>) {
         match self.lookups.remove(&id) {
-            Some(Lookup::Once(caller)) => drop(caller.send(found)),
+            Some(Lookup::Once(caller)) => drop(caller.send((found, lines))),
             Some(Lookup::Watch(caller)) => {
                 let is_taken = caller.try_send(found).is_ok();
                 if is_taken {

@@ -18,7 +18,7 @@ use crate::proto::kv::request::StoreError;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{
     ClaimCommand, ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, DataWait, HeldName,
-    LastHolder, MissingWrites, Work,
+    LastHolder, MissingWrites, WaitingLines, Work,
 };
 use crate::proto::message::claims::{FencingToken, NamedClaim};
 use crate::task;
@@ -370,7 +370,7 @@ also_on_node!(
         ///
         /// If no quorum of seeds answers, or the peer has stopped.
         pub async fn claims(&self) -> Result<Vec<NamedClaim>, ClaimError> {
-            self.look_up(None).await
+            self.look_up(None).await.map(|(claims, _)| claims)
         }
 
         /// The claim that holds a name. None if the name is free.
@@ -382,7 +382,8 @@ also_on_node!(
             &self,
             name: impl Into<Arc<str>>,
         ) -> Result<Option<NamedClaim>, ClaimError> {
-            Ok(self.look_up(Some(name.into())).await?.pop())
+            let (mut claims, _) = self.look_up(Some(name.into())).await?;
+            Ok(claims.pop())
         }
     }
 );
@@ -426,14 +427,18 @@ impl PeerHandle {
         answer.await.map_err(|_| ClaimError::Leaving)
     }
 
-    /// Looks up the holder of a name, or of all names.
-    async fn look_up(&self, name: Option<Arc<str>>) -> Result<Vec<NamedClaim>, ClaimError> {
+    /// Looks up the holder of a name, or the holders and the lines of all names.
+    pub(crate) async fn look_up(
+        &self,
+        name: Option<Arc<str>>,
+    ) -> Result<(Vec<NamedClaim>, Option<WaitingLines>), ClaimError> {
         let found = self.command_claims(|waiting, answer| {
             let request = waiting.next_request();
             waiting.claims.lookups.insert(request, Lookup::Once(answer));
             ClaimCommand::Look { request, name, watches: false }
         });
-        found.await?
+        let (claims, lines) = found.await?;
+        Ok((claims?, lines))
     }
 
     /// Lets the claim with this token end after `ttl` from now.

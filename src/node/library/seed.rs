@@ -226,7 +226,7 @@ also_on_node!(
         pub async fn member(&self, peer: Addr) -> Result<Option<(Record, Vec<Decision>)>, Stopped> {
             self.look(move |machine| {
                 let record = machine.registry().get(&peer)?.clone();
-                Some((record, machine.history(&peer).cloned().collect()))
+                Some((record, machine.history(&peer).map(|outcome| outcome.decision).collect()))
             })
             .await
         }

@@ -218,7 +218,10 @@ fn ready(state: Value) -> Output {
 
 fn claims(mut answer: Value) -> Output {
     let claims = answer["claims"].take();
-    let text = table(all(&claims), &["name", "holder", "token"]);
+    let mut fields = vec!["name", "holder", "token"];
+    fields.extend(optional_column(&claims, "waiting"));
+    fields.extend(optional_column(&claims, "waiters"));
+    let text = table(all(&claims), &fields);
     Output::data(claims, text)
 }
 
@@ -467,12 +470,22 @@ pub(crate) fn member(member: Value) -> Output {
     let voters: Value = all(&member["votes"]).iter().map(|vote| vote["seed"].clone()).collect();
     let mut lines = vec![record(&member, &fields), format!("votes        {}", plain(&voters))];
 
+    let reporters: Value =
+        all(&member["reports"]).iter().map(|report| report["reporter"].clone()).collect();
+    if !all(&reporters).is_empty() {
+        let more = if member["more_reports"] == true { " and more" } else { "" };
+        lines.push(format!("reported by  {}{more}", plain(&reporters)));
+    }
+
     // Each decision is a paragraph, with a line for each seed's vote.
     for decision in all(&member["history"]) {
         lines.push(format!("\n{}", decision_heading(decision)));
         for vote in all(&decision["votes"]) {
             let verdict = if vote["accept"] == true { "accepts" } else { "refuses" };
             lines.push(format!("  {} {verdict}: {}", plain(&vote["seed"]), plain(&vote["reason"])));
+        }
+        if let Some(reason) = decision.get("reason") {
+            lines.push(format!("  reason: {}", plain(reason)));
         }
     }
     Output::data(member, lines.join("\n"))

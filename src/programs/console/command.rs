@@ -28,7 +28,7 @@ query NAME [TEXT]     ask all members; --tag NAME=VALUE selects them, --timeout 
 messages [N]          the messages held, the newest last; with N the last N
 claim NAME            take the lock with that name while this prompt is open; with --ttl DUR for that time
 release NAME [TOKEN]  release a lock that claim has taken; --force takes any lock from its holder
-claims                who holds which lock
+claims                who holds which lock, and which peers wait for it
 lock NAME -- COMMAND  from a shell, after peer --attach ADDR: run a command under that lock
 sync                  one anti-entropy round now
 watch [PREFIX]        changes of keys as they come, until Ctrl-C

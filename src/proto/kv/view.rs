@@ -52,6 +52,29 @@ impl View {
         })
     }
 
+    /// As [`View::entries`], but only the keys that have siblings. The limit counts those.
+    #[cfg(feature = "http")]
+    pub(crate) fn entries_with_siblings(
+        &self,
+        listing: &Listing,
+    ) -> impl Iterator<Item = Entry> + use<> {
+        // A store seldom has siblings, and then no key has to be visited.
+        let most = if self.store.siblings() == 0 { 0 } else { listing.limit.unwrap_or(usize::MAX) };
+
+        let table = self.store.table.clone();
+        let now = self.now;
+        let mut cursor = ListCursor::new(&table, &Listing { limit: None, ..listing.clone() });
+        let entries = std::iter::from_fn(move || {
+            loop {
+                let (key, versions) = cursor.next(&table)?;
+                if versions.len() > 1 {
+                    return Some((key.clone(), exported(versions, now)));
+                }
+            }
+        });
+        entries.take(most)
+    }
+
     /// The metadata of a client after it was shown this list. With values, this may visit every
     /// listed key.
     pub(crate) fn seen_with(&self, listing: &Listing, before: Option<&Seen>) -> Seen {

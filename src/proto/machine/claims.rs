@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::RequestId;
 use super::config::MAX_WAIT;
 use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::message::claims::{FencingToken, MAX_NAME, MAX_NAMES, NamedClaim};
@@ -213,9 +214,26 @@ pub enum ClaimReply {
     Lost { name: Arc<str>, token: FencingToken },
     /// Whether this peer held the claim that was to be ended.
     Ended { request: RequestId, was_held: bool },
-    /// The claims that members hold, in order of name, or why they are unknown.
-    Found { request: RequestId, claims: Result<Vec<NamedClaim>, ClaimError> },
+    /// The claims that members hold, in order of name, or why they are unknown. A lookup of all
+    /// names also has `lines`, unless only seeds of protocol version 16 have answered.
+    Found {
+        request: RequestId,
+        claims: Result<Vec<NamedClaim>, ClaimError>,
+        lines: Option<WaitingLines>,
+    },
 }
+
+/// The peers that wait for a name. A peer stands in line once, however many of its clients wait.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct WaitingLine {
+    /// The first ones, in order.
+    pub first: Vec<Addr>,
+    /// Number of all.
+    pub length: u64,
+}
+
+/// The line of each name that has waiters.
+pub type WaitingLines = SortedMap<Arc<str>, WaitingLine>;
 
 /// Why a name was not granted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]

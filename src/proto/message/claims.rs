@@ -27,6 +27,8 @@ pub(crate) const LONGEST_LEASE: Duration = Duration::from_secs(600);
 /// Maximum number of names that are held at the same time. A network needs one for each of its
 /// tasks, and a seed sends all held ones to the others every two seconds.
 pub(crate) const MAX_NAMES: usize = 4_096;
+/// Maximum number of waiters that are reported of one line. An operator reads no more.
+pub(crate) const MAX_SHOWN_WAITERS: usize = 100;
 /// Interval at which a peer repeats its ticket, and each request that has no answer. Seeds know by
 /// it that a waiter still runs.
 pub(crate) const REPEAT: Duration = Duration::from_millis(200);
@@ -248,6 +250,16 @@ impl Report {
     }
 }
 
+/// The peers that wait for a name at one seed, for operators.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ReportedLine {
+    pub name: Arc<str>,
+    /// Number of the waiters.
+    pub length: u64,
+    /// The first ones, in order.
+    pub first: Vec<(Ticket, Addr)>,
+}
+
 /// A message of a seed to a *claimant*, which is a peer that claims a name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ToClaimant {
@@ -296,6 +308,12 @@ pub enum ToClaimant {
         last: Box<LastHolders>,
         gap: Option<Gap>,
         unconfirmed: VersionVector,
+    },
+    /// Comes before the report that answers the `List` with this number. It has the lines of the
+    /// names in that report, unless they are empty. Since protocol version 17.
+    Waiters {
+        number: u64,
+        lines: Vec<ReportedLine>,
     },
 }
 

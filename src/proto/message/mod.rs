@@ -132,6 +132,8 @@ pub enum Envelope {
     EarlierIncarnation(address::Incarnation),
     /// The members that have the data on their disks. Since protocol version 17.
     DataDisks(data_disks::DataDisks),
+    /// The sender's vote on a death, for the operators of other seeds. Since protocol version 17.
+    DeathVote(Box<seed::DeathVote>),
 }
 
 /// The most basic messages. Each variant holds those of one conversation.

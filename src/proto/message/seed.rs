@@ -236,3 +236,12 @@ pub enum Reconfiguration {
         reason: String,
     },
 }
+
+/// A seed's vote on a death, as it has logged it. It counts for no ballot.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DeathVote {
+    pub peer: Addr,
+    pub incarnation: Incarnation,
+    pub accept: bool,
+    pub reason: String,
+}

@@ -1,6 +1,7 @@
 //! How each message travels: the first protocol version that can carry it, and its place in a
 //! connection's queue.
 
+use super::claims::ToClaimant;
 use super::custody::Custody;
 use super::order::Ordered;
 use super::progress::Progress;
@@ -14,6 +15,8 @@ impl Envelope {
     pub(crate) fn since(&self) -> ProtocolVersion {
         match self {
             Self::DataDisks(_)
+            | Self::DeathVote(_)
+            | Self::ToClaimant(ToClaimant::Waiters { .. })
             | Self::Flow(Signal::Limited(_))
             | Self::Custody(Custody::AskTimeLeft(_) | Custody::TimeLeft(_) | Custody::Recap(_)) => {
                 VERSION_17
@@ -122,6 +125,7 @@ impl Envelope {
             | Self::Slow(_)
             | Self::EarlierIncarnation(_)
             | Self::DataDisks(_)
+            | Self::DeathVote(_)
             | Self::Needs(_) => true,
             Self::Call(_)
             | Self::TagSync(_)

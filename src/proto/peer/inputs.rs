@@ -765,6 +765,7 @@ impl PeerMachine {
             | Envelope::EarlierRun { .. }
             | Envelope::EarlierIncarnation(_)
             | Envelope::DataDisks(_)
+            | Envelope::DeathVote(_)
             | Envelope::DiskStalled(_)
             | Envelope::Numbered(_)
             | Envelope::KeyProof(_)

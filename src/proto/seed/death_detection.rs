@@ -36,7 +36,7 @@ const MAX_REPORTS: usize = 256;
 /// another one are dropped; the reporters send them again.
 const MAX_CASES: usize = 8_192;
 /// Time after its last report at which a case is closed without a decision.
-const CASE_LIFETIME: Duration = Duration::from_secs(60);
+pub(super) const CASE_LIFETIME: Duration = Duration::from_secs(60);
 
 /// Maximum number of simultaneous probes. With many more, a process would run out of connections.
 /// With fewer, ten thousand members whose hosts are gone would take minutes, because each of their

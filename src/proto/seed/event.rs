@@ -6,6 +6,7 @@ use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::membership::change::{Change, ChangeKind, Decision};
 use crate::proto::membership::registry::Record;
 use crate::proto::membership::seed_list::SeedList;
+use crate::proto::message::seed::DeathVote;
 
 /// An event that one part of a seed reports for another part to handle.
 #[derive(Clone, Debug)]
@@ -18,10 +19,12 @@ pub(super) enum SeedEvent {
     NeedsNoVote(ChangeKey),
     /// This seed has voted. `known` is the greatest incarnation of the peer in its records.
     Voted { ballot: BallotId, vote: Vote, known: Incarnation },
+    /// This seed has logged its vote on a death.
+    VotedOnDeath(DeathVote),
     /// A probe for one of this seed's votes has ended, so a queued probe may begin.
     VoteProbeEnded,
-    /// A ballot has ended without a quorum.
-    Rejected(Box<Decision>),
+    /// A ballot has ended without a quorum, for this reason.
+    Rejected { decision: Box<Decision>, reason: String },
     /// A peer has requested a change that is committed already.
     AlreadyCommitted { request: RequestId, kind: ChangeKind, peer: Addr },
     /// A request is granted: a quorum has the change on disk.

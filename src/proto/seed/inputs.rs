@@ -3,6 +3,7 @@
 //! The session of a connection decides which messages may arrive over it. Any other message is a
 //! [breach](Breach) of the protocol, which closes the connection.
 
+use super::accusations::FirstReport;
 use super::ballot::{Accept, BallotId};
 use super::bootstrap::MAX_FOUNDERS;
 use super::context::SeedContext;
@@ -13,7 +14,7 @@ use super::reconfiguration::send_lists;
 use super::seed_connections::{DialResult, PeerSession, SeedSession};
 use super::status::MAX_NEIGHBOURS;
 use super::{SeedParts, adoption, registry_sync};
-use crate::proto::base::address::Addr;
+use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::Flaw;
 use crate::proto::machine::commands::{AboutSeeds, SeedCommand};
@@ -319,6 +320,11 @@ impl SeedParts {
             Base(Message::Claims(message)) => self.claims.seed_message(cx, seed, message)?,
             Base(Message::Pong(number)) => cx.pong_received(seed, number),
             Envelope::ListNews(news) => self.lists.news_received(cx, &self.bootstrap, seed, news),
+            Envelope::DeathVote(vote) => {
+                if cx.electorate.is_seed(&seed) {
+                    self.accusations.add_vote(cx.turn.wall(), seed, *vote);
+                }
+            }
             Envelope::DiskStalled(is_stalled) => cx.connections.disk_reported(&seed, is_stalled),
             _ => return Err(Breach),
         }
@@ -398,6 +404,7 @@ impl SeedParts {
             ToSeed::DeadNode { .. } if !is_owner => Err(Breach),
             ToSeed::DeadNode { peer: dead, incarnation, .. } => {
                 let report = DeathReport { conn, reporter: peer, dead, incarnation };
+                self.keep_report(cx, &report);
                 self.deaths.report(cx, &report);
                 Ok(())
             }
@@ -410,6 +417,17 @@ impl SeedParts {
                 }
                 self.requests.request(cx, &self.proposals, conn, session, is_owner, request)
             }
+        }
+    }
+
+    /// Keeps a member's report about another one for operators, also if the death is decided already.
+    fn keep_report(&mut self, cx: &SeedContext<'_>, report: &DeathReport) {
+        let DeathReport { reporter, dead, incarnation, .. } = *report;
+        let is_known = cx.registry.get(&dead).is_some_and(|it| it.incarnation == incarnation);
+        if is_known && reporter != dead && cx.registry.alive(&reporter).is_some() {
+            let member = MemberId { peer: dead, incarnation };
+            let report = FirstReport { reporter, at: cx.turn.wall() };
+            self.accusations.add_report(cx.turn.now, member, report);
         }
     }
 

@@ -28,6 +28,7 @@ use crate::proto::machine::{Conn, OpenError, OpenResult};
 use crate::proto::membership::change::{Change, ChangeKind};
 use crate::proto::membership::registry::Registry;
 use crate::proto::message::Message;
+use crate::proto::message::seed::DeathVote;
 
 /// Maximum number of reported deaths awaiting a probe. Further ones are rejected immediately. Joins
 /// have a separate limit, or join requests from strangers could crowd out the deaths.
@@ -570,6 +571,11 @@ impl Judge {
         let Change { kind, peer, incarnation, .. } = *change;
         let summary = format!("{incarnation} {accept} {reason}");
         let event = Event::Vote { on: kind, peer, accept, reason: reason.clone(), incarnation };
+
+        if kind == ChangeKind::Dead {
+            let vote = DeathVote { peer, incarnation, accept, reason: reason.clone() };
+            cx.events.push(SeedEvent::VotedOnDeath(vote));
+        }
 
         let vote: Vote = if accept {
             cx.log_accept(event, kind.words(), peer, &summary);

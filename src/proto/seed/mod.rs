@@ -24,6 +24,7 @@
 //! A change is on disk before this seed answers it, counts it or sends it to other seeds. Otherwise
 //! a crash could undo it.
 
+mod accusations;
 mod adoption;
 mod ballot;
 mod bootstrap;
@@ -57,6 +58,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use self::accusations::Accusation;
+use self::accusations::Accusations;
 use self::bootstrap::Bootstrap;
 use self::claims::ClaimVotes;
 use self::context::{SeedContext, SeedLog, Voting};
@@ -74,6 +77,7 @@ pub use self::registry_sync::Held;
 use self::registry_sync::RegistrySync;
 use self::seed_connections::{ConnectionTimer, SeedConnections};
 use self::seed_registry::SeedRegistry;
+pub(crate) use self::status::Outcome;
 use self::status::{History, ReportedLinks};
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
@@ -128,6 +132,7 @@ struct SeedParts {
     requests: PeerRequests,
     claims: ClaimVotes,
     history: History,
+    accusations: IgnoredInEq<Accusations>,
     links: ReportedLinks,
     disks: DiskList,
     slow_members: IgnoredInEq<SlowMembers>,
@@ -163,6 +168,7 @@ impl SeedMachine {
             requests: PeerRequests::default(),
             claims: ClaimVotes::default(),
             history: History::default(),
+            accusations: IgnoredInEq::default(),
             links: ReportedLinks::default(),
             disks: DiskList::default(),
             slow_members: IgnoredInEq::default(),

@@ -342,7 +342,7 @@ impl Proposals {
             cx.turn.send(conn, ToPeer::Denied { request, votes, reason: reason.clone(), known });
         }
 
-        cx.events.push(SeedEvent::Rejected(Box::new(decision)));
+        cx.events.push(SeedEvent::Rejected { decision: Box::new(decision), reason });
     }
 
     // From the commit to the answer.

@@ -1,7 +1,8 @@
 //! The state of a seed as its host and operators read it.
 
-use super::{Held, SeedMachine};
-use crate::proto::base::address::Addr;
+use super::death_detection::CASE_LIFETIME;
+use super::{Accusation, Held, Outcome, SeedMachine};
+use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::advice;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::signature::Signature;
@@ -27,13 +28,35 @@ impl SeedMachine {
     }
 
     /// Returns the decisions about a member since this seed started, oldest first.
-    pub fn history(&self, peer: &Addr) -> impl Iterator<Item = &Decision> {
-        self.parts.history.of(peer)
+    pub(crate) fn history(&self, peer: &Addr) -> impl Iterator<Item = Outcome> {
+        self.parts.history.of(peer).map(|outcome| self.with_all_votes(outcome))
     }
 
     /// Returns the latest decisions about any member since this seed started, newest first.
-    pub(crate) fn decisions(&self) -> impl Iterator<Item = &Decision> {
-        self.parts.history.latest()
+    pub(crate) fn decisions(&self) -> impl Iterator<Item = Outcome> {
+        self.parts.history.latest().map(|outcome| self.with_all_votes(outcome))
+    }
+
+    fn with_all_votes(&self, outcome: &Outcome) -> Outcome {
+        let mut outcome = outcome.clone();
+        self.parts.accusations.complete(&mut outcome.decision);
+        outcome
+    }
+
+    /// Returns the reports of the death of the incarnation that the registry has at an address.
+    pub(crate) fn accusation(&self, peer: &Addr) -> Option<&Accusation> {
+        let incarnation = self.registry.get(peer)?.incarnation;
+        self.parts.accusations.of(MemberId { peer: *peer, incarnation })
+    }
+
+    /// Whether a member was lately reported dead, and has sent this seed nothing since.
+    pub(crate) fn suspects(&self, now: Time, peer: &Addr) -> bool {
+        let last_report = self.accusation(peer).and_then(|accusation| accusation.last_report);
+        let Some(reported) = last_report else { return false };
+
+        let conns = self.connections.of_member(&self.registry, *peer);
+        let has_sent = conns.iter().any(|(_, last_message)| reported < *last_message);
+        self.registry.alive(peer).is_some() && now < reported + CASE_LIFETIME && !has_sent
     }
 
     /// Returns the changes that this seed has proposed and that are not decided yet, with the votes

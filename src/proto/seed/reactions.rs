@@ -8,12 +8,13 @@ use super::ballot::ChangeKey;
 use super::context::SeedContext;
 use super::event::SeedEvent;
 use super::pending_writes::PendingWrite;
+use super::status::Outcome;
 use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::planted::Flaw;
 use crate::proto::machine::event::Event;
 use crate::proto::membership::change::{BootstrapStage, ChangeKind, Decision};
 use crate::proto::membership::registry::{Merge, Record, Status};
-use crate::proto::message::Council;
+use crate::proto::message::{Council, Envelope};
 
 impl SeedParts {
     /// Passes an event that one part has reported to the parts that act on it. Parts do not call
@@ -28,16 +29,20 @@ impl SeedParts {
             SeedEvent::Voted { ballot, vote, known } => {
                 self.proposals.cast(cx, ballot, vote, known);
             }
+            SeedEvent::VotedOnDeath(vote) => {
+                cx.broadcast(Envelope::DeathVote(Box::new(vote.clone())));
+                self.accusations.add_vote(cx.turn.wall(), cx.electorate.me(), vote);
+            }
             SeedEvent::VoteProbeEnded => {
                 self.judge.probe_next(cx);
                 // One vote fewer may be open now, which makes room for the probes below.
                 cx.events.push(SeedEvent::ProbesWaiting);
             }
-            SeedEvent::Rejected(decision) => {
+            SeedEvent::Rejected { decision, reason } => {
                 if decision.change.kind == ChangeKind::Dead {
                     self.deaths.rejected(cx, &decision);
                 }
-                self.history.add(*decision);
+                self.history.add(Outcome { decision: *decision, reason: Some(reason) });
             }
             SeedEvent::NeedsNoVote(key) => self.proposals.committed_elsewhere(cx, &key),
             SeedEvent::AlreadyCommitted { request, kind, peer } => {
@@ -113,7 +118,7 @@ impl SeedParts {
         match write {
             PendingWrite::Record { peer, record, ballot, decision } => {
                 if let Some(decision) = &decision {
-                    self.history.add(Decision::clone(decision));
+                    self.history.add(Outcome { decision: Decision::clone(decision), reason: None });
                 }
 
                 // Unless this seed has proposed the record, the seed that has sent it has it on

@@ -150,6 +150,7 @@ impl SeedParts {
         self.sync = Default::default();
         self.requests = Default::default();
         self.history = Default::default();
+        self.accusations = Default::default();
         self.links = Default::default();
         self.claims = ClaimVotes::default();
 

@@ -26,15 +26,23 @@ pub(super) const MAX_NEIGHBOURS: usize = 1_024;
 /// Maximum number of neighbours in one frame of reports.
 const NEIGHBOURS_A_FRAME: usize = 16_384;
 
+/// The outcome of a ballot.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Outcome {
+    pub decision: Decision,
+    /// The reason of a rejection, as in the log.
+    pub reason: Option<String>,
+}
+
 /// The decisions that this seed took part in or received since its start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct History {
     /// The decisions about each member, oldest first.
-    of: SortedMap<Addr, VecDeque<Decision>>,
+    of: SortedMap<Addr, VecDeque<Outcome>>,
     /// The member of each decision, oldest first. The oldest decision is dropped first.
     order: VecDeque<Addr>,
     /// The latest decisions about any member, oldest first.
-    latest: VecDeque<Decision>,
+    latest: VecDeque<Outcome>,
     /// Time of the newest decision evicted by `MAX_DECISIONS`, in Unix milliseconds.
     dropped: u64,
     /// Start of this process.
@@ -49,18 +57,18 @@ impl History {
 
     /// Keeps the outcome of a ballot for operators: among the latest of all members, and among
     /// those of its member. Both are bounded, so the oldest decisions are dropped.
-    pub(crate) fn add(&mut self, mut decision: Decision) {
-        for vote in &mut decision.votes {
+    pub(crate) fn add(&mut self, mut outcome: Outcome) {
+        for vote in &mut outcome.decision.votes {
             shorten_reason(&mut vote.reason);
         }
 
         if self.latest.len() >= LATEST {
             self.latest.pop_front();
         }
-        self.latest.push_back(decision.clone());
+        self.latest.push_back(outcome.clone());
 
         // Most members have one decision only, so no more room is allocated.
-        let peer = decision.change.peer;
+        let peer = outcome.decision.change.peer;
         let decisions = self.of.entry(peer).or_insert_with(|| VecDeque::with_capacity(1));
         if decisions.len() >= MAX_OF_MEMBER {
             // `order` names a member once for each of its decisions. Their number stays the same.
@@ -68,7 +76,7 @@ impl History {
         } else {
             self.order.push_back(peer);
         }
-        decisions.push_back(decision);
+        decisions.push_back(outcome);
 
         self.drop_oldest();
     }
@@ -80,7 +88,7 @@ impl History {
             && let Some(oldest) = self.order.pop_front()
         {
             let Some(decisions) = self.of.get_mut(&oldest) else { continue };
-            let decided = decisions.pop_front().map_or(0, |decision| decision.decided);
+            let decided = decisions.pop_front().map_or(0, |outcome| outcome.decision.decided);
             self.dropped = self.dropped.max(decided);
             if decisions.is_empty() {
                 self.of.remove(&oldest);
@@ -89,7 +97,7 @@ impl History {
     }
 
     /// The decisions about a member, oldest first.
-    pub(crate) fn of(&self, peer: &Addr) -> impl Iterator<Item = &Decision> {
+    pub(crate) fn of(&self, peer: &Addr) -> impl Iterator<Item = &Outcome> {
         self.of.get(peer).into_iter().flatten()
     }
 
@@ -97,12 +105,13 @@ impl History {
     pub(crate) fn complete_since(&self, peer: &Addr) -> Time {
         // A member with the maximum number of decisions may have lost earlier ones.
         let decisions = self.of.get(peer).filter(|decisions| decisions.len() >= MAX_OF_MEMBER);
-        let oldest = decisions.and_then(VecDeque::front).map_or(0, |decision| decision.decided);
+        let oldest =
+            decisions.and_then(VecDeque::front).map_or(0, |outcome| outcome.decision.decided);
         (*self.start).max(Time::from_millis(oldest.max(self.dropped)))
     }
 
     /// The latest decisions about any member, newest first.
-    pub(crate) fn latest(&self) -> impl Iterator<Item = &Decision> {
+    pub(crate) fn latest(&self) -> impl Iterator<Item = &Outcome> {
         self.latest.iter().rev()
     }
 
@@ -115,7 +124,7 @@ impl History {
 }
 
 /// Cuts the reason of a vote to [`MAX_REASON`] bytes.
-fn shorten_reason(reason: &mut String) {
+pub(super) fn shorten_reason(reason: &mut String) {
     if reason.len() > MAX_REASON {
         *reason = reason.chars().take(MAX_REASON).collect();
         // Removes whole characters, which may be longer than a byte.
@@ -234,14 +243,14 @@ mod tests {
         let mut history = History::default();
         let peer = addr(1);
         for incarnation in 0..100 {
-            history.add(decision(1, incarnation));
+            history.add(Outcome { decision: decision(1, incarnation), reason: None });
         }
-        let kept: Vec<u64> = history.of(&peer).map(|d| d.change.incarnation).collect();
+        let kept: Vec<u64> = history.of(&peer).map(|d| d.decision.change.incarnation).collect();
         assert_eq!(kept, (84..100).collect::<Vec<_>>());
-        assert!(history.of(&peer).all(|d| d.votes[0].reason.len() <= MAX_REASON));
+        assert!(history.of(&peer).all(|d| d.decision.votes[0].reason.len() <= MAX_REASON));
         for port in 2..u16::MAX {
-            history.add(decision(port, 1));
-            history.add(decision(port, 2));
+            history.add(Outcome { decision: decision(port, 1), reason: None });
+            history.add(Outcome { decision: decision(port, 2), reason: None });
         }
         assert!(history.order.len() <= MAX_DECISIONS);
         assert_eq!(history.of(&peer).count(), 0, "the oldest go first");
@@ -254,12 +263,15 @@ mod tests {
         history.start(start);
         assert_eq!(history.complete_since(&last), start);
         for decided in 5..5 + MAX_OF_MEMBER as u64 {
-            history.add(Decision { decided, ..decision(1, decided) });
+            history.add(Outcome {
+                decision: Decision { decided, ..decision(1, decided) },
+                reason: None,
+            });
         }
         let since = history.complete_since(&peer);
         assert_eq!(since, Time::from_millis(5), "earlier ones may be gone");
-        history.add(decision(u16::MAX - 1, 1));
-        let latest: Vec<Addr> = history.latest().map(|decision| decision.change.peer).collect();
+        history.add(Outcome { decision: decision(u16::MAX - 1, 1), reason: None });
+        let latest: Vec<Addr> = history.latest().map(|d| d.decision.change.peer).collect();
         assert_eq!((latest.len(), latest.first()), (LATEST, Some(&last)));
     }
 

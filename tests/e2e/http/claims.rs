@@ -46,6 +46,30 @@ fn a_refusal_names_the_holder_after_a_wait_and_behind_another_claim() {
 }
 
 #[test]
+fn the_list_of_claims_has_the_waiters_in_their_order() {
+    let network = Nodes::with_peers(3);
+    let [holder, second, first] = &network.peers[..] else { panic!("three peers") };
+    let line_is = |waiters: &[&Node]| {
+        let waiters: Vec<_> = waiters.iter().map(|peer| peer.addr).collect();
+        until(|| {
+            let claim = get(holder, "/claims").1["claims"][0].take();
+            claim["waiters"] == json!(waiters) && claim["waiting"] == waiters.len()
+        });
+    };
+    assert_eq!(claim(holder, "?wait=1m").0, 200);
+    line_is(&[]);
+
+    let mut granted_next = start_waiting(first);
+    line_is(&[first]);
+    let _waiting = start_waiting(second);
+    line_is(&[first, second]);
+
+    assert_eq!(release(holder), 200);
+    assert_eq!(status_of(&mut granted_next), "200");
+    line_is(&[second]);
+}
+
+#[test]
 fn clients_of_one_peer_take_turns() {
     let network = Nodes::with_peers(1);
     let peer = &network.peers[0];

@@ -18,8 +18,10 @@ mod access;
 mod backup;
 mod claims;
 mod clients;
+mod deaths;
 mod keys;
 mod limits;
+mod lists;
 mod lock;
 pub mod openapi;
 

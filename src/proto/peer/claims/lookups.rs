@@ -10,12 +10,14 @@ use std::time::Duration;
 use super::to_seeds::{answer_time, send};
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
-use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::sorted::{SortedMap, sort};
 use crate::proto::base::time::{Time, track_since};
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::RequestId;
-use crate::proto::machine::claims::{ClaimError, ClaimReply};
-use crate::proto::message::claims::{NamedClaim, REPEAT, Report, ReportedVote, ToVoter};
+use crate::proto::machine::claims::{ClaimError, ClaimReply, WaitingLine, WaitingLines};
+use crate::proto::message::claims::{
+    MAX_SHOWN_WAITERS, NamedClaim, REPEAT, Report, ReportedLine, ReportedVote, Ticket, ToVoter,
+};
 use crate::proto::peer::context::Context;
 
 /// Time for which a lookup waits for the remaining seeds, if those of a quorum disagree.
@@ -53,6 +55,8 @@ struct Lookup {
     name: Option<Arc<str>>,
     watches: bool,
     reports: SortedMap<Addr, SeedReport>,
+    /// The lines that each seed has sent with its report on all names.
+    lines: SortedMap<Addr, Vec<ReportedLine>>,
     /// Time at which the lookup fails without a quorum.
     deadline: Time,
     /// Time since which the result depends on seeds that have not reported.
@@ -122,6 +126,20 @@ impl Lookup {
         is_decided.then_some(Ok(claims))
     }
 
+    /// Merges the lines of the seeds, because a waiter may stand at only some of them. None if no
+    /// seed has sent its lines.
+    fn lines(&self) -> Option<WaitingLines> {
+        if self.lines.is_empty() {
+            return None;
+        }
+
+        let mut by_name: SortedMap<&Arc<str>, Vec<&ReportedLine>> = SortedMap::new();
+        for line in self.lines.values().flatten() {
+            by_name.entry(&line.name).or_default().push(line);
+        }
+        Some(by_name.iter().map(|(name, lines)| (Arc::clone(name), merge(lines))).collect())
+    }
+
     /// Replies with a result, unless the last reply had the same holder's token or the same error.
     fn reply_if_changed(&mut self, cx: &mut Context, claims: Result<Vec<NamedClaim>, ClaimError>) {
         let outcome = match &claims {
@@ -130,7 +148,11 @@ impl Lookup {
         };
         if self.reported.as_ref() != Some(&outcome) {
             self.reported = Some(outcome);
-            cx.turn().reply(ClaimReply::Found { request: self.command, claims });
+            cx.turn().reply(ClaimReply::Found {
+                request: self.command,
+                claims,
+                lines: self.lines(),
+            });
         }
     }
 
@@ -159,6 +181,22 @@ impl Lookup {
     }
 }
 
+/// Merges the lines that several seeds have for one name.
+fn merge(lines: &[&ReportedLine]) -> WaitingLine {
+    // A seed may still have an earlier ticket of a peer.
+    let mut tickets: SortedMap<Addr, Ticket> = SortedMap::new();
+    for (ticket, peer) in lines.iter().flat_map(|line| line.first.iter().take(MAX_SHOWN_WAITERS)) {
+        let latest = tickets.entry(*peer).or_default();
+        *latest = (*latest).max(*ticket);
+    }
+    let mut order: Vec<_> = tickets.iter().map(|(peer, ticket)| (*ticket, *peer)).collect();
+    sort(&mut order);
+
+    let length = lines.iter().map(|line| line.length).fold(order.len() as u64, u64::max);
+    let first = order.into_iter().take(MAX_SHOWN_WAITERS).map(|(_, peer)| peer).collect();
+    WaitingLine { first, length }
+}
+
 /// All open lookups, by the number of their requests.
 #[derive(Debug, Default)]
 pub(super) struct Lookups {
@@ -184,6 +222,7 @@ impl Lookups {
             name,
             watches,
             reports: SortedMap::new(),
+            lines: SortedMap::new(),
             deadline: now + answer_time(cx),
             undecided_since: None,
             next: now,
@@ -204,6 +243,13 @@ impl Lookups {
         lookup.reports.insert(seed, SeedReport { at: now, votes: report.votes });
         self.timers.set(report.number, now);
         None
+    }
+
+    /// Keeps the lines that a seed sends before its report.
+    pub(crate) fn lines_reported(&mut self, seed: Addr, number: u64, lines: Vec<ReportedLine>) {
+        if let Some(lookup) = self.open.get_mut(&number) {
+            lookup.lines.insert(seed, lines);
+        }
     }
 
     pub(crate) fn wake_at(&self) -> Option<Time> {

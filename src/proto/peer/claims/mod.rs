@@ -337,9 +337,13 @@ impl PeerClaims {
         watches: bool,
     ) {
         if name.as_deref().is_some_and(|name| !is_name(name)) {
-            cx.turn().reply(ClaimReply::Found { request, claims: Err(ClaimError::Name) });
+            cx.turn().reply(ClaimReply::Found {
+                request,
+                claims: Err(ClaimError::Name),
+                lines: None,
+            });
         } else if !cx.seeds_decide() {
-            cx.turn().reply(ClaimReply::Found { request, claims: Ok(Vec::new()) });
+            cx.turn().reply(ClaimReply::Found { request, claims: Ok(Vec::new()), lines: None });
         } else {
             self.lookups.begin(cx, self.common.next_request(), request, name, watches);
         }
@@ -363,6 +367,9 @@ impl PeerClaims {
             // A seed that was removed may still answer.
             _ if !cx.config.network.seeds().contains(&seed) => {}
             ToClaimant::Report(report) => self.reported(cx, seed, report),
+            ToClaimant::Waiters { number, lines } => {
+                self.lookups.lines_reported(seed, number, lines)
+            }
             ToClaimant::Line { name, ticket, state } => {
                 self.change(cx, &name, |claims, cx, _| {
                     claims.line_answered(cx, seed, ticket, state)

@@ -13,7 +13,9 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::SeedTurn;
-use crate::proto::message::claims::{LineState, Report, Ticket, ToClaimant};
+use crate::proto::message::claims::{
+    LineState, MAX_NAMES, MAX_SHOWN_WAITERS, Report, ReportedLine, Ticket, ToClaimant,
+};
 
 /// Silence after which a waiter loses its turn. It covers three repetitions of the ticket, and is
 /// less than the second by which a grant may be late.
@@ -165,6 +167,27 @@ impl Lines {
     /// Number of peers in all lines.
     pub(crate) fn waiters(&self) -> usize {
         self.lines.values().map(|line| line.order.len()).sum()
+    }
+
+    /// The lines of the names in a report, for operators. Empty lines are left out.
+    pub(crate) fn of_report(&self, now: Time, report: &Report) -> Vec<ReportedLine> {
+        // With no more waiters than a report may have names, the lines fit into a frame too.
+        let mut room = MAX_NAMES;
+        let mut reported = Vec::new();
+        for name in report.votes.iter().map(|vote| &vote.claim.name) {
+            let Some(line) = self.lines.get(name) else { continue };
+            let present = line.order.iter().filter(|(_, last)| now < **last + WAITER_SILENCE);
+            let mut first: Vec<_> = present.map(|(rank, _)| (rank.ticket, rank.peer)).collect();
+            if first.is_empty() {
+                continue;
+            }
+
+            let length = first.len() as u64;
+            first.truncate(room.min(MAX_SHOWN_WAITERS));
+            room -= first.len();
+            reported.push(ReportedLine { name: Arc::clone(name), length, first });
+        }
+        reported
     }
 
     pub(crate) fn has_waiters(&self, name: &str) -> bool {

@@ -213,7 +213,10 @@ impl ClaimVotes {
             ToVoter::Read { .. } | ToVoter::List { .. } if !knows_votes => {}
             ToVoter::Read { name, number, watches } => self.read(cx, conn, &name, number, watches),
             ToVoter::List { number } => {
-                cx.turn.send(conn, ToClaimant::Report(self.report_on_all(now, number)))
+                let report = self.report_on_all(now, number);
+                let lines = self.lines.of_report(now, &report);
+                cx.turn.send(conn, ToClaimant::Waiters { number, lines });
+                cx.turn.send(conn, ToClaimant::Report(report));
             }
 
             ToVoter::Wait { name, ticket, stands } => {
