@@ -1,11 +1,13 @@
 //! A whole network in a few seconds, with real processes: `cargo run -p demo`.
 //!
-//! Three seeds and eight peers register, link and gossip. One peer is killed and voted out, another
-//! one leaves. Everything shown is read from `outputfile.txt`, which is kept. All processes are
-//! this same binary: with `seed` or `peer` as its first argument it is that program.
+//! Three seeds and eight peers register, link and gossip. One peer is accused falsely and stays,
+//! one is killed and voted out, and one leaves. Everything shown is read from `outputfile.txt`,
+//! which is kept. All processes are this same binary: with `seed` or `peer` as its first argument
+//! it is that program.
 //!
 //! With `--http 127.0.0.1:8080` the dashboard shows the network, which then runs until Ctrl-C.
 
+mod accusation;
 mod dashboard;
 mod network;
 mod screen;
@@ -168,6 +170,7 @@ impl Demo {
         demo.register_other_peers().await?;
         let overlay = demo.show_overlay().await?;
         demo.show_gossip().await?;
+        demo.show_false_accusation(&overlay).await?;
 
         let survivors = demo.kill_hub(&overlay).await?;
         let killed = demo.network.peers.iter().find(|peer| !survivors.contains(peer)).copied();
@@ -356,6 +359,11 @@ impl Demo {
             event if event.starts_with("Dead Node:") => {
                 (Style::Bad, format!("reports to the seeds: {event}"))
             }
+            "accused on command" => (Style::Bad, format!("reports {peer} as dead, falsely")),
+            "dead-node report waits" => {
+                let reporters = self.network.names(line.get("reporters"));
+                (Style::Plain, format!("has only the report of {reporters}: {reason}"))
+            }
             "dead-node proposed" => {
                 let reporters = self.network.names(line.get("reporters"));
                 (Style::Plain, format!("proposes to remove {peer}, reported by {reporters}"))
@@ -363,7 +371,9 @@ impl Demo {
             "dead-node committed" => {
                 (Style::Good, format!("commits: {peer} is dead, with the votes of {votes}"))
             }
-            "dead-node rejected" => (Style::Bad, format!("keeps {peer}: {reason}")),
+            "dead-node rejected" => {
+                (Style::Good, format!("keeps {peer}: the removal has the votes of {votes}"))
+            }
             "dead node confirmed" => {
                 let seed = self.network.names(line.get("seed"));
                 (Style::Plain, format!("receives the removal of {peer} from {seed}"))
@@ -604,7 +614,7 @@ impl Demo {
         self.add_to_summary("gossip on the complete overlay", text);
     }
 
-    /// Steps 6 and 7: kills a peer with the most links, shows how it is voted out, and how the
+    /// Steps 7 and 8: kills a peer with the most links, shows how it is voted out, and how the
     /// overlay heals. Returns the peers that still run.
     async fn kill_hub(&mut self, overlay: &Overlay) -> Result<Vec<SocketAddr>, String> {
         // The first peer is spared if it serves a dashboard.
@@ -617,7 +627,7 @@ impl Demo {
         let name = self.network.name(victim);
         self.begin_step(
             &format!(
-                "6. kill -9 {} ({name}, a peer with the most links)",
+                "7. kill -9 {} ({name}, a peer with the most links)",
                 self.network.pid(victim)
             ),
             "Each neighbour probes it, and asks other peers to do the same. A peer that has a\n\
@@ -652,7 +662,7 @@ impl Demo {
         loop {
             for i in self.new_lines(&format!("{name} to be removed")).await? {
                 // A peer's report of a death has the event `Dead Node:IP:PORT:...` and no field
-                // `peer`. Only the victim dies, so each such report is about it.
+                // `peer`. Only the victim dies, so each report of this step is about it.
                 let line = &self.network.lines[i];
                 let kind = line.event.split(':').next().unwrap_or_default().to_owned();
                 let is_about_victim = line.peer() == Some(victim) || kind == "Dead Node";
@@ -708,7 +718,7 @@ impl Demo {
         }
     }
 
-    /// Step 7: waits until the survivors have enough links again. Prints the links that are new
+    /// Step 8: waits until the survivors have enough links again. Prints the links that are new
     /// since the kill, and the overlay.
     async fn show_healing(
         &mut self,
@@ -717,7 +727,7 @@ impl Demo {
         killed_at: i64,
     ) -> Result<(), String> {
         self.begin_step(
-            "7. The overlay heals",
+            "8. The overlay heals",
             "A peer opens a new link if it has lost one that it opened, or has fewer than three.",
         )
         .await?;
@@ -757,13 +767,13 @@ impl Demo {
         links
     }
 
-    /// Step 8: makes a peer leave, and shows the log until it has ended and all seeds have
+    /// Step 9: makes a peer leave, and shows the log until it has ended and all seeds have
     /// committed its leave. Fails unless its exit code is 0.
     async fn show_leave(&mut self, leaver: SocketAddr) -> Result<(), String> {
         let name = self.network.name(leaver);
         let how = if HAS_SIGNALS { "kill -TERM" } else { "End of input for process" };
         self.begin_step(
-            &format!("8. {how} {} ({name} leaves)", self.network.pid(leaver)),
+            &format!("9. {how} {} ({name} leaves)", self.network.pid(leaver)),
             "A leave is no death. The peer requests it, the seeds confirm it with a probe, and\n\
              no peer suspects it. Times are since the signal.",
         )

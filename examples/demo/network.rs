@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{Read, Seek, SeekFrom};
+use std::io::{Read, Seek, SeekFrom, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::ops::Range;
 use std::path::PathBuf;
@@ -21,8 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// process starts. The demo cannot hold a port until then, because macOS and Windows would refuse
 /// it to that process.
 const PORTS: Range<u16> = 10_000..30_000;
-/// Windows has no SIGTERM. There a peer reads commands from a pipe, and leaves when the demo closes
-/// it.
+/// Windows has no SIGTERM. There a peer leaves when the demo closes the pipe of its console.
 pub const HAS_SIGNALS: bool = cfg!(unix);
 
 /// One line of the log.
@@ -216,8 +215,8 @@ impl Network {
             .args(["--ephemeral", "--log-file", LOG])
             .args(options);
 
-        // Without signals, the demo makes a peer leave by closing the input of its console.
-        if !HAS_SIGNALS && role == "peer" {
+        // The demo types commands into the console of a peer.
+        if role == "peer" {
             command.arg("--console").stdin(Stdio::piped());
         } else {
             command.stdin(Stdio::null());
@@ -250,6 +249,19 @@ impl Network {
     /// Removes the time limit of the demo.
     pub fn remove_deadline(&mut self) {
         self.deadline += Duration::from_secs(1 << 30);
+    }
+
+    /// Types a command into the console of a peer, and returns the time.
+    pub fn type_command(&mut self, peer: SocketAddr, command: &str) -> Result<i64, String> {
+        let name = self.name(peer);
+        let process = self.processes.get_mut(&peer);
+        let console = process.and_then(|process| process.child.stdin.as_mut());
+        let console = console.ok_or_else(|| format!("{name} has no console"))?;
+
+        let typed = now();
+        writeln!(console, "{command}")
+            .map_err(|error| format!("cannot type at {name}: {error}"))?;
+        Ok(typed)
     }
 
     /// Kills a process with `kill -9` and returns the time.

@@ -78,6 +78,7 @@ pub fn routes(peer: PeerHandle, log: EventLog) -> Router {
         .route("/fingerprints", get(fingerprints))
         .route("/links", get(links))
         .route("/view", view)
+        .route("/members/{address}/accuse", post(accuse))
         .route_layer(from_fn(as_documented))
         .route("/health", get(health))
         .merge(members::routes(long_requests.clone()))
@@ -200,6 +201,30 @@ async fn sync(State(peer): State<PeerHandle>) -> Served {
     match peer.operate(OperatorCommand::Sync).await? {
         OperatorReply::Synced(peers) => Ok(ok(&json!({ "peers": peers }))),
         other => Err(bad(format!("unexpected answer: {other:?}"))),
+    }
+}
+
+/// Answers `POST /members/IP:PORT/accuse`: reports that member to the seeds as dead.
+async fn accuse(State(peer): State<PeerHandle>, address: PathOf<String>) -> Served {
+    let Ok(accused) = path_of(address)?.parse::<Addr>() else {
+        return Err(bad("that is no IP:PORT"));
+    };
+    if accused == peer.address() {
+        return Err(bad("a peer cannot accuse itself; name another member"));
+    }
+    if peer.look(PeerMachine::has_seeds).await? {
+        require_members(&peer).await?;
+    }
+
+    match peer.operate(OperatorCommand::Accuse(accused)).await? {
+        OperatorReply::Accused => {
+            Ok(json_of(StatusCode::ACCEPTED, &json!({ "result": "accused" })))
+        }
+        OperatorReply::NoMember => Err(ApiError::new(StatusCode::NOT_FOUND, "no such member")),
+        _ => {
+            let what = "this network has no seeds, and only seeds check an accusation";
+            Err(ApiError::new(StatusCode::CONFLICT, what))
+        }
     }
 }
 

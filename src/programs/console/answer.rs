@@ -153,6 +153,11 @@ async fn answer(client: &mut Client, command: &Command) -> Result<Option<Output>
             messages(get(client, &format!("/gossip{last}")).await?)
         }
         Command::Claims => claims(get(client, "/claims").await?),
+        Command::Accuse(member) => {
+            let path = format!("/members/{member}/accuse");
+            let accused = client.ask("POST", &path, &Value::Null).await?;
+            Output::words(format!("accused peer={member}"), accused)
+        }
         Command::Sync => {
             let synced = client.ask("POST", "/sync", &Value::Null).await?;
             Output::words(format!("synced peers={}", synced["peers"]), synced)

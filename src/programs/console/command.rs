@@ -30,6 +30,7 @@ claim NAME            take the lock with that name while this prompt is open; wi
 release NAME [TOKEN]  release a lock that claim has taken; --force takes any lock from its holder
 claims                who holds which lock, and which peers wait for it
 lock NAME -- COMMAND  from a shell, after peer --attach ADDR: run a command under that lock
+accuse IP:PORT        report a living member as dead, to see that the seeds keep it
 sync                  one anti-entropy round now
 watch [PREFIX]        changes of keys as they come, until Ctrl-C
 events                the log as it comes, until Ctrl-C
@@ -42,8 +43,8 @@ topology              at a seed: the overlay as both ends of each link report it
 help, quit";
 
 /// The first words of all commands.
-pub(crate) const WORDS: [&str; 19] = [
-    "claims", "delete", "events", "get", "getpeer", "help", "keys", "member", "members",
+pub(crate) const WORDS: [&str; 20] = [
+    "accuse", "claims", "delete", "events", "get", "getpeer", "help", "keys", "member", "members",
     "messages", "peers", "publish", "put", "quit", "ready", "seeds", "sync", "topology", "watch",
 ];
 
@@ -74,6 +75,7 @@ pub(crate) enum Command {
     Publish(String),
     /// The last messages, or all.
     Messages(Option<usize>),
+    Accuse(Addr),
     Sync,
     Claims,
 }
@@ -108,6 +110,7 @@ impl Command {
                 Ok(Self::GetPeer(address_of(name, address)?, key))
             }
             "member" => address_of(name, rest).map(Self::Member),
+            "accuse" => address_of(name, rest).map(Self::Accuse),
             "lock" => {
                 Err("lock runs from a shell: peer --attach ADDR lock NAME -- COMMAND".to_owned())
             }

@@ -136,7 +136,7 @@ impl Completer for Completion {
         let mut words = match (index, command) {
             (0, _) => WORDS.iter().chain(&FLEET_WORDS).map(|word| (*word).to_owned()).collect(),
             (1, "get" | "put" | "delete" | "keys" | "watch") | (2, "getpeer") => self.keys(begun),
-            (1, "getpeer" | "member") => self.members(),
+            (1, "getpeer" | "member" | "accuse") => self.members(),
             _ => Vec::new(),
         };
         words.retain(|word| word.starts_with(begun));

@@ -24,6 +24,8 @@ pub enum OperatorCommand {
     Admit(Addr),
     /// Without seeds: remove this peer from the network.
     Remove(Addr),
+    /// With seeds: report this member as dead without any evidence, to show what they do then.
+    Accuse(Addr),
 }
 
 /// Data that can be requested from a peer.
@@ -52,9 +54,12 @@ pub enum OperatorReply {
     AlreadyMember,
     /// The peer was removed.
     Removed,
-    /// The peer to remove was not a member.
+    /// The report was sent to the seeds.
+    Accused,
+    /// The peer to remove or to accuse was not a member.
     NoMember,
-    /// This peer cannot decide on the members: the seeds do, or the members are fixed.
+    /// This peer cannot do that: it has seeds and the command needs none, or the reverse, or the
+    /// members are fixed.
     NotOurs,
 }
 

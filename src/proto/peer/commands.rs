@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::membership::authority::Authority;
-use super::{PeerMachine, inspect};
+use super::{PeerMachine, failure_detector, inspect};
 #[cfg(feature = "http")]
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
@@ -214,6 +214,7 @@ impl PeerMachine {
                 OperatorReply::Asked(Err("too many questions are under way".to_owned()))
             }
             OperatorCommand::Sync => OperatorReply::Synced(self.start_sync_round()),
+            OperatorCommand::Accuse(peer) => failure_detector::accuse(&mut self.cx, peer),
             // Only in a network without seeds do peers admit and remove members.
             OperatorCommand::Admit(peer) => match &mut self.authority {
                 Authority::Peers(seedless) => seedless.admit(&mut self.cx, peer),

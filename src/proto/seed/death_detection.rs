@@ -23,7 +23,7 @@ use crate::proto::base::limits::Limit;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
-use crate::proto::machine::event::Severity;
+use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::{Conn, OpenError, OpenResult};
 use crate::proto::membership::change::{Change, Decision};
 use crate::proto::membership::registry::{Record, Registry, Status};
@@ -513,8 +513,11 @@ impl DeathDetector {
         // A reporter counts only while it is a member itself.
         let living = reporters.iter().filter(|reporter| cx.registry.alive(reporter).is_some());
         change.reporters = living.copied().collect();
-        if change.reporters.len() >= self.reports.needed(cx.registry, &member.peer) {
+        let needed = self.reports.needed(cx.registry, &member.peer);
+        if change.reporters.len() >= needed {
             cx.events.push(SeedEvent::Propose { change, request: None });
+        } else {
+            log_waiting(cx, &change, needed);
         }
     }
 
@@ -708,6 +711,19 @@ fn may_be_running(peer: Addr, record: &Record, result: &OpenResult) -> bool {
         Ok(welcome) => welcome.is_of(Role::Peer, peer) && record.can_be(welcome.identity),
         Err(error) => error.proves_nothing(),
     }
+}
+
+/// Logs that a death is not proposed, because fewer members than `needed` have reported it.
+fn log_waiting(cx: &mut SeedContext<'_>, change: &Change, needed: usize) {
+    const WHAT: &str = "dead-node report waits";
+    let reporters = Addr::join(&change.reporters);
+    let keys = vec![
+        ("peer", change.peer.to_string()),
+        ("reporters", reporters.clone()),
+        ("reason", format!("a proposal needs the reports of {needed} members")),
+    ];
+    let event = Event::Note { severity: Severity::Info, what: WHAT, keys };
+    cx.log_step(event, WHAT, change.peer, &format!("{} {reporters}", change.incarnation));
 }
 
 /// Logs why a report of a death does not count.

@@ -88,3 +88,49 @@ fn a_seed_without_a_quorum_shows_a_suspect_and_the_reason() {
         assert_eq!(addresses(&members, "address"), SortedSet::from([dead]), "{path}");
     }
 }
+
+#[test]
+fn a_false_accusation_waits_for_a_second_one_and_is_then_voted_down() {
+    let Cluster { seeds, peers, mut network } = Cluster::with_peers(4);
+    let accused = peers[3].addr;
+    let accuse = |by: &Node, member: &str| {
+        ask(by, "POST", &format!("/members/{member}/accuse"), &Value::Null).0
+    };
+    assert_eq!(accuse(&peers[3], &accused.to_string()), 400);
+    assert_eq!([accuse(&peers[0], "x"), accuse(&peers[0], "127.0.0.1:1")], [400, 404]);
+
+    assert_eq!(accuse(&peers[0], &accused.to_string()), 202);
+    network.wait_for("three seeds that wait", |log| {
+        (log.about(accused, "dead-node report waits").count() == 3).then_some(())
+    });
+    assert_eq!(network.log.events("dead-node proposed").count(), 0);
+
+    assert_eq!(accuse(&peers[1], &accused.to_string()), 202);
+    network
+        .wait_for("a rejection", |log| log.about(accused, "dead-node rejected").next().map(drop));
+    let accusers = SortedSet::from([peers[0].addr, peers[1].addr]);
+    for seed in &seeds {
+        until(|| {
+            let shown = member(seed, accused);
+            shown["status"] == "alive" && addresses(&shown["reports"], "reporter") == accusers
+        });
+    }
+
+    // Each seed that lists the rejection shows all three votes, although two have decided it.
+    until(|| {
+        let members: Vec<_> = seeds.iter().map(|seed| member(seed, accused)).collect();
+        let mut decisions = members.iter().filter_map(last_decision).peekable();
+        decisions.peek().is_some() && decisions.all(|it| addresses(&it["votes"], "seed").len() == 3)
+    });
+    assert_eq!(network.log.events("dead-node committed").count(), 0);
+}
+
+#[test]
+fn without_seeds_an_accusation_is_refused() {
+    let mut network = empty_network();
+    let contact = network.sandbox.seed().to_string();
+    let options = ["127.0.0.1", "0", "--peers", &contact, "--http", "127.0.0.1:0"];
+    let (addr, http) = network.start_with_http(network.sandbox.command(PEER, &options));
+    let peer = Node { addr, http, pid: network.pid(addr) };
+    assert_eq!(ask(&peer, "POST", &format!("/members/{contact}/accuse"), &Value::Null).0, 409);
+}

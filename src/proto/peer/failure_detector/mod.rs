@@ -41,6 +41,7 @@ use crate::proto::base::time::{Backoff, Time};
 use crate::proto::base::timers::{Timers, earliest};
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::log_dedup::RateLimit;
+use crate::proto::machine::operator::OperatorReply;
 use crate::proto::membership::registry::{Record, Registry, Status};
 
 /// Maximum number of open suspicions. A peer could not keep probing more suspects anyway.
@@ -625,6 +626,22 @@ fn may_be_sole_witness(cx: &Context, peer: &Addr, suspicion: &Suspicion) -> bool
 
     // A named peer that has never been seen is in nobody's list as a running member.
     has_evidence || !cx.has_seen(peer)
+}
+
+/// Reports a member as dead on an operator's command, without a suspicion or a witness. The seeds
+/// treat the report like any other. Without seeds nothing would check it, so it is refused.
+pub(super) fn accuse(cx: &mut Context, peer: Addr) -> OperatorReply {
+    if !cx.seeds_decide() {
+        return OperatorReply::NotOurs;
+    }
+    let Some(record) = cx.members.alive(&peer) else { return OperatorReply::NoMember };
+    let member = MemberId { peer, incarnation: record.incarnation };
+
+    let text = dead_node_text(cx.now(), &peer, &cx.me());
+    cx.turn().note(Severity::Info, "accused on command", vec![("peer", peer.to_string())]);
+    cx.turn().log(Event::DeadNodeMessage { text: text.clone() });
+    cx.report(PeerEvent::DeathWitnessed { member, text });
+    OperatorReply::Accused
 }
 
 /// The text of a death report: the dead peer, the time, and the reporter.
