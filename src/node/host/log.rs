@@ -17,7 +17,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::limits::{Drops, Limit};
 use crate::proto::base::mutex::lock;
 use crate::proto::base::time::Time;
-use crate::proto::machine::event::{Event, Severity};
+use crate::proto::machine::event::{Event, MessageLines, Severity};
 use crate::proto::message::Role;
 
 /// Time for which routine lines are gathered while there are many. One write then serves all of
@@ -43,9 +43,8 @@ pub(crate) struct Log {
     /// Whether the node runs in the program `seed` or `peer`, and is not embedded in an
     /// application.
     pub is_of_program: bool,
-    /// Whether `gossip received` names the origin. That line is formatted at once, so a program
-    /// that drops it does without.
-    pub names_origins: bool,
+    /// The lines about messages that the sink does not drop.
+    pub message_lines: MessageLines,
     pub clock: Clock,
 }
 
@@ -73,7 +72,7 @@ impl Default for Log {
             followed: None,
             dropped: Dropped::default(),
             is_of_program: false,
-            names_origins: false,
+            message_lines: MessageLines::default(),
             clock: Clock::start(),
         }
     }

@@ -22,7 +22,7 @@ use crate::node::{self, EventLog, Handle, Hosted, Log, NodeLog, Port};
 use crate::programs::config::Common;
 use crate::programs::shared_log::LogHandle;
 use crate::proto::base::address::Addr;
-use crate::proto::machine::event::Severity;
+use crate::proto::machine::event::{MessageLines, Severity};
 use crate::proto::message::Role;
 use crate::task::{self, Task, Tasks};
 
@@ -83,9 +83,7 @@ impl Startup {
             followed,
             sink: Arc::new(log_handle.clone()),
             is_of_program: true,
-            // Adding a message's origin to its line takes time, so it is skipped if the level hides
-            // that line.
-            names_origins: Severity::Info <= common.log_level.into(),
+            message_lines: MessageLines::at(common.log_level.into()),
             ..Log::default()
         };
 

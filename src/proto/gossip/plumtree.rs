@@ -37,7 +37,7 @@ use super::missed::MissedMessages;
 use super::missing::Missing;
 use super::timers::{GossipTimers, PlumtreeTimer};
 use super::tree::Tree;
-use crate::proto::base::address::Incarnation;
+use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::Flaw;
 use crate::proto::base::time::Time;
@@ -47,7 +47,9 @@ use crate::proto::flow::uplink::Uplink;
 use crate::proto::flow::{self, LARGE, OpenPaths};
 use crate::proto::machine::Conn;
 use crate::proto::machine::config::PeerConfig;
+use crate::proto::machine::event::Severity;
 use crate::proto::machine::turn::PeerTurn;
+use crate::proto::message::id::message_id;
 use crate::proto::message::{Envelope, Gossip, Tag};
 
 /// Interval at which messages that are too old are dropped.
@@ -131,6 +133,8 @@ pub struct Plumtree {
     pub(crate) sent: Payloads,
     pub(super) timers: GossipTimers,
     pub(super) counters: Counters,
+    /// Whether each copy of a message that is sent or dropped gets a line in the log.
+    pub(crate) logs_copies: bool,
 }
 
 impl Plumtree {
@@ -151,6 +155,7 @@ impl Plumtree {
             sent: Payloads::default(),
             timers: Timers::default(),
             counters: Counters::default(),
+            logs_copies: false,
         }
     }
 
@@ -335,6 +340,12 @@ impl Plumtree {
             return;
         }
 
+        if self.logs_copies {
+            for link in conns.iter().filter_map(|conn| self.links.get(*conn)) {
+                log_copy(turn, "gossip forwarded", &gossip, ("to", link.peer));
+            }
+        }
+
         self.counters.payloads_sent += conns.len() as u64;
         let past = self.deliveries.past_of(&self.list, position);
         self.sent.send_gossip(turn, conns, gossip, past);
@@ -474,6 +485,22 @@ impl Plumtree {
         }
         hanging
     }
+}
+
+/// Logs a copy of a message that crosses the link to a neighbour, which is named under `key`.
+pub(super) fn log_copy(
+    turn: &mut PeerTurn<'_>,
+    what: &'static str,
+    gossip: &Gossip,
+    (key, neighbour): (&'static str, Addr),
+) {
+    let keys = vec![
+        ("id", message_id(gossip).to_string()),
+        (key, neighbour.to_string()),
+        ("origin", gossip.origin.to_string()),
+        ("number", gossip.number.to_string()),
+    ];
+    turn.note(Severity::Debug, what, keys);
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::authenticity::{KnownMembers, UnverifiedMessage};
 use super::list::{MessageList, Offer, Rejection};
 use super::missed::Unprovable;
-use super::plumtree::Plumtree;
+use super::plumtree::{Plumtree, log_copy};
 use super::timers::{ANNOUNCE_INTERVAL, PlumtreeTimer};
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
@@ -91,7 +91,7 @@ impl Plumtree {
         if self.author.is_origin_of(&gossip) {
             // The message gives this peer's present incarnation as its origin. This peer has
             // already seen all of its own messages, so this is a duplicate or a forgery.
-            self.counters.duplicates += 1;
+            self.drop_duplicate(turn, from.addr, &gossip);
             return Ok(());
         }
         self.receive(turn, flow, from, gossip, past, members)
@@ -137,7 +137,7 @@ impl Plumtree {
                 self.report_dropped(turn);
                 self.pass_on(turn, flow, Some(from.conn), gossip, position);
             }
-            Offer::Known(_) => self.counters.duplicates += 1,
+            Offer::Known(_) => self.drop_duplicate(turn, from.addr, &gossip),
             Offer::Refused(Rejection::Unknown) => {
                 // The message waits until its origin is known. Comparisons count it as held, so
                 // that no neighbour sends it again.
@@ -149,6 +149,14 @@ impl Plumtree {
             Offer::Refused(refusal) => return self.on_refused(turn, from.conn, &gossip, refusal),
         }
         Ok(())
+    }
+
+    /// Counts and logs a copy of a message that this peer has already.
+    fn drop_duplicate(&mut self, turn: &mut PeerTurn<'_>, from: Addr, gossip: &Gossip) {
+        self.counters.duplicates += 1;
+        if self.logs_copies {
+            log_copy(turn, "gossip duplicate", gossip, ("from", from));
+        }
     }
 
     /// Passes a message from a link to the message list, which stores it if it is new and genuine.

@@ -27,6 +27,23 @@ pub enum Severity {
     Debug,
 }
 
+/// The costly lines about messages that a peer makes. They are formatted at once, so a program
+/// whose level would drop them does without.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct MessageLines {
+    /// Whether `gossip received` names the origin.
+    pub has_origins: bool,
+    /// Whether each copy that is sent, or dropped as a duplicate, gets a line.
+    pub has_copies: bool,
+}
+
+impl MessageLines {
+    /// The lines that a log of this level shows.
+    pub(crate) fn at(level: Severity) -> Self {
+        Self { has_origins: Severity::Info <= level, has_copies: Severity::Debug <= level }
+    }
+}
+
 /// One line of the log, without its time, its level and the name of the process.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[allow(missing_docs)] // the names are the keys that docs/reference/log.md explains

@@ -124,6 +124,7 @@ use crate::proto::machine::Conn;
 use crate::proto::machine::clock_skew::Clocks;
 use crate::proto::machine::commands::{PeerCommand, ReplyTo, ToHost};
 use crate::proto::machine::config::PeerConfig;
+use crate::proto::machine::event::MessageLines;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::interface::{EffectOf, Input, StateMachine};
 use crate::proto::machine::network::Network;
@@ -590,9 +591,10 @@ enum Part {
 
 /// The messages that were logged.
 impl PeerMachine {
-    /// Lets `gossip received` name the origin too, as in the programs.
-    pub(crate) fn logging_origins(mut self, is_wanted: bool) -> Self {
-        self.gossip.deliveries.logs_origins = is_wanted;
+    /// Chooses the costly lines about messages that this peer logs.
+    pub(crate) fn logging(mut self, lines: MessageLines) -> Self {
+        self.gossip.deliveries.logs_origins = lines.has_origins;
+        self.gossip.logs_copies = lines.has_copies;
         self
     }
 
