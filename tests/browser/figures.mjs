@@ -2,7 +2,7 @@
 // PEERS sets the number of peers (500).
 
 import { readFileSync } from 'node:fs';
-import { launchChromium } from './chromium.mjs';
+import { launchBrowser } from './browser.mjs';
 import { Network, until } from './network.mjs';
 
 const PEERS = Number(process.env.PEERS ?? 500);
@@ -22,35 +22,36 @@ const say = (what, figure) => console.log(`${what.padEnd(64)} ${figure}`);
 const network = await Network.start({ peers: PEERS });
 const [seed] = network.seeds;
 const topology = async () => (await fetch(`${seed.url}topology`)).json();
-await until('all are linked', async () => {
-  const { nodes, links } = await topology();
-  return nodes.filter(({ degree }) => degree > 0).length === PEERS && links.length >= 2.5 * PEERS;
-}, 120_000);
-// A browser opens six connections to a site, and each page keeps one. So ten pages need several browsers.
-const browsers = await Promise.all(Array.from({ length: 3 }, launchChromium));
-const open = async (place = 0) => (await browsers[place % 3].newContext({ viewport: { width: 1280, height: 900 } })).newPage();
+await until(
+  'all are linked',
+  async () => {
+    const { nodes, links } = await topology();
+    return nodes.filter(({ degree }) => degree > 0).length === PEERS && links.length >= 2.5 * PEERS;
+  },
+  120_000,
+);
+const browser = await launchBrowser();
+
+/** Opens a window with connections of its own. */
+async function open() {
+  const context = await browser.createBrowserContext();
+  const page = await context.newPage();
+  await page.setViewport({ width: 1280, height: 900 });
+  return page;
+}
 
 const page = await open();
 const paints = [];
 for (let i = 0; i < 5; i += 1) {
   await page.goto('about:blank');
   await page.goto(seed.url);
-  await page.getByText('live', { exact: true }).waitFor();
-  paints.push(await page.evaluate(() => performance.getEntriesByName('first-contentful-paint')[0].startTime));
+  await page.waitForSelector('#members td');
+  paints.push(
+    await page.evaluate(() => performance.getEntriesByName('first-contentful-paint')[0].startTime),
+  );
 }
 say('first paint', `${median(paints).toFixed(0)} ms`);
 
-// The time from a log line to the page, while one peer after another dies.
-await page.evaluate(() => {
-  window.late = [];
-  new EventSource('events').onmessage = ({ data }) => window.late.push(Date.now() - Date.parse(JSON.parse(data).time));
-});
-for (let i = 0; i < 10; i += 1) {
-  network.peers.shift().child.kill('SIGKILL');
-  await pause(1);
-}
-const late = await page.evaluate(() => window.late);
-say('from a line of the log to the page, median; most', `${median(late)} ms; ${Math.max(...late)} ms`);
 await page.close();
 
 await pause(3);
@@ -60,14 +61,20 @@ const share = async () => {
   return (used(seed) - before) / SECONDS;
 };
 const alone = await share();
-const pages = await Promise.all(Array.from({ length: PAGES }, (_, place) => open(place)));
+const pages = await Promise.all(Array.from({ length: PAGES }, open));
 let asked = 0;
-for (const one of pages) one.on('request', () => { asked += 1; });
+for (const one of pages)
+  one.on('request', () => {
+    asked += 1;
+  });
 await Promise.all(pages.map((one) => one.goto(seed.url)));
 await pause(5);
 asked = 0;
 const watched = await share();
-say(`a seed with ${PAGES} pages that ask ${(asked / SECONDS).toFixed(1)} times a second, of a core (without: ${(100 * alone).toFixed(1)} %)`, `${(100 * (watched - alone)).toFixed(1)} %`);
+say(
+  `a seed with ${PAGES} pages that ask ${(asked / SECONDS).toFixed(1)} times a second, of a core (without: ${(100 * alone).toFixed(1)} %)`,
+  `${(100 * (watched - alone)).toFixed(1)} %`,
+);
 await Promise.all(pages.map((one) => one.close()));
 await network.stop();
 
@@ -76,14 +83,24 @@ const few = await Network.start({ peers: 1 });
 const [nodes, changes] = [[], 5];
 let [links, next] = [[], 0];
 const join = () => {
-  const address = `10.0.0.1:${next += 1}`;
-  const picked = new Set([1, 2, 3].map(() => nodes[Math.floor(nodes.length * Math.random() ** 2.5)]).filter(Boolean));
+  next += 1;
+  const address = `10.0.0.1:${next}`;
+  const picked = new Set(
+    [1, 2, 3].map(() => nodes[Math.floor(nodes.length * Math.random() ** 2.5)]).filter(Boolean),
+  );
   links.push(...[...picked].map((other) => [address, other.address]));
-  nodes.push({ address, status: 'alive', degree: 3 });
+  nodes.push({ address, status: 'alive' });
 };
 for (let i = 0; i < PEERS; i += 1) join();
 const smooth = await open();
-await smooth.route('**/topology', (route) => route.fulfill({ json: { nodes, links } }));
+await smooth.setRequestInterception(true);
+smooth.on('request', (request) => {
+  const invented = { '/members': { members: nodes }, '/topology': { links } }[
+    new URL(request.url()).pathname
+  ];
+  if (invented) request.respond({ body: JSON.stringify(invented) });
+  else request.continue();
+});
 await smooth.goto(few.seeds[0].url);
 await pause(6);
 const changing = setInterval(() => {
@@ -91,16 +108,13 @@ const changing = setInterval(() => {
   links = links.filter((link) => !link.includes(gone.address));
   join();
 }, 2000 / changes);
-const frames = await smooth.evaluate(async ([seconds, pause]) => {
-  const { log } = await import('/dashboard/parts.js');
-  const line = { event: 'peer list', level: 'INFO', time: new Date(Date.now() + 60_000).toISOString() };
-  const telling = setInterval(() => log.hears.forEach((hear) => hear(line)), pause);
+const frames = await smooth.evaluate(async (seconds) => {
+  const end = performance.now() + seconds * 1000;
   let frames = 0;
-  for (const begun = performance.now(); performance.now() - begun < seconds * 1000; frames += 1) await new Promise(requestAnimationFrame);
-  clearInterval(telling);
+  for (; performance.now() < end; frames += 1) await new Promise(requestAnimationFrame);
   return frames / seconds;
-}, [SECONDS, 1000 / changes]);
+}, SECONDS);
 clearInterval(changing);
 say(`frames a second, ${PEERS} members, ${changes} changes a second`, frames.toFixed(1));
-await Promise.all(browsers.map((browser) => browser.close()));
+await browser.close();
 await few.stop();

@@ -8,11 +8,13 @@ import { createServer } from 'node:http';
 import { join } from 'node:path';
 import { createInterface } from 'node:readline';
 import { describe, test } from 'node:test';
-import { launchChromium } from './chromium.mjs';
-import { Network, ask, freeze, run, until } from './network.mjs';
+import { launchBrowser } from './browser.mjs';
+import { ask, freeze, Network, run, until } from './network.mjs';
 import { behindNginx } from './nginx.mjs';
 
-const SERVICE = readFileSync(new URL('../../docs/javascript.md', import.meta.url), 'utf8').split('```js\n')[1].split('```')[0];
+const SERVICE = readFileSync(new URL('../../docs/javascript.md', import.meta.url), 'utf8')
+  .split('```js\n')[1]
+  .split('```')[0];
 /** Milliseconds for a line to appear. A new leader waits for the ttl, and for the vote on a frozen peer. */
 const PATIENCE = 90_000;
 
@@ -30,17 +32,25 @@ class Output {
   async shows(...texts) {
     for (const text of texts) {
       const isShown = () => this.lines.slice(this.#start).some((line) => line.startsWith(text));
-      await until(text, isShown, PATIENCE).catch((error) => assert.fail(`${error.message}, after\n${this.lines.join('\n')}`));
+      await until(text, isShown, PATIENCE).catch((error) =>
+        assert.fail(`${error.message}, after\n${this.lines.join('\n')}`),
+      );
     }
   }
 
   get rounds() {
-    return this.lines.filter((line) => line.startsWith('leading round')).map((line) => Number(line.split(' ').at(-1)));
+    return this.lines
+      .filter((line) => line.startsWith('leading round'))
+      .map((line) => Number(line.split(' ').at(-1)));
   }
 }
 
 function startService(t, { url, token = '' }) {
-  const child = run(process.execPath, ['--input-type=module', '-e', SERVICE, 'service.mjs', url.slice(0, -1)], { env: { HTTP_TOKEN: token } });
+  const child = run(
+    process.execPath,
+    ['--input-type=module', '-e', SERVICE, 'service.mjs', url.slice(0, -1)],
+    { env: { HTTP_TOKEN: token } },
+  );
   t.after(() => child.kill('SIGKILL'));
   const output = new Output();
   createInterface(child.stdout).on('line', (line) => output.lines.push(line));
@@ -51,19 +61,34 @@ function startService(t, { url, token = '' }) {
 async function guardedPeer(network, ...options) {
   const token = randomUUID();
   writeFileSync(join(network.place, 'token'), token, { mode: 0o600 });
-  const peer = { token, ...await network.node('peer', 0, '--gossip-count', '0', '--http-token-file', 'token', ...options) };
+  const peer = {
+    token,
+    ...(await network.node(
+      'peer',
+      0,
+      '--gossip-count',
+      '0',
+      '--http-token-file',
+      'token',
+      ...options,
+    )),
+  };
   network.peers.push(peer);
   await until('it is ready', async () => (await ask(peer, 'ready')).ready);
   return peer;
 }
 
 async function newPage(t) {
-  const browser = await launchChromium();
+  const browser = await launchBrowser();
   t.after(() => browser.close());
   return browser.newPage();
 }
 
-const membersLine = (peers) => `members: ${peers.map(({ address }) => address).sort().join(' ')}`;
+const membersLine = (peers) =>
+  `members: ${peers
+    .map(({ address }) => address)
+    .sort()
+    .join(' ')}`;
 const publish = (peer, payload, topic = 'news') => ask(peer, 'gossip', 'POST', { topic, payload });
 
 async function outlastsRestartAndFreeze(t, isBehindNginx) {
@@ -72,20 +97,40 @@ async function outlastsRestartAndFreeze(t, isBehindNginx) {
   const [other] = others;
   await ask(other, 'kvs/flags/old?copies=3', 'PUT', { value: 1 });
   const first = startService(t, isBehindNginx ? await behindNginx(t, network, peer) : peer);
-  await first.shows(membersLine(network.peers), 'flags: {"flags/old":1}', 'leading round 2', 'news: round 2');
+  await first.shows(
+    membersLine(network.peers),
+    'flags: {"flags/old":1}',
+    'leading round 2',
+    'news: round 2',
+  );
 
   // The peer crashes, and misses a delete, a write and a message. Regular expressions take U+2028 for a line's end.
   first.skip();
   peer.child.kill('SIGKILL');
-  await first.shows(`flags interrupted: ${isBehindNginx ? 502 : 'connect ECONNREFUSED'}`, 'no longer the leader');
+  await first.shows(
+    `flags interrupted: ${isBehindNginx ? 502 : 'connect ECONNREFUSED'}`,
+    'no longer the leader',
+  );
   await ask(other, 'kvs/flags/old', 'DELETE');
   const long = 'ü'.repeat(100_000);
   await ask(other, 'kvs/flags/new', 'PUT', { value: long });
   await publish(other, 'during\u2028the restart');
   first.skip();
-  const restarted = await network.node('peer', peer.address.split(':')[1], '--gossip-count', '0', '--http', new URL(peer.url).host);
+  const restarted = await network.node(
+    'peer',
+    peer.address.split(':')[1],
+    '--gossip-count',
+    '0',
+    '--http',
+    new URL(peer.url).host,
+  );
   network.peers.push(restarted);
-  await first.shows(`flags: {"flags/new":"${long}"}`, 'news may be missing', 'news: during', 'leading round');
+  await first.shows(
+    `flags: {"flags/new":"${long}"}`,
+    'news may be missing',
+    'news: during',
+    'leading round',
+  );
 
   // The peer freezes. Its instance notices that, and stops leading before the second one begins.
   const second = startService(t, other);
@@ -94,14 +139,24 @@ async function outlastsRestartAndFreeze(t, isBehindNginx) {
   await freeze(restarted);
   await first.shows('no longer the leader');
   assert.deepEqual(second.rounds, []);
-  await first.shows(...['members', 'flags', 'news'].map((name) => `${name} interrupted: the peer is silent`));
+  await first.shows(
+    ...['members', 'flags', 'news'].map((name) => `${name} interrupted: the peer is silent`),
+  );
   await second.shows('leading round');
-  await until('the frozen peer is no member', () => second.lines.includes(membersLine(others)), PATIENCE);
+  await until(
+    'the frozen peer is no member',
+    () => second.lines.includes(membersLine(others)),
+    PATIENCE,
+  );
   await ask(other, 'kvs/flags/new', 'PUT', { value: 3 });
   await publish(other, 'during the freeze');
   first.skip();
   restarted.child.kill('SIGCONT');
-  await first.shows(membersLine([peer, ...others]), 'flags: {"flags/new":3}', 'news: during the freeze');
+  await first.shows(
+    membersLine([peer, ...others]),
+    'flags: {"flags/new":3}',
+    'news: during the freeze',
+  );
 
   // The leader itself freezes, and wakes up after the other one has gone on.
   first.skip();
@@ -121,31 +176,66 @@ describe('the service outlasts a restart and a freeze of its peer', { concurrenc
   test('behind nginx', (t) => outlastsRestartAndFreeze(t, true));
 });
 
-test('the service runs in a page of another site with a token, and frees no lock that it has not got', async (t) => {
-  const site = createServer((_, answer) => answer.setHeader('Content-Type', 'text/html').end()).listen(0, '127.0.0.1');
+/** Starts a site with an empty page, and a peer with a token that admits this site. */
+async function siteWithPeer(t) {
+  const site = createServer((_, answer) => answer.setHeader('Content-Type', 'text/html').end());
   t.after(() => site.close());
-  await once(site, 'listening');
+  await once(site.listen(0, '127.0.0.1'), 'listening');
+
   const origin = `http://127.0.0.1:${site.address().port}`;
   const network = await Network.ready(t, { seeds: 1, peers: 1 });
-  const peer = await guardedPeer(network, '--http-allow-origin', origin);
-  const { token } = await ask(peer, 'claims/leader?ttl=5m&wait=1m', 'PUT');
+  return { origin, network, peer: await guardedPeer(network, '--http-allow-origin', origin) };
+}
 
-  const page = await newPage(t);
+/** Runs the service, or a part of it, in a page of that site. */
+async function startInPage(page, { origin, peer }, service = SERVICE) {
   const output = new Output();
   page.on('console', (message) => output.lines.push(message.text()));
   await page.goto(origin);
-  const content = SERVICE.replace('process.argv[2]', `'${peer.url.slice(0, -1)}'`).replace('process.env.HTTP_TOKEN', `'${peer.token}'`);
+
+  const content = service
+    .replace('process.argv[2]', `'${peer.url.slice(0, -1)}'`)
+    .replace('process.env.HTTP_TOKEN', `'${peer.token}'`);
   await page.addScriptTag({ type: 'module', content });
+  return output;
+}
+
+test('in a browser, a second tab gets the stream that the first one follows', async (t) => {
+  const site = await siteWithPeer(t);
+  const first = await newPage(t);
+
+  // Two whole services would need more than the browser's six connections.
+  const functions = SERVICE.slice(0, SERVICE.indexOf('// The service itself'));
+  const follower = `${functions}
+    forever('members', async () => {
+      for await (const { kind } of events('/members?watch=true')) console.log(String(kind));
+    });`;
+  for (const page of [first, await first.browser().newPage()]) {
+    const output = await startInPage(page, site, follower);
+    await until('the stream begins or fails', () =>
+      output.lines.some((line) => /^list|interrupted/.test(line)),
+    );
+    assert.ok(output.lines.includes('list'), output.lines.join());
+  }
+});
+
+test('in a browser, the service of another site sends its token, and frees no lock that it has not got', async (t) => {
+  const site = await siteWithPeer(t);
+  const { network, peer } = site;
+  const { token } = await ask(peer, 'claims/leader?ttl=5m&wait=1m', 'PUT');
+  const page = await newPage(t);
+  const output = await startInPage(page, site);
 
   // After the second refusal, the service has done all that it does after the first.
-  const refusal = () => page.waitForResponse((answer) => answer.status() === 409, { timeout: PATIENCE });
+  const refusal = () =>
+    page.waitForResponse((answer) => answer.status() === 409, { timeout: PATIENCE });
   await refusal();
   await refusal();
   assert.equal((await ask(peer, `claims/leader?token=${token}`, 'DELETE')).result, 'released');
 
   await ask(peer, 'kvs/flags/dark', 'PUT', { value: true });
   await output.shows(membersLine(network.peers), 'flags: {"flags/dark":true}', 'news: round 2');
-  await page.waitForRequest(/rounds\?claim=leader&token=\d+$/);
+  await page.waitForRequest((request) => /rounds\?claim=leader&token=\d+$/.test(request.url()));
 });
 
 test('the service gives up a write that was lost with the last holder', async (t) => {
@@ -158,7 +248,10 @@ test('the service gives up a write that was lost with the last holder', async (t
   await once(lost.child, 'exit');
 
   // The machine returns without its disk, so no peer waits for that.
-  network.peers.push(await network.node('peer', lost.address.split(':')[1], '--ephemeral'), await network.peer());
+  network.peers.push(
+    await network.node('peer', lost.address.split(':')[1], '--ephemeral'),
+    await network.peer(),
+  );
   await startService(t, network.peers[1]).shows('leading round 1');
 });
 
@@ -170,12 +263,20 @@ test('the service in Node sends its token through nginx, and so do 256 topics', 
   // With this length, the topics nearly fill the head that a peer accepts.
   const topics = Array.from({ length: 256 }, () => `room/${randomUUID()}`.padEnd(235, 'x'));
   await publish(peer, 'hello', topics.at(-1));
-  const { messages } = await ask(peer, `gossip?${new URLSearchParams(topics.map((topic) => ['topic', topic]))}`);
-  assert.deepEqual(messages.map(({ message }) => message), ['hello']);
+  const { messages } = await ask(
+    peer,
+    `gossip?${new URLSearchParams(topics.map((topic) => ['topic', topic]))}`,
+  );
+  assert.deepEqual(
+    messages.map(({ message }) => message),
+    ['hello'],
+  );
 });
 
-test('the cache of a browser gives a page no old metadata', async (t) => {
-  const { peers: [peer] } = await Network.ready(t, { seeds: 1, peers: 1 });
+test('in a browser, the cache gives a page no old metadata', async (t) => {
+  const {
+    peers: [peer],
+  } = await Network.ready(t, { seeds: 1, peers: 1 });
   await ask(peer, 'kvs/theme', 'PUT', { value: 'dark' });
   const page = await newPage(t);
   await page.goto(`${peer.url}health`);
@@ -183,8 +284,13 @@ test('the cache of a browser gives a page no old metadata', async (t) => {
   const cart = await page.evaluate(async () => {
     let seen = null;
     async function ask(method, key, value) {
-      const headers = { 'Content-Type': 'application/json', 'Causal-Metadata': JSON.stringify(seen) };
-      const answer = await (await fetch(`/kvs/${key}`, { method, headers, body: value && JSON.stringify({ value }) })).json();
+      const headers = {
+        'Content-Type': 'application/json',
+        'Causal-Metadata': JSON.stringify(seen),
+      };
+      const answer = await (
+        await fetch(`/kvs/${key}`, { method, headers, body: value && JSON.stringify({ value }) })
+      ).json();
       seen = answer['causal-metadata'];
       return answer;
     }

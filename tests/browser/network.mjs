@@ -1,22 +1,26 @@
 // Starts and ends a network of real processes.
 
 import { spawn } from 'node:child_process';
-import { mkdtempSync, readFileSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
+import { once } from 'node:events';
+import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 import { fileURLToPath } from 'node:url';
 
 const root = fileURLToPath(new URL('../..', import.meta.url));
-const programs = process.env.PROGRAMS
-  ?? resolve(root, process.env.CARGO_TARGET_DIR ?? 'target', process.env.RUMORMILL_PROFILE ?? 'debug');
+const programs =
+  process.env.PROGRAMS ??
+  resolve(root, process.env.CARGO_TARGET_DIR ?? 'target', process.env.RUMORMILL_PROFILE ?? 'debug');
 
 /** A free port below the range for outgoing connections. */
 export async function freePort() {
   for (;;) {
     const port = 10_000 + Math.floor(Math.random() * 20_000);
     const server = createServer();
-    const free = await new Promise((done) => { server.once('error', () => done(false)).listen(port, '127.0.0.1', () => done(true)); });
+    const free = await new Promise((done) => {
+      server.once('error', () => done(false)).listen(port, '127.0.0.1', () => done(true));
+    });
     if (!free) continue;
     await new Promise((done) => server.close(done));
     return port;
@@ -25,25 +29,36 @@ export async function freePort() {
 
 /** All running processes. They end with this one, whatever the reason. */
 const running = new Set();
-process.on('exit', () => running.forEach((child) => child.kill('SIGKILL')));
+process.on('exit', () => {
+  for (const child of running) child.kill('SIGKILL');
+});
 
 /** Starts a process whose output can be read. */
 export function run(program, args, options) {
-  const child = spawn(program, args.map(String), { stdio: ['ignore', 'pipe', 'inherit'], ...options });
+  const child = spawn(program, args.map(String), {
+    stdio: ['ignore', 'pipe', 'inherit'],
+    ...options,
+  });
   running.add(child);
   child.once('close', () => running.delete(child));
   return child;
 }
 
 export class Network {
-  static async start({ seeds = 3, peers = 12, options = [], disks = false } = {}) {
+  static async start({ seeds = 3, peers = 12, options = [], disks = false, isQuiet = false } = {}) {
     const network = new Network();
     network.place = mkdtempSync(join(tmpdir(), 'rumormill-browser-'));
+    network.isQuiet = isQuiet;
     network.options = disks ? options : ['--ephemeral', ...options];
     const ports = await Promise.all(Array.from({ length: seeds }, freePort));
-    writeFileSync(join(network.place, 'config.txt'), ports.map((port) => `127.0.0.1:${port}\n`).join(''));
+    writeFileSync(
+      join(network.place, 'config.txt'),
+      ports.map((port) => `127.0.0.1:${port}\n`).join(''),
+    );
     network.seeds = await Promise.all(ports.map((port) => network.node('seed', port)));
-    network.peers = await Promise.all(Array.from({ length: peers }, async () => network.peer(disks ? await freePort() : 0)));
+    network.peers = await Promise.all(
+      Array.from({ length: peers }, async () => network.peer(disks ? await freePort() : 0)),
+    );
     return network;
   }
 
@@ -51,7 +66,8 @@ export class Network {
   static async ready(t, settings) {
     const network = await Network.start(settings);
     t.after(() => network.stop());
-    for (const peer of network.peers) await until('it is ready', async () => (await ask(peer, 'ready')).ready);
+    for (const peer of network.peers)
+      await until('it is ready', async () => (await ask(peer, 'ready')).ready);
     return network;
   }
 
@@ -62,7 +78,17 @@ export class Network {
 
   /** Starts a process and waits until it prints its HTTP address. */
   node(program, port, ...more) {
-    const args = ['127.0.0.1', port, 'config.txt', '--http', '127.0.0.1:0', ...this.options, ...more];
+    if (this.isQuiet) return this.#quietNode(program, port, more);
+
+    const args = [
+      '127.0.0.1',
+      port,
+      'config.txt',
+      '--http',
+      '127.0.0.1:0',
+      ...this.options,
+      ...more,
+    ];
     const child = run(join(programs, program), args, { cwd: this.place });
     return new Promise((done, failed) => {
       let said = '';
@@ -79,10 +105,27 @@ export class Network {
     });
   }
 
+  /** Starts a process with `--log-level warn`. It prints no address, so it gets fixed ports. */
+  async #quietNode(program, wantedPort, more) {
+    const port = wantedPort || (await freePort());
+    const http = `127.0.0.1:${await freePort()}`;
+    const args = ['127.0.0.1', port, 'config.txt', '--http', http, '--log-level', 'warn'];
+    const child = run(join(programs, program), [...args, ...this.options, ...more], {
+      cwd: this.place,
+    });
+    child.stdout.resume();
+
+    const url = `http://${http}/`;
+    await until('it listens', () => fetch(`${url}health`).catch(() => false));
+    return { child, address: `127.0.0.1:${port}`, url };
+  }
+
   /** Ends all processes and waits for their end. */
   async stop() {
-    const all = [...this.seeds, ...this.peers].map(({ child }) => child).filter((child) => child.exitCode === null && child.signalCode === null);
-    await Promise.all(all.map((child) => new Promise((done) => { child.once('exit', done); child.kill('SIGKILL'); })));
+    const all = [...this.seeds, ...this.peers]
+      .map(({ child }) => child)
+      .filter((child) => child.exitCode === null && child.signalCode === null);
+    await Promise.all(all.map((child) => kill({ child })));
     rmSync(this.place, { recursive: true, force: true });
   }
 }
@@ -118,4 +161,15 @@ export async function freeze({ child }) {
     }
   };
   await until('it has stopped', () => readdirSync(threads).every(isStopped));
+}
+
+/** Kills a node, and waits for its end. */
+export async function kill({ child }) {
+  const ended = once(child, 'exit');
+  child.kill('SIGKILL');
+  await ended;
+}
+
+export function portOf({ address }) {
+  return address.split(':')[1];
 }

@@ -1,86 +1,172 @@
-// Two charts: the number of links of each member, and the spread of a message.
+// The charts: the number of links of each member, and the spread of a message.
 
-import { el, svg } from './parts.js';
+/** @import { Children } from './dom.js' */
 
-const WIDE = 420;
-const HIGH = 230;
-const LEFT = 44; // the margins
-const RIGHT = 22;
-const LOW = 30;
+import { svg } from './dom.js';
+import { fitPowerLaw, MIN_FITTED, shareFrom } from './power_law.js';
+import { note } from './widgets.js';
 
-/** A chart. `x` and `y` map values to 0..1, and `xs` and `ys` are the marks. `draw` gets a map from values to pixels. */
-function chart(name, { x, xs, below, y, ys }, draw) {
-  const at = (a, b) => [LEFT + x(a) * (WIDE - LEFT - RIGHT), (1 - y(b)) * (HIGH - LOW - 10) + 10];
-  const bottom = HIGH - LOW;
-  return svg('svg', { class: 'chart', viewBox: `0 0 ${WIDE} ${HIGH}`, role: 'img', 'aria-label': name },
-    svg('path', { class: 'axis', d: `M${LEFT} 10V${bottom}H${WIDE - RIGHT}` }),
-    xs.map((value) => svg('text', { x: at(value, ys[0])[0], y: bottom + 14, 'text-anchor': 'middle' }, value)),
-    ys.map((value) => svg('text', { x: LEFT - 6, y: at(xs[0], value)[1] + 4, 'text-anchor': 'end' }, value)),
-    svg('text', { x: (WIDE + LEFT) / 2, y: HIGH - 2, 'text-anchor': 'middle' }, below),
-    draw(at));
+const WIDTH = 340;
+const HEIGHT = 220;
+/** The edges of the plot. The labels are outside. */
+const PLOT = { left: 44, right: WIDTH - 24, top: 26, bottom: HEIGHT - 38 };
+/** Most steps between the marks of a linear axis. */
+const MAX_STEPS = 5;
+
+/**
+ * @typedef {object} Axis
+ * @property {string} title
+ * @property {number[]} marks
+ * @property {(value: number) => number} scale Maps a value to the range from 0 to 1.
+ */
+
+/** @typedef {(x: number, y: number) => [number, number]} ToPixel */
+
+/**
+ * @param {string} name
+ * @param {Axis} across
+ * @param {Axis} up
+ * @param {(toPixel: ToPixel) => Children} plot
+ */
+function chart(name, across, up, plot) {
+  const { left, right, top, bottom } = PLOT;
+  /** @param {number} value */
+  const xOf = (value) => left + across.scale(value) * (right - left);
+  /** @param {number} value */
+  const yOf = (value) => bottom - up.scale(value) * (bottom - top);
+
+  const xMarks = across.marks.map((mark) => [
+    svg('path', { class: 'axis', d: `M${xOf(mark)} ${bottom}v4` }),
+    svg('text', { class: 'x', x: xOf(mark), y: bottom + 16 }, mark),
+  ]);
+  const yMarks = up.marks.map((mark) => [
+    svg('path', { class: 'grid', d: `M${left} ${yOf(mark)}H${right}` }),
+    svg('text', { class: 'y', x: left - 6, y: yOf(mark) + 4 }, mark),
+  ]);
+
+  return svg(
+    'svg',
+    { class: 'chart', viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: 'img', 'aria-label': name },
+    xMarks,
+    yMarks,
+    svg('path', { class: 'axis', d: `M${left} ${top}V${bottom}H${right}` }),
+    svg('text', { x: (left + right) / 2, y: HEIGHT - 4, 'text-anchor': 'middle' }, across.title),
+    svg('text', { x: 0, y: 12 }, up.title),
+    plot((x, y) => [xOf(x), yOf(y)]),
+  );
 }
 
 /**
- * The exponent of a power law P(k) ~ k^-g that fits the degrees from `least` on, by maximum likelihood, with the
- * `least` for which data and law differ least (Clauset, Shalizi, Newman, "Power-law distributions in empirical
- * data", SIAM Review 51, 2009, sections 3.1 and 3.3). None for fewer than 50 members.
+ * An axis from 0 on, whose marks are a round step apart.
+ * @param {string} title
+ * @param {number} most
+ * @param {number} leastStep
+ * @returns {Axis}
  */
-export function fit(degrees) {
-  let best;
-  for (const least of new Set(degrees)) {
-    const tail = degrees.filter((degree) => degree >= least).sort((a, b) => a - b);
-    if (least < 1 || tail.length < 50) continue;
+function linearAxis(title, most, leastStep) {
+  const rough = Math.max(leastStep, most / MAX_STEPS);
+  const power = 10 ** Math.floor(Math.log10(rough));
+  const step = power * ([1, 2, 5].find((digit) => digit * power >= rough) ?? 10);
 
-    const sum = tail.reduce((all, degree) => all + Math.log(degree / (least - 0.5)), 0);
-    const exponent = 1 + tail.length / sum;
-
-    // Data and law differ by the greatest gap between their shares of members with at least k links.
-    const law = (degree) => ((degree - 0.5) / (least - 0.5)) ** (1 - exponent);
-    let differ = 0;
-    for (const [place, degree] of tail.entries()) {
-      if (tail[place - 1] !== degree) differ = Math.max(differ, Math.abs(1 - place / tail.length - law(degree)));
-    }
-    if (!best || differ < best.differ) best = { exponent, least, differ, share: tail.length / degrees.length };
-  }
-  return best;
+  const steps = Math.max(1, Math.ceil(most / step));
+  const marks = Array.from({ length: steps + 1 }, (_, n) => Number((n * step).toPrecision(2)));
+  return { title, marks, scale: (value) => value / (steps * step) };
 }
 
-/** The share of members with at least k links, with logarithmic axes. */
-export function degrees(all) {
-  const linked = all.filter((degree) => degree > 0).sort((a, b) => a - b);
-  if (linked.length < 2) return el('p', { class: 'quiet' }, 'No links yet.');
-  const most = linked.at(-1);
-  const points = [...new Set(linked)].map((degree) => [degree, 1 - linked.indexOf(degree) / linked.length]);
+/**
+ * @param {string} title
+ * @param {number} least
+ * @param {number} most
+ * @param {number[]} marks Those outside the range are left out.
+ * @returns {Axis}
+ */
+function logarithmicAxis(title, least, most, marks) {
+  return {
+    title,
+    marks: marks.filter((mark) => mark >= least && mark <= most),
+    scale: (value) => Math.log(value / least) / Math.log(most / least),
+  };
+}
 
-  const right = Math.max(10, most);
-  const bottom = 1 / linked.length;
-  const x = (degree) => Math.log(degree) / Math.log(right);
-  const y = (share) => 1 - Math.log(share) / Math.log(bottom);
-  const marks = [1, 3, 10, 30, 100, 300, 1000].filter((degree) => degree <= right);
-  const shares = [1, 0.1, 0.01, 0.001].filter((share) => share >= bottom);
+/**
+ * A bar for each number of links.
+ * @param {number[]} degrees
+ */
+function histogram(degrees) {
+  const groups = Map.groupBy(degrees, (degree) => degree);
+  const highest = Math.max(...[...groups.values()].map(({ length }) => length));
 
-  const law = fit(linked);
+  // Each degree gets a slot, so the first and the last bar are within the plot.
+  const most = Math.max(...degrees);
+  const slots = Array.from({ length: most + 1 }, (_, degree) => degree);
+  const every = Math.ceil(slots.length / 12);
+  /** @type {Axis} */
+  const across = {
+    title: 'links',
+    marks: slots.filter((degree) => degree % every === 0),
+    scale: (degree) => (degree + 0.5) / slots.length,
+  };
+
+  return chart(
+    'Members by their number of links',
+    across,
+    linearAxis('members', highest, 1),
+    (at) =>
+      [...groups].map(([degree, { length }]) => {
+        const [x, y] = at(degree - 0.4, length);
+        const [right, bottom] = at(degree + 0.4, 0);
+        return svg('rect', { x, y, width: right - x, height: bottom - y });
+      }),
+  );
+}
+
+/**
+ * The share of members with at least k links. A power law is a straight line on these axes.
+ * @param {number[]} degrees Positive ones, in rising order.
+ */
+function distribution(degrees) {
+  const most = Math.max(...degrees);
+  const oneMember = 1 / degrees.length;
+  const across = logarithmicAxis('links', 1, Math.max(10, most), [1, 3, 10, 30, 100, 300, 1000]);
+  const shares = [1, 0.3, 0.1, 0.03, 0.01, 0.003, 0.001];
+  const up = logarithmicAxis('share of members with at least so many', oneMember, 1, shares);
+
   // The line ends where the law gives less than one member, or at the member with the most links.
-  const end = () => Math.min(most, 0.5 + (law.least - 0.5) * (bottom / law.share) ** (1 / (1 - law.exponent)));
-  const slope = (degree) => law.share * ((degree - 0.5) / (law.least - 0.5)) ** (1 - law.exponent);
+  const law = fitPowerLaw(degrees);
+  const tailShare = shareFrom(law.least, degrees);
+  const end = Math.min(most, law.degreeAt(oneMember / tailShare));
 
-  const axes = { x, xs: marks, below: 'links, and the share of members with at least so many', y, ys: shares };
-  const drawn = chart('Degree distribution', axes, (at) => [
-    law ? svg('path', { class: 'fit', d: `M${at(law.least, law.share)}L${at(end(), slope(end()))}` }) : [],
-    points.map((point) => { const [cx, cy] = at(...point); return svg('circle', { cx, cy, r: 3 }); })].flat());
-  const words = law ? `Fits P(k) ∝ k^−${law.exponent.toFixed(2)} from ${law.least} links on.` : 'An exponent is fitted from 50 members on.';
-  return [drawn, el('p', { class: 'quiet' }, words)];
+  const drawn = chart('Degree distribution', across, up, (at) => {
+    const line = `M${at(law.least, tailShare)}L${at(end, tailShare * law.shareFrom(end))}`;
+    const points = [...new Set(degrees)].map((degree) => at(degree, shareFrom(degree, degrees)));
+    return [
+      svg('path', { class: 'fit', d: line }),
+      points.map(([cx, cy]) => svg('circle', { cx, cy, r: 3 })),
+    ];
+  });
+  return [drawn, note(`Fits P(k) ∝ k^−${law.exponent.toFixed(2)} from ${law.least} links on.`)];
 }
 
-/** The share of members that had a message after t milliseconds. */
-export function coverage(times, members) {
-  // The marks are a round step apart, and there are at most six.
-  const last = Math.max(times.at(-1) ?? 0, 0.1);
-  const ten = 10 ** Math.floor(Math.log10(last));
-  const step = [0.2, 0.5, 1, 2].map((part) => part * ten).find((part) => last / part <= 5);
-  const marks = Array.from({ length: Math.floor(last / step) + 1 }, (_, place) => Number((place * step).toPrecision(2)));
+/** @param {number[]} degrees The number of links of each member. */
+export function degreeChart(degrees) {
+  const linked = degrees.filter((degree) => degree > 0).sort((a, b) => a - b);
+  if (linked.length === 0) return [note('No links yet.')];
+  if (linked.length >= MIN_FITTED) return distribution(linked);
 
-  const axes = { x: (time) => time / last, xs: marks, below: 'ms after the first, and the share of members that had it', y: (share) => share, ys: [0, 0.5, 1] };
-  return chart('Members that had the message, by time', axes,
-    (at) => [svg('path', { class: 'line', d: 'M' + times.flatMap((time, place) => [at(time, place / members), at(time, (place + 1) / members)]).join('L') })]);
+  return [histogram(degrees), note(`A power law is fitted from ${MIN_FITTED} members on.`)];
+}
+
+/**
+ * The number of members that had a message, by time.
+ * @param {number[]} times The milliseconds of each arrival, in rising order.
+ * @param {number} members
+ */
+export function spreadChart(times, members) {
+  const across = linearAxis('ms after the first', times.at(-1) ?? 0, 0.1);
+  const up = linearAxis('members that had it', members, 1);
+
+  return chart('Members that had the message, by time', across, up, (at) => {
+    const corners = times.flatMap((time, before) => [at(time, before), at(time, before + 1)]);
+    return svg('path', { class: 'line', d: `M${corners.join('L')}` });
+  });
 }

@@ -1,23 +1,38 @@
-// The names that members hold.
+// The view Locks: the holder of each lock, and the peers that wait for it.
 
-import { Snapshot, byId, day, el, link, renew, table } from './parts.js';
+/** @import { Claim } from './answers.d.ts' */
+/** @import { Reading } from './state.js' */
 
-const UNITS = [['d', 86_400], ['h', 3600], ['min', 60], ['s', 1]];
+import { el, patch } from './dom.js';
+import { memberLink } from './network.js';
+import { read } from './state.js';
+import { dateAndTime, distinct, duration } from './text.js';
+import { problem, table, whenKnown } from './widgets.js';
 
-/** The time since a grant, in its greatest unit. A token is the time of its grant in milliseconds, by the holder's clock. */
-function age(token) {
-  const seconds = Math.max(0, (Date.now() - token) / 1000);
-  const [unit, length] = UNITS.find(([, least]) => seconds >= 2 * least) ?? UNITS.at(-1);
-  return `${Math.floor(seconds / length)} ${unit}`;
+/** @param {Claim} claim */
+function lineOf({ waiters, waiting = 0 }) {
+  if (!waiters) return 'unknown';
+  if (waiters.length === 0) return 'nobody';
+
+  const places = waiters.map((address) => el('li', {}, memberLink(address)));
+  const unlisted = waiting - waiters.length;
+  return [el('ol', {}, places), unlisted > 0 && `and ${unlisted} more`];
 }
 
-const claims = new Snapshot('claims', 2000, ({ claims: all }) => {
-  const rows = all.map(({ name, holder, token }) => [name, link(holder), age(token), day(token), String(token)]);
-  renew(byId('claims'), table(['name', 'holder', 'held for', 'since', 'token'], rows));
-}, (reason) => renew(byId('claims'), el('p', { class: 'no' }, `Unknown: ${reason}`)));
+/** @param {Claim} claim */
+function rowOf(claim) {
+  const { name, holder, token } = claim;
 
-export const locks = {
-  open() { claims.start(); },
-  close() { claims.stop(); },
-  hear({ event }) { if (/^claim/.test(event)) claims.soon(); },
-};
+  // A fencing token is the time of its grant in milliseconds, by the holder's clock.
+  const times = [duration(Date.now() - token), dateAndTime(token)];
+  return { key: name, cells: [distinct(name), memberLink(holder), lineOf(claim), ...times, token] };
+}
+
+export function drawLocks() {
+  /** @type {Reading<{ claims: Claim[] }>} */
+  const locks = read('claims', { pause: 2000 });
+  const head = ['lock', 'holder', 'waiting', 'held for', 'since', 'token'];
+
+  const held = whenKnown(locks, ({ claims }) => table(head, claims.map(rowOf)));
+  patch('claims', locks.error ? problem(`Unknown: ${locks.error}`) : held);
+}

@@ -1,110 +1,54 @@
-// Selects the view, shows the log, and shows how current the data is.
+// Draws the page: the chosen view, and the header. `state.js` explains how the parts work together.
 
-import { health } from './health.js';
-import { locks } from './locks.js';
-import { messages } from './messages.js';
-import { overlay } from './overlay.js';
-import { byId, entry, isSeed, log, shown } from './parts.js';
-import { links, store } from './store.js';
-import { votes } from './votes.js';
+import { isSeed } from './api.js';
+import { chosenView, drawFields, hrefWith } from './choice.js';
+import { byId, el, patch } from './dom.js';
+import { drawEvents } from './events.js';
+import { drawHeader } from './header.js';
+import { drawLinks } from './links.js';
+import { drawLocks } from './locks.js';
+import { drawMessages } from './messages.js';
+import { drawOverlay } from './overlay.js';
+import { keepDrawing } from './state.js';
+import { drawStore } from './store.js';
+import { drawVotes } from './votes.js';
 
-const LINES = 300;
-const RANK = { ERROR: 0, WARN: 1, INFO: 2, DEBUG: 3 };
-const events = {
-  held: false,
-  fits(line) {
-    return RANK[line.level] <= RANK[byId('level').value] && JSON.stringify(line).toLowerCase().includes(byId('words').value.toLowerCase());
-  },
-  open() {
-    if (this.held) return;
-    byId('lines').replaceChildren(...log.lines.filter(this.fits).slice(-LINES).reverse().map(entry));
-  },
-  close() {},
-  hear(line) {
-    if (this.held || !this.fits(line)) return;
-    byId('lines').prepend(entry(line));
-    if (byId('lines').children.length > LINES) byId('lines').lastChild.remove();
-  },
-};
-byId('words').form.addEventListener('input', () => events.open());
-byId('words').form.addEventListener('submit', (event) => event.preventDefault());
-byId('hold').onclick = () => {
-  events.held = !events.held;
-  byId('hold').setAttribute('aria-pressed', events.held);
-  if (!events.held) events.open();
-};
+const SEED_VIEWS = [{ name: 'votes', title: 'Votes', draw: drawVotes }];
+const PEER_VIEWS = [
+  { name: 'messages', title: 'Messages', draw: drawMessages },
+  { name: 'store', title: 'Store', draw: drawStore },
+  { name: 'locks', title: 'Locks', draw: drawLocks },
+  { name: 'links', title: 'Links', draw: drawLinks },
+];
+const VIEWS = [
+  { name: 'overlay', title: 'Overlay', draw: drawOverlay },
+  ...(isSeed ? SEED_VIEWS : PEER_VIEWS),
+  { name: 'events', title: 'Events', draw: drawEvents },
+];
 
-const views = isSeed ? { overlay, votes, events } : { overlay, messages, store, locks, links, events };
-let current, name;
+function drawPage() {
+  const shown = VIEWS.find(({ name }) => name === chosenView()) ?? VIEWS[0];
+  for (const view of VIEWS) byId(`view-${view.name}`).hidden = view !== shown;
 
-/** Decodes `%20` and the like, if the text is valid. */
-function plain(text) {
-  try { return decodeURIComponent(text); } catch { return text; }
-}
+  const tabs = VIEWS.map(({ name, title }) =>
+    el('a', { href: hrefWith({}, name), 'aria-current': name === shown.name && 'page' }, title),
+  );
+  patch('tabs', tabs);
 
-/** Shows the part of the address after `#`: a view and, after a slash, its subject. */
-function route() {
-  const [wanted, ...what] = location.hash.slice(1).split('/').map(plain);
-  const next = Object.hasOwn(views, wanted) ? wanted : 'overlay';
-  if (name !== next) {
-    current?.close();
-    name = next;
-    current = views[name];
-    for (const section of document.querySelectorAll('main > section')) section.hidden = section.id !== `view-${name}`;
-    for (const link of document.querySelectorAll('nav a')) {
-      if (link.hash === `#${name}`) link.setAttribute('aria-current', 'page'); else link.removeAttribute('aria-current');
-    }
+  drawFields();
+
+  // If a view fails, the header still has to show that its data grows old.
+  try {
+    shown.draw();
+  } finally {
+    drawHeader();
   }
-  current.open(what.join('/') || undefined);
 }
 
-log.hears.add((line, old) => {
-  current?.hear(line, old);
-  if (!old) health.hear(line);
+// The link itself would replace the choices in the URL.
+byId('skip').addEventListener('click', (event) => {
+  event.preventDefault();
+  byId('view').focus();
 });
 
-/** Shows the node's state, and the age of data that is late. */
-function showState() {
-  const now = Date.now();
-  const { state, readiness } = health;
-  const snapshots = [...shown];
-
-  // Data is stale if the log stream is cut, or a snapshot is 3 s overdue.
-  const cutAt = log.stream.broken;
-  const isStale = Boolean(cutAt) || snapshots.some(({ at, next }) => at + next + 3000 < now);
-  const age = Math.round((now - Math.min(cutAt || now, ...snapshots.map(({ at }) => at))) / 1000);
-
-  // A node that is not ready refuses some requests. Its reason explains that best.
-  const inTrouble = state.includes(':');
-  const isStateFresh = !cutAt && now - readiness.at < readiness.next + 3000;
-  const late = snapshots.find(({ failed }) => failed);
-  const why = inTrouble && isStateFresh ? state : `no answer${late ? ` (${late.failed})` : ''}`;
-
-  const words = isStale ? `${why}; shown as of ${age} s ago, trying again` : state;
-  const place = byId('feed');
-  if (place.textContent !== words) place.textContent = words;
-  place.classList.toggle('broken', isStale || inTrouble);
-  byId('health').classList.toggle('stale', isStale && why !== state);
-}
-setInterval(showState, 250);
-
-/** Ends streams while the page is hidden. Later they continue with the missed events. */
-function followVisibility() {
-  if (document.hidden) {
-    // A browser opens only six connections to a site, so a hidden page frees its own.
-    log.stream.close();
-    health.close();
-    current?.close();
-    return;
-  }
-
-  log.lines.length = 0;
-  log.stream.open();
-  health.open();
-  name = undefined;
-  route();
-}
-document.addEventListener('visibilitychange', followVisibility);
-// The view has a stream too, so a hidden page shows it only when it becomes visible.
-addEventListener('hashchange', () => { if (!document.hidden) route(); });
-followVisibility();
+keepDrawing(drawPage);

@@ -1,52 +1,136 @@
-// The latest messages, and the spread of one of them.
+// The view Messages: the messages that this peer has, one of them in full, and a form to publish.
 
-import { coverage } from './charts.js';
-import { Snapshot, ask, brief, byId, clock, count, el, link, nameOf, renew, reveal, table } from './parts.js';
+/** @import { Message } from './answers.d.ts' */
+/** @import { Reading } from './state.js' */
 
-const milliseconds = (micros) => `${(micros / 1000).toFixed(2)} ms`;
-let chosen;
+import { Action } from './action.js';
+import { ask, withQuery } from './api.js';
+import { choose, chosen } from './choice.js';
+import { byId, el, patch } from './dom.js';
+import { memberLink, nameOf } from './network.js';
+import { spreadOf } from './spread.js';
+import { read } from './state.js';
+import { clock, dateAndTime, distinct, shorten } from './text.js';
+import {
+  brief,
+  choiceLink,
+  drawDetails,
+  longText,
+  note,
+  pager,
+  pageStart,
+  whenKnown,
+} from './widgets.js';
 
-const latest = new Snapshot('gossip?last=25', 2000, ({ messages: all }) => {
-  const row = ({ id, message, origin, received, topic }) => el('li', {}, el('time', {}, clock(received)), brief('topic', topic),
-    el('button', { type: 'button', 'aria-pressed': id === chosen, onclick: () => spread(id).then(() => reveal(byId('spread'))) }, message.slice(0, 200) || '(empty)'), el('span', { class: 'quiet' }, ` from ${origin}`, brief('name', nameOf(origin))));
-  renew(byId('latest'), all.reverse().map(row));
-});
+/** Messages on a page. */
+const PAGE = 25;
+/** Code units of a payload that the list shows. */
+const PREVIEW = 120;
 
-/** Requests and shows the times at which the members received a message. A later choice overrides it. */
-async function spread(id) {
-  chosen = id;
-  const place = byId('spread');
-  place.replaceChildren(el('p', { class: 'quiet' }, 'Asking the members.'));
-  try {
-    const { message, members, arrivals, missing, silent } = await ask(`gossip/${id}/spread`);
-    if (id !== chosen) return;
+const input = /** @type {HTMLInputElement} */ (byId('payload'));
+const publishing = new Action();
 
-    const times = arrivals.map(({ after_us: after }) => after);
-    const quantile = (share) => milliseconds(times[Math.max(0, Math.ceil(share * times.length) - 1)] ?? 0);
-    const asked = arrivals.length + missing.length + silent.length;
-    place.replaceChildren(el('h2', {}, brief('topic', message.topic), message.message.slice(0, 200)),
-      el('p', {}, `${arrivals.length} of ${count(asked, 'member')} ${asked < members ? `asked (of ${members}) ` : ''}had it: half within ${quantile(0.5)}, 99 % within ${quantile(0.99)}, all within ${quantile(1)}.`),
-      coverage(times.map((time) => time / 1000), asked),
-      silent.length ? el('p', { class: 'no' }, `No answer: ${silent.map(({ address, reason }) => `${address} (${reason})`).join(', ')}`) : '',
-      missing.length ? el('p', { class: 'no' }, `Without it: ${missing.join(', ')}`) : '',
-      el('div', { class: 'wide' }, table(['member', 'had it after'], arrivals.map(({ address, after_us: after }) => [link(address), milliseconds(after)]))));
-  } catch (error) { if (id === chosen) place.replaceChildren(el('p', { class: 'no' }, error.message)); }
+/**
+ * Requests a part of the list, newest first.
+ * @param {string} path
+ * @param {number} cut The characters of each payload that are sent.
+ * @param {AbortSignal} signal
+ */
+async function loadList(path, cut, signal) {
+  /** @type {{ messages: Message[] }} */
+  const { messages } = await ask(`${path}&cut=${cut}`, { signal });
+  return messages.reverse();
 }
 
-byId('publish').addEventListener('submit', async (event) => {
-  event.preventDefault();
-  const input = event.target.elements.payload;
-  try {
-    const { id } = await ask('gossip', 'POST', { payload: input.value });
-    input.value = '';
-    latest.soon();
-    // The message is still spreading. A moment later all members have it.
-    setTimeout(() => spread(id), 300);
-  } catch (error) { byId('spread').replaceChildren(el('p', { class: 'no' }, error.message)); }
-});
+/**
+ * Requests a page of the list. Payloads are requested only if the page has a new message.
+ * @param {string} path
+ * @param {AbortSignal} signal
+ * @param {Message[]} previous
+ */
+async function loadPage(path, signal, previous = []) {
+  const payloads = new Map(previous.map(({ id, message }) => [id, message]));
+  const messages = await loadList(path, 0, signal);
 
-export const messages = {
-  open: () => latest.start(),
-  close: () => latest.stop(),
-  hear({ event }) { if (/^gossip/.test(event)) latest.soon(); },
-};
+  // `shorten` needs a little more than it shows.
+  if (messages.some(({ id }) => !payloads.has(id))) return loadList(path, PREVIEW + 2, signal);
+  return messages.map((one) => ({ ...one, message: payloads.get(one.id) ?? '' }));
+}
+
+/**
+ * The chosen page of the list. One more message shows that another page follows.
+ * @returns {Reading<Message[]>}
+ */
+function readPage() {
+  const query = { last: PAGE + 1, before: pageStart('before'), contains: chosen('contains') };
+  const path = withQuery('gossip', query);
+  return read(path, { load: (signal, previous) => loadPage(path, signal, previous) });
+}
+
+/** @param {Message} message */
+function topicOf({ topic }) {
+  return brief('topic', topic && distinct(topic));
+}
+
+/** @param {Message} message */
+function rowOf(message) {
+  const { id, message: payload, origin, received } = message;
+  return el(
+    'li',
+    { 'data-key': id },
+    el('time', {}, clock(received)),
+    ' ',
+    topicOf(message),
+    choiceLink('message', id, payload.trim() ? shorten(payload, PREVIEW) : '(blank)'),
+    el('span', { class: 'quiet' }, ` from ${origin}`, nameOf(origin)),
+  );
+}
+
+/** @param {Message[]} messages */
+function listOf(messages) {
+  const page = messages.slice(0, PAGE);
+  const last = messages.length > PAGE ? page.at(-1)?.id : undefined;
+  const rows = page.length > 0 ? el('ol', { class: 'rows' }, page.map(rowOf)) : note('No message.');
+  return [pager('before', last), rows];
+}
+
+/** @param {string} id */
+function detailsOf(id) {
+  const path = `gossip/${encodeURIComponent(id)}`;
+
+  // A message never changes, so it is requested until it is here.
+  /** @type {Reading<Message>} */
+  const reading = read(path, { pause: (message) => (message ? Number.POSITIVE_INFINITY : 1000) });
+
+  return whenKnown(reading, (message) => [
+    el('h2', {}, topicOf(message), 'From ', memberLink(message.origin)),
+    longText(message.message, path),
+    note(`Received here ${dateAndTime(message.received)}.`),
+    el('h3', {}, 'Its spread'),
+    spreadOf(path, message),
+  ]);
+}
+
+async function publish() {
+  /** @type {{ id: string }} */
+  const { id } = await ask('gossip', { method: 'POST', body: { payload: input.value } });
+  input.value = '';
+  choose({ message: id, before: '' });
+}
+
+export function drawMessages() {
+  input.readOnly = publishing.isBusy;
+  patch('publish-error', publishing.errorOf('form'));
+  patch('latest', whenKnown(readPage(), listOf));
+  drawDetails(
+    'message',
+    'message',
+    'Choose a message to read it, and to see its spread.',
+    detailsOf,
+  );
+}
+
+byId('publish').addEventListener('submit', (event) => {
+  event.preventDefault();
+  if (input.value !== '') publishing.run('form', publish);
+});

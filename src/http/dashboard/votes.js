@@ -1,37 +1,71 @@
-// The registries and decisions of the seeds.
+// The view Votes: the registries and decisions of the seeds.
 
-import { decision, once } from './overlay.js';
-import { Snapshot, byId, count, el, renew, table } from './parts.js';
+/** @import { Decision, Registry, Seed, Seeds, Votes } from './answers.d.ts' */
+/** @import { Reading } from './state.js' */
 
-let list, held;
+import { decisionCards } from './decisions.js';
+import { el, patch } from './dom.js';
+import { quorumOf, readSeeds } from './network.js';
+import { read } from './state.js';
+import { count } from './text.js';
+import { note, table, whenKnown } from './widgets.js';
 
-/** The seeds of the list in force with their registries. */
-function seeds() {
-  if (!list || !held) return;
-  const { number, seeds: all } = list;
-  const kept = new Map(held.map((registry) => [registry.address, registry]));
-  const same = new Set(all.map(({ address, reachable }) => reachable && kept.get(address)?.digest).filter(Boolean)).size <= 1;
-  byId('list').textContent = `List ${number || 'of CONFIG'} is in force: ${count(all.length, 'seed')}, of which ${Math.floor(all.length / 2) + 1} decide. ${same ? 'Those compared hold the same registry.' : 'Their registries differ at the moment.'}`;
+/** Most decisions that are drawn. The card of a member has all of its own. */
+const MAX_CARDS = 30;
 
-  const row = ({ address, reachable, number: at, identity }) => [address,
-    el('b', { class: reachable ? 'yes' : 'no' }, reachable ? '✓ reachable' : '✕ not reached'), at, kept.get(address)?.records,
-    kept.has(address) ? el('code', { title: kept.get(address).digest }, kept.get(address).digest.slice(0, 12)) : undefined, identity && el('code', { title: identity }, identity.slice(0, 12))];
-  byId('seeds').replaceChildren(table(['seed', 'state', 'list', 'records', 'digest of them', 'identity'], all.map(row)));
+/** @param {string | null | undefined} digits */
+function shortHex(digits) {
+  return digits ? el('code', { title: digits }, digits.slice(0, 12)) : undefined;
 }
-const lists = new Snapshot('seeds', 1000, (data) => { list = data; seeds(); });
-const decisions = new Snapshot('votes', 1000, ({ registries, open, decisions: all }) => {
-  held = registries;
-  seeds();
-  const some = (items) => items.length ? items.map(decision) : [el('p', { class: 'quiet' }, 'None.')];
-  renew(byId('open'), some(open));
-  renew(byId('decisions'), some(once(all).slice(0, 30)));
-});
 
-export const votes = {
-  open() { lists.start(); decisions.start(); },
-  close() { lists.stop(); decisions.stop(); },
-  hear({ event }) {
-    if (/committed|rejected|proposed/.test(event)) decisions.soon();
-    if (/^seed/.test(event)) lists.soon();
-  },
-};
+/**
+ * @param {Seed} seed
+ * @param {Registry | undefined} registry
+ */
+function rowOf({ address, reachable, number, identity }, registry) {
+  const state = reachable ? el('b', {}, '✓ reachable') : el('b', { class: 'no' }, '✕ not reached');
+  const held = [registry?.records, shortHex(registry?.digest)];
+  return { key: address, cells: [address, state, number ?? '–', ...held, shortHex(identity)] };
+}
+
+/**
+ * The seeds of the list in force, with their registries.
+ * @param {Seeds} list
+ * @param {Registry[]} registries
+ */
+function seedTable({ number, seeds }, registries) {
+  const registryOf = new Map(registries.map((registry) => [registry.address, registry]));
+  const reached = seeds.filter(({ reachable }) => reachable);
+  const digests = reached.flatMap(({ address }) => registryOf.get(address)?.digest ?? []);
+  const agree = new Set(digests).size === 1;
+
+  const summary = note(
+    `List ${number || 'of CONFIG'} is in force: ${count(seeds.length, 'seed')}, `,
+    `of which ${quorumOf(seeds.length)} decide. `,
+    digests.length > 1 && (agree ? 'Those compared hold the same registry.' : 'Registries differ.'),
+  );
+  const head = ['seed', 'state', 'list', 'records', 'digest of them', 'identity'];
+  const rows = seeds.map((seed) => rowOf(seed, registryOf.get(seed.address)));
+  return [summary, table(head, rows)];
+}
+
+/** @param {Decision[]} decisions */
+function cardsOf(decisions) {
+  const cards = decisionCards(decisions);
+  if (cards.length === 0) return note('None.');
+
+  const rest = note('Earlier decisions are on the cards of their members.');
+  return [cards.slice(0, MAX_CARDS), cards.length > MAX_CARDS && rest];
+}
+
+export function drawVotes() {
+  /** @type {Reading<Votes>} */
+  const votes = read('votes');
+  const seeds = whenKnown(readSeeds(), (list) => seedTable(list, votes.data?.registries ?? []));
+  const open = whenKnown(votes, (data) => cardsOf(data.open));
+  const decided = whenKnown(votes, (data) => cardsOf(data.decisions));
+
+  patch('seeds', seeds);
+  patch('open', open);
+  patch('decisions', decided);
+}

@@ -8,7 +8,7 @@ use crate::proto::machine::readiness::{Obstacle, ObstacleKind, Readiness, waitin
 use crate::proto::message::Refused;
 
 /// The end of the reason while the disk is full. That is no obstacle, because the peer still reads
-/// and deletes. `health.js` of the dashboard recognises the first words.
+/// and deletes. `header.js` of the dashboard recognises the first words.
 const DISK_FULL: &str = "; the disk is full, so writes of values are refused: delete keys, or free some space on the volume of the data directory";
 
 impl PeerMachine {

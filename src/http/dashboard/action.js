@@ -1,0 +1,43 @@
+// A change that the user requests with a button.
+
+import { messageOf, Refusal } from './api.js';
+import { el } from './dom.js';
+import { draw } from './state.js';
+
+/** Runs one request at a time, so a double click acts once. Keeps the error of the last one. */
+export class Action {
+  isBusy = false;
+  /** @type {{ subject: string, text: string } | undefined} */
+  #error;
+
+  /**
+   * @param {string} subject Identifies the button, if the action has several.
+   * @param {() => Promise<void>} work
+   */
+  async run(subject, work) {
+    if (this.isBusy) return;
+    this.isBusy = true;
+    this.#error = undefined;
+    draw();
+
+    try {
+      await work();
+    } catch (error) {
+      const unanswered =
+        'The peer has not answered. Look whether it was done before you repeat it.';
+      this.#error = { subject, text: error instanceof Refusal ? messageOf(error) : unanswered };
+    }
+
+    this.isBusy = false;
+    draw();
+  }
+
+  /**
+   * The error to show beside a button.
+   * @param {string} subject
+   */
+  errorOf(subject) {
+    if (this.#error?.subject !== subject) return undefined;
+    return el('p', { class: 'no', role: 'alert' }, this.#error.text);
+  }
+}

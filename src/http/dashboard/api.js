@@ -1,0 +1,83 @@
+// Requests to the node that serves this page.
+
+const { role, address } = document.documentElement.dataset;
+
+/** The address of the node that serves this page. */
+export const ownAddress = address ?? '';
+export const isSeed = role === 'seed';
+
+/** Milliseconds after which a request has failed. A node holds one for at most half of that. */
+const TIMEOUT = 20_000;
+
+/** An error that the node has answered with. Any other error means that it has not answered. */
+export class Refusal extends Error {}
+
+/**
+ * The URL of a path of the API. It is relative to this file, because the routes may be nested.
+ * @param {string} path
+ */
+export function urlOf(path) {
+  return new URL(`../${path}`, import.meta.url).href;
+}
+
+/**
+ * A path with those of the parameters that have a value.
+ * @param {string} path
+ * @param {Record<string, string | number | undefined>} parameters
+ */
+export function withQuery(path, parameters) {
+  const given = Object.entries(parameters).filter(([, value]) => (value ?? '') !== '');
+  const pairs = given.map(([name, value]) => `${name}=${encodeURIComponent(String(value))}`);
+  return `${path}?${pairs.join('&')}`;
+}
+
+/**
+ * @typedef {object} Options
+ * @property {string} [method]
+ * @property {unknown} [body] Is sent as JSON.
+ * @property {Record<string, string>} [headers]
+ * @property {AbortSignal} [signal]
+ */
+
+/**
+ * Sends a request. Throws a `Refusal` if the node answers with an error.
+ * @param {string} path
+ * @param {Options} options
+ */
+export async function send(path, { method, body, headers, signal }) {
+  const timeout = AbortSignal.timeout(TIMEOUT);
+  const answer = await fetch(urlOf(path), {
+    method,
+    body: JSON.stringify(body),
+    // With this `Accept`, `kvs/export` is the key of that name, and never the backup.
+    headers: { Accept: 'application/json', 'Content-Type': 'application/json', ...headers },
+    // A browser's cache would make the windows wait for each other's requests.
+    cache: 'no-store',
+    signal: signal ? AbortSignal.any([signal, timeout]) : timeout,
+  });
+  if (answer.status < 400) return answer;
+
+  // The error of a proxy is no JSON. The 503 of `ready` has no `error`, because it is a state.
+  const copy = answer.clone();
+  const fields = await copy.json().catch(() => undefined);
+  if (!fields) throw new Error(`${answer.status} ${answer.statusText}`);
+  if (fields.error) throw new Refusal(fields.error);
+  return answer;
+}
+
+/**
+ * Sends a request, and returns the JSON of its answer.
+ * @template T
+ * @param {string} path
+ * @param {Options} options
+ * @returns {Promise<T>}
+ */
+export async function ask(path, options) {
+  const answer = await send(path, options);
+  return answer.json();
+}
+
+/** @param {unknown} error */
+export function messageOf(error) {
+  return error instanceof Error ? error.message : String(error);
+}

@@ -1,0 +1,81 @@
+// How many of this replica's writes each other replica has.
+
+import { ask, messageOf, ownAddress, Refusal } from './api.js';
+import { el } from './dom.js';
+import { memberLink } from './network.js';
+import { read } from './state.js';
+import { ago } from './text.js';
+import { note, table, whenKnown } from './widgets.js';
+
+/** Most replicas that are questioned, and the milliseconds between two rounds. */
+const MAX_ASKED = 50;
+const PAUSE = 10_000;
+
+/**
+ * The number of writes of each writer that a replica has seen.
+ * @typedef {Record<string, number>} Clock
+ */
+
+/** @typedef {{ address: string, clock?: Clock, error?: string }} Replica */
+
+/**
+ * @param {string} address
+ * @param {AbortSignal} signal
+ */
+async function clockOf(address, signal) {
+  /** @type {{ 'causal-metadata': Clock }} */
+  const answer = await ask(`view/${encodeURIComponent(address)}`, { signal });
+  return answer['causal-metadata'];
+}
+
+/** @param {AbortSignal} signal */
+async function loadReplicas(signal) {
+  /** @type {{ view: string[] }} */
+  const { view } = await ask('view', { signal });
+  const ours = await clockOf(ownAddress, signal);
+
+  // A replica that hangs holds its request for seconds. Several of those at a time would take all
+  // connections of the browser.
+  /** @type {Replica[]} */
+  const replicas = [];
+  for (const address of view.slice(0, MAX_ASKED)) {
+    try {
+      replicas.push({ address, clock: await clockOf(address, signal) });
+    } catch (error) {
+      if (!(error instanceof Refusal)) throw error;
+      replicas.push({ address, error: messageOf(error) });
+    }
+  }
+  return { ours, replicas, total: view.length };
+}
+
+/** @param {number[]} numbers */
+function sum(numbers) {
+  return numbers.reduce((total, number) => total + number, 0);
+}
+
+/**
+ * @param {Replica} replica
+ * @param {Clock} ours
+ */
+function cellsOf({ address, clock, error }, ours) {
+  if (!clock) return [memberLink(address), undefined, el('b', { class: 'no' }, `✕ ${error}`)];
+
+  const gaps = Object.entries(ours).map(([writer, writes]) => writes - (clock[writer] ?? 0));
+  const lacking = sum(gaps.filter((gap) => gap > 0));
+  const state = lacking > 0 ? el('b', { class: 'suspect' }, `▲ lacks ${lacking}`) : '✓ has all';
+  return [memberLink(address), sum(Object.values(clock)), state];
+}
+
+export function replicaTable() {
+  const reading = read('view', { load: loadReplicas, pause: PAUSE, showsOwnAge: true });
+
+  return whenKnown(reading, ({ ours, replicas, total }) => {
+    const rows = replicas.map((one) => ({ key: one.address, cells: cellsOf(one, ours) }));
+    const sample = total > replicas.length && `${replicas.length} of ${total} replicas. `;
+    return [
+      table(['replica', 'writes seen', 'of ours'], rows),
+      note(sample, `Asked ${ago(reading.at)}.`),
+    ];
+  });
+}
