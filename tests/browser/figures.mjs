@@ -8,7 +8,6 @@ import { Network, until } from './network.mjs';
 const PEERS = Number(process.env.PEERS ?? 500);
 const PAGES = 10;
 const SECONDS = 10;
-process.env.RUMORMILL_PROFILE ??= 'release';
 
 const pause = (seconds) => new Promise((done) => setTimeout(done, seconds * 1000));
 /** Processor time of a process in seconds. */

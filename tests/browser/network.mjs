@@ -11,7 +11,7 @@ import { fileURLToPath } from 'node:url';
 const root = fileURLToPath(new URL('../..', import.meta.url));
 const programs =
   process.env.PROGRAMS ??
-  resolve(root, process.env.CARGO_TARGET_DIR ?? 'target', process.env.RUMORMILL_PROFILE ?? 'debug');
+  resolve(root, process.env.CARGO_TARGET_DIR ?? 'target', process.env.BUILD ?? 'debug');
 
 /** A free port below the range for outgoing connections. */
 export async function freePort() {

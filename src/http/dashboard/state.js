@@ -13,8 +13,8 @@ import { ask, messageOf, Refusal } from './api.js';
 const PAUSE = 1000;
 /** The pause is at least this many times as long as a request, so the page costs a node little. */
 const PAUSE_PER_REQUEST = 20;
-/** Milliseconds to which that rule may extend a pause. */
-const LONGEST_PAUSE = 10_000;
+/** Milliseconds to which that rule may extend a pause. It bounds the age of `live` data. */
+const LONGEST_PAUSE = 3000;
 /** Milliseconds that an answer may take before the page shows the age of its data. */
 const GRACE = 3000;
 /** Milliseconds for which a drawing waits, so that answers that come together are drawn once. */
