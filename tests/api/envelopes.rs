@@ -19,7 +19,9 @@ use rumormill::internals::proto::message::claims::{
     ClaimVote, FencingToken, LineState, NamedClaim, Report, ReportedLine, ReportedVote, ToClaimant,
     ToVoter, VoteRequest,
 };
-use rumormill::internals::proto::message::custody::{Custody, PeerState, Recap, ReplicaState};
+use rumormill::internals::proto::message::custody::{
+    Custody, Digest, KeyRange, PeerState, Recap, ReplicaState, VersionList,
+};
 use rumormill::internals::proto::message::data_disks::DataDisks;
 use rumormill::internals::proto::message::inquiry::{Inquiry, Sighting};
 use rumormill::internals::proto::message::last_holders::{Gap, LastHolders, NeededWrites, Release};
@@ -149,6 +151,8 @@ kinds! {
     "Custody::AskTimeLeft" Envelope::Custody(Custody::AskTimeLeft(_)),
     "Custody::TimeLeft" Envelope::Custody(Custody::TimeLeft(_)),
     "Custody::Recap" Envelope::Custody(Custody::Recap(_)),
+    "Custody::Digest" Envelope::Custody(Custody::Digest(_)),
+    "Custody::Versions" Envelope::Custody(Custody::Versions(_)),
     "Ordered::WantsNew" Envelope::Ordered(it) if matches!(*it, Ordered::WantsNew(_)),
 }
 
@@ -220,6 +224,14 @@ fn of_version_17() -> Vec<Envelope> {
         Custody::AskTimeLeft(vec![("key".into(), write.clone())]).into(),
         Custody::TimeLeft(vec![Duration::from_secs(5)]).into(),
         Custody::Recap(Box::new(Recap { writes: vec![(write, 9)], messages: vec![(5, 2)] })).into(),
+        Custody::Digest(Digest { context: 5, versions: 9 }).into(),
+        Custody::Versions(Box::new(VersionList {
+            context: [].into_iter().collect(),
+            range: KeyRange { after: None, last: Some("key".into()) },
+            checksums: vec![9],
+            is_answer: true,
+        }))
+        .into(),
         numbered_write(true, codec::HIGHEST),
         Envelope::DeathVote(Box::new(vote)),
         ToClaimant::Waiters { number: 4, lines: vec![line] }.into(),

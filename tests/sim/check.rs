@@ -462,6 +462,11 @@ impl Checks {
             Event::Note { what: "removed seed applies again", .. } => {
                 self.logged.retain(|(process, _)| *process != turn.process());
             }
+            // No checked run has a revert.
+            Event::Note {
+                what: what @ ("replica renamed" | "values reissued" | "own messages forgotten"),
+                ..
+            } => self.violate(7, turn.node.addr, format!("logs \"{what}\" without a revert")),
             Event::RegistrationRejected { .. } => tally.one("rejected registrations"),
             Event::DeadNodeRejected { .. } => tally.one("rejected deaths"),
             Event::LeaveRejected { .. } => tally.one("rejected leaves"),

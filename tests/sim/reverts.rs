@@ -8,7 +8,9 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::internals::proto::base::version_vector::Seen;
-use rumormill::internals::proto::kv::request::{ClientRequest, Copies, Reply, Request, StoreError};
+use rumormill::internals::proto::kv::request::{
+    ClientRequest, Copies, Edit, Reply, Request, StoreError,
+};
 use rumormill::internals::proto::kv::store::StoreState;
 use rumormill::internals::proto::kv::value::Value;
 use rumormill::internals::proto::machine::commands::ToHost;
@@ -26,6 +28,9 @@ const CLOCKS: [ClockAfter; 2] = [ClockAfter::Jumps, ClockAfter::GoesOn];
 const TWO_COPIES: Copies = Copies::Exactly { count: 2, within: Duration::from_secs(30) };
 /// The tokens of these clients begin above those of the workload.
 const FIRST_TOKEN: u64 = 1 << 32;
+/// A key with this beginning is written in a batch, with a second key that begins with `PARTNER`.
+const PAIR: &str = "pair";
+const PARTNER: &str = "partner of";
 
 /// A settled network whose nodes can be reverted twice. The checker of each step is left out,
 /// because it takes a dot or a number that is used twice for a violation.
@@ -73,10 +78,14 @@ impl Run {
 
     fn request(&mut self, peer: NodeId, write: Write, seen: Option<Seen>, copies: Copies) -> u64 {
         let token = FIRST_TOKEN + self.writes.len() as u64;
+        let value = Value::new(&token.into()).unwrap();
         let request = if write.is_delete {
             Request::delete(write.key.clone())
+        } else if write.key.starts_with(PAIR) {
+            let keys = [write.key.clone(), format!("{PARTNER} {}", write.key).into()];
+            Request::All(keys.map(|key| Edit { key, value: Some(value.clone()) }).into())
         } else {
-            Request::put(write.key.clone(), Value::new(&token.into()).unwrap())
+            Request::put(write.key.clone(), value)
         };
         self.writes.insert(token, write);
         let request = ClientRequest { copies, ..ClientRequest::plain(token, request, seen) };
@@ -99,12 +108,21 @@ impl Run {
             let is_waiting = self.writes.values().rev().take(50).any(|write| write.reply.is_none());
             let left = end.since(self.load.world.now);
             self.load.run_for(if is_waiting { left.min(5 * MS) } else { left });
+            self.assert_whole_batches();
 
             for (_, reply) in self.load.other_replies.replace(Vec::new()).unwrap() {
                 if let ToHost::Stored { token, reply } = reply {
                     self.answered(token, reply);
                 }
             }
+        }
+    }
+
+    fn assert_whole_batches(&self) {
+        for peer in self.load.peers.iter().filter_map(|id| self.load.world.nodes[*id].peer()) {
+            let keys = || peer.replica().store().keys();
+            let count = |prefix| keys().filter(|key| key.starts_with(prefix)).count();
+            assert_eq!(count(PAIR), count(PARTNER), "a peer has a part of a batch");
         }
     }
 
@@ -136,6 +154,11 @@ impl Run {
             .reply
             .as_ref()
             .map_or(0, |reply| reply.as_ref().map_or(0, |it| it.copies))
+    }
+
+    /// The last write of each key, with its token.
+    fn last_writes(&self) -> SortedMap<&str, (u64, &Write)> {
+        self.writes.iter().map(|(token, write)| (&*write.key, (*token, write))).collect()
     }
 
     fn restart(&mut self, node: NodeId) {
@@ -261,9 +284,15 @@ fn metadata_of_a_renumbered_write_still_replaces_it() {
 struct DrawnClients {
     rng: SmallRng,
     old_keys: Vec<String>,
+    /// The beginning of each new key.
+    prefix: &'static str,
 }
 
 impl DrawnClients {
+    fn new(number: u64, old_keys: Vec<String>, prefix: &'static str) -> Self {
+        Self { rng: SmallRng::seed_from_u64(number), old_keys, prefix }
+    }
+
     /// Makes up to `most` writes, half of them at `favourite`.
     fn write(&mut self, run: &mut Run, favourite: NodeId, most: usize) {
         for _ in 0..self.rng.random_range(0..=most) {
@@ -274,7 +303,7 @@ impl DrawnClients {
             match self.old_keys.pop_if(|_| self.rng.random_bool(0.3)) {
                 Some(key) if self.rng.random() => run.delete(peer, &key, copies),
                 Some(key) => run.put(peer, &key, copies),
-                None => run.put(peer, &format!("key {}", run.writes.len()), copies),
+                None => run.put(peer, &format!("{} {}", self.prefix, run.writes.len()), copies),
             };
             run.run_for(self.rng.random_range(0..4) * MS);
         }
@@ -298,7 +327,7 @@ fn run_drawn(number: u64) {
     run.run_for(SECOND);
 
     // Some writes may be on their way at the snapshot.
-    let mut clients = DrawnClients { rng: SmallRng::seed_from_u64(rng.random()), old_keys };
+    let mut clients = DrawnClients::new(rng.random(), old_keys, ["key", PAIR][number as usize % 2]);
     let first_unsettled = FIRST_TOKEN + run.writes.len() as u64;
     clients.write(&mut run, writer, 6);
     let unsettled = first_unsettled..FIRST_TOKEN + run.writes.len() as u64;
@@ -333,9 +362,7 @@ fn run_drawn(number: u64) {
 
     // Each key has the value of its last write. One that was unsettled may be there twice.
     run.assert_settled(&case);
-    let last_writes: SortedMap<&str, (u64, &Write)> =
-        run.writes.iter().map(|(token, write)| (&*write.key, (*token, write))).collect();
-    for (key, (token, write)) in last_writes {
+    for (key, (token, write)) in run.last_writes() {
         let mut values = run.values(writer, key);
         if unsettled.contains(&token) {
             values.dedup();
@@ -348,6 +375,68 @@ fn run_drawn(number: u64) {
 #[test]
 fn drawn_reverts_lose_no_write_and_no_later_message() {
     for_all(numbers(20, 200), run_drawn);
+}
+
+/// Reverts the first peer behind a partition, together with peers that have none of its forgotten
+/// writes. So its new writes spread under used dots. Then the partition heals.
+fn run_without_witness(number: u64) {
+    let mut rng = SmallRng::seed_from_u64(number);
+    let seeds = *[0, 3].choose(&mut rng).unwrap();
+    let mut run = Run::new(number, seeds, rng.random_range(3..=7));
+    let case = format!("RUMORMILL_SIM_SEED={number}");
+
+    let peers = run.load.peers.clone();
+    let writer = peers[0];
+    let unaware = &peers[1..rng.random_range(2..peers.len())];
+    let unaware_side: u64 = unaware.iter().map(|peer| 1 << peer).sum();
+    let old_keys: Vec<String> = (0..6).map(|number| format!("old {number}")).collect();
+    for key in &old_keys {
+        run.put(*peers.choose(&mut rng).unwrap(), key, TWO_COPIES);
+    }
+    run.run_for(SECOND);
+
+    // After a restart the writes travel in snapshots, where a delete hides the other write with its
+    // dot. So those runs change no old key.
+    let restarts = rng.random_bool(0.3);
+    let old_keys = if restarts { Vec::new() } else { old_keys };
+    let mut clients = DrawnClients::new(rng.random(), old_keys, "key");
+    let mut snapshot = run.load.world.snapshot(writer);
+    run.load.world.cut(unaware_side);
+    clients.write(&mut run, writer, *[6, 60].choose(&mut rng).unwrap());
+    run.run_for(20 * SECOND);
+
+    run.load.world.cut(unaware_side | 1 << writer);
+    run.load.world.revert(&mut snapshot, ClockAfter::GoesOn);
+    run.load.world.heal();
+    clients.write(&mut run, writer, *[6, 60].choose(&mut rng).unwrap());
+    run.load.world.reset_connections(&snapshot);
+    run.run_for(10 * SECOND);
+    if restarts {
+        run.restart(*peers.choose(&mut rng).unwrap());
+        run.run_for(SECOND);
+    }
+
+    run.load.world.heal();
+    run.run_for(200 * SECOND);
+    run.load.write_trace("reverts");
+    run.assert_settled(&case);
+
+    // The last value of each key comes first. A value that was replaced or deleted may be back.
+    for (key, (token, write)) in run.last_writes() {
+        if !write.is_delete && matches!(write.reply, Some(Ok(_))) {
+            assert_eq!(run.values(writer, key).first(), Some(&token), "{case}: {key}");
+        }
+    }
+}
+
+#[test]
+fn writes_that_have_spread_under_used_dots_reach_all_peers() {
+    for_all(numbers(10, 60), run_without_witness);
+}
+
+#[test]
+fn a_write_that_is_renumbered_after_it_has_spread_ends_the_same_at_all_peers() {
+    run_without_witness(153);
 }
 
 /// Lets the first peer take the lock, and saves it. Then the second peer takes the lock and

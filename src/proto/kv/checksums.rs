@@ -1,11 +1,11 @@
-//! The checksums of writes, and that of each replica's last write (`recap`).
+//! The checksums of writes (`recap`), and of versions and contexts (`audit`).
 
 use super::value::Value;
 use super::write::{Version, Write};
 use crate::proto::base::replica_name::{Replica, fnv, is_anchor_name, is_seal_name};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
-use crate::proto::base::version_vector::Dot;
+use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::message::custody::Checksum;
 
 /// Covers the parts of a write that its version keeps too. Peers compare it, so it must not change.
@@ -16,6 +16,22 @@ pub(super) fn checksum(key: &str, at: Time, value: Option<&Value>) -> Checksum {
 
 pub(super) fn checksum_of(write: &Write) -> Checksum {
     checksum(&write.key, write.at, write.value.as_ref())
+}
+
+/// A checksum for each version of a key. It leaves out the time, which differs between replicas for
+/// a relayed write. Peers compare it, so it must not change.
+pub(super) fn version_checksums(key: &str, versions: &[Version]) -> impl Iterator<Item = Checksum> {
+    let of_key = fnv(key.bytes()).to_le_bytes();
+    versions.iter().map(move |Version { dot, value, .. }| {
+        let of_value = value.cid().0.into_iter().take(8);
+        let of_dot = dot.replica.bytes().chain(dot.count.to_le_bytes());
+        fnv(of_key.into_iter().chain(of_dot).chain(of_value))
+    })
+}
+
+/// A checksum of a version vector. Peers compare it, so it must not change.
+pub(super) fn sum_of_dots(vector: &VersionVector) -> Checksum {
+    fnv(vector.iter().flat_map(|(name, count)| name.bytes().chain(count.to_le_bytes())))
 }
 
 #[derive(Clone, Copy, Debug)]

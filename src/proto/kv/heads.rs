@@ -15,7 +15,7 @@ use crate::proto::base::bound::Bound;
 use crate::proto::base::planted::StoreFlaw;
 use crate::proto::base::replica_name::Replica;
 use crate::proto::base::time::Time;
-use crate::proto::base::version_vector::{Dot, MAX_COUNT, Seen, VersionVector};
+use crate::proto::base::version_vector::{MAX_COUNT, Seen, VersionVector};
 
 impl StoreState {
     /// Whether the context has more writers than a write or a client lists.
@@ -113,7 +113,7 @@ impl StoreState {
         floor: VersionVector,
     ) -> Arc<Write> {
         let write = Arc::new(Write {
-            dot: Dot { count: self.count(&replica) + 1, replica },
+            dot: self.next_dot(replica),
             past: Seen { floor, ..Seen::default() },
             own: 0,
             lamport: self.lamport.saturating_add(1).min(MAX_COUNT),

@@ -16,7 +16,7 @@
 //! - A `snapshot` has what a replica lacks, if that is more than the log holds. `transfers` sends
 //!   it, and `merge` takes it in.
 //! - A `recap` reveals by `checksums` that a replica has used a dot twice, and a `renumbering`
-//!   repairs that.
+//!   repairs that. An `audit` repairs it if both writes have spread.
 //! - `write` and `value` are what is stored. `table` holds the current versions, and a `view` is a
 //!   cheap copy of them.
 //! - `durability` delays all effects until the changes are on disk, and `neighbour_limits` bounds
@@ -29,6 +29,7 @@
 //! 2014).
 
 mod anchors;
+mod audit;
 mod causal_buffer;
 mod checksums;
 mod clock_compaction;

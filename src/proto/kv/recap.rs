@@ -45,30 +45,27 @@ impl StoreState {
     }
 
     /// This replica's checksums for those writes of `replica` that a neighbour's recap has, as far
-    /// as it still has these writes. Those up to `verified` need no comparison.
-    pub(super) fn checksums_like(
-        &self,
-        replica: &Replica,
-        theirs: &Checksums,
-        verified: u64,
-    ) -> Checksums {
-        let is_wanted = |dot: &Dot| theirs.contains_key(&dot.count) && dot.replica == *replica;
-        let logged = self.logged().filter(|write| is_wanted(&write.dot));
-        let mut ours: Checksums =
-            logged.map(|write| (write.dot.count, checksum_of(write))).collect();
+    /// as it still has these writes.
+    pub(super) fn checksums_like(&self, replica: &Replica, theirs: &Checksums) -> Checksums {
+        let Some(last) = self.last_writes.of(replica) else { return Checksums::new() };
+        let mut ours: Checksums = [(last.count, last.checksum)].into();
 
         // Normally both have the same last write, and need not search for the earlier ones.
-        if let Some(last) = self.last_writes.of(replica) {
-            ours.insert(last.count, last.checksum);
-            if theirs.get(&last.count) == Some(&last.checksum) {
-                return ours;
-            }
+        if theirs.get(&last.count) == Some(&last.checksum) {
+            return ours;
         }
 
-        // This walks the whole store in one turn. It happens only at the first link after a start,
-        // or after more writes without a copy than the log holds.
-        let unverified = verified + 1..=self.count(replica);
-        if theirs.keys().any(|count| unverified.contains(count) && !ours.contains_key(count)) {
+        let is_wanted = |dot: &Dot| theirs.contains_key(&dot.count) && dot.replica == *replica;
+        let logged = self.logged().filter(|write| is_wanted(&write.dot));
+        ours.extend(logged.map(|write| (write.dot.count, checksum_of(write))));
+
+        // This walks the whole store in one turn. It happens only if the neighbour lacks own writes
+        // that the log no longer has, as after a crash.
+        let is_only_in_table = |count: &u64| {
+            let dot = Dot { replica: replica.clone(), count: *count };
+            !ours.contains_key(count) && self.table.is_live(&dot)
+        };
+        if theirs.keys().any(is_only_in_table) {
             for (key, versions) in self.iter() {
                 for Version { dot, at, value, .. } in versions {
                     if is_wanted(dot) {

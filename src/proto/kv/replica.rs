@@ -22,6 +22,7 @@
 //!   jobs.
 //! - Writes without a client: `unasked`.
 //! - The name of this replica: `renaming`, and `reverts` if it has used a dot twice.
+//! - Versions that differ between replicas with one context: `audits`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -57,6 +58,7 @@ use crate::proto::message::progress::Progress;
 use crate::proto::message::signal::Exchange;
 use crate::proto::message::{Breach, Inspection, StoreSync};
 
+mod audits;
 mod backlog;
 mod blocking;
 mod client_view;
@@ -201,6 +203,7 @@ pub struct Replication {
     /// Limits how often this replica takes a new name.
     renames: RateLimit,
     reverts: reverts::Reverts,
+    audits: audits::Audits,
     /// Whether client requests are blocked because other replicas may have newer writes.
     is_on_hold: bool,
     downtime: downtime::Downtime,
@@ -239,6 +242,7 @@ impl Replication {
             now: Time::default(),
             renames: RateLimit::default(),
             reverts: reverts::Reverts::default(),
+            audits: audits::Audits::default(),
             is_on_hold: false,
             downtime: downtime::Downtime::default(),
             are_reads_on_hold: false,
@@ -367,6 +371,7 @@ impl Replication {
         self.neighbours.link_down(conn);
         self.backlog.link_down(conn);
         self.announcements.link_down(conn);
+        self.audits.link_down(conn);
 
         self.transfers.link_down(conn);
         if self.transfers.fetch_from(conn).is_some() {
@@ -394,6 +399,7 @@ impl Replication {
             Some(message) => self.dispatch(turn, flow, conn, message, paths),
             None => Ok(()),
         };
+        self.continue_audits(turn);
         self.schedule_step(turn.now);
         result
     }

@@ -285,6 +285,11 @@ impl StoreState {
         }
     }
 
+    /// The dot of the next write under a name.
+    pub(super) fn next_dot(&self, replica: Replica) -> Dot {
+        Dot { count: self.count(&replica) + 1, replica }
+    }
+
     pub fn has(&self, dot: &Dot) -> bool {
         dot.count <= self.count(&dot.replica)
     }

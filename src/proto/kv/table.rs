@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::checksums::version_checksums;
 use super::write::{Version, size_of};
 use crate::proto::base::cow_map::{CowMap, Cursor};
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
@@ -42,6 +43,8 @@ pub(super) struct Table {
     bytes: usize,
     /// Number of versions.
     version_count: usize,
+    /// The sum of the checksums of all versions.
+    checksum: u64,
     /// Bytes of all versions that were replaced while a copy of the table had them too.
     replaced_while_shared: IgnoredInEq<u64>,
 }
@@ -65,6 +68,10 @@ impl Table {
 
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    pub(crate) fn checksum(&self) -> u64 {
+        self.checksum
     }
 
     /// Number of versions beyond the first of each key.
@@ -104,6 +111,7 @@ impl Table {
             let bytes = size_of(key, &before);
             self.bytes -= bytes;
             self.version_count -= before.len();
+            self.checksum = version_checksums(key, &before).fold(self.checksum, u64::wrapping_sub);
             // A copy of the table keeps these versions in memory. The HTTP server reads this total
             // to limit the memory that its open copies hold.
             if Arc::strong_count(&before) > 1 {
@@ -117,6 +125,8 @@ impl Table {
         if let Some(versions) = versions {
             self.bytes += size_of(key, &versions);
             self.version_count += versions.len();
+            self.checksum =
+                version_checksums(key, &versions).fold(self.checksum, u64::wrapping_add);
             for version in versions.iter() {
                 self.index(key, version);
             }

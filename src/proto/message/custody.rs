@@ -50,6 +50,10 @@ pub enum Custody {
     TimeLeft(Vec<Duration>),
     /// Comes first on a link, unless it is empty. Since protocol version 17.
     Recap(Box<Recap>),
+    /// Comes in a round of anti-entropy, if it has changed. Since protocol version 17.
+    Digest(Digest),
+    /// A step of the audit that follows a different digest. Since protocol version 17.
+    Versions(Box<VersionList>),
 }
 
 /// A hash of a write, which tells it from another write with the same dot.
@@ -72,6 +76,30 @@ impl Recap {
         self.writes.len().max(self.messages.len()) <= MAX_RECAP
             && self.writes.iter().all(|(dot, _)| dot.is_sane())
     }
+}
+
+/// The checksums of a replica's context, and of all its versions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Digest {
+    pub context: Checksum,
+    pub versions: Checksum,
+}
+
+/// The keys behind `after`, up to and including `last`. None stands for no bound.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct KeyRange {
+    pub after: Option<Arc<str>>,
+    pub last: Option<Arc<str>>,
+}
+
+/// The versions that a replica with this context has in a range of keys.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct VersionList {
+    pub context: VersionVector,
+    pub range: KeyRange,
+    pub checksums: Vec<Checksum>,
+    /// Whether it answers the receiver's list. Otherwise it requests one.
+    pub is_answer: bool,
 }
 
 /// How far other members can rely on a peer.

@@ -18,9 +18,8 @@ impl Envelope {
             | Self::DeathVote(_)
             | Self::ToClaimant(ToClaimant::Waiters { .. })
             | Self::Flow(Signal::Limited(_))
-            | Self::Custody(Custody::AskTimeLeft(_) | Custody::TimeLeft(_) | Custody::Recap(_)) => {
-                VERSION_17
-            }
+            | Self::Custody(Custody::AskTimeLeft(_) | Custody::TimeLeft(_) | Custody::Recap(_))
+            | Self::Custody(Custody::Digest(_) | Custody::Versions(_)) => VERSION_17,
             Self::Numbered(message) if message.has_batches() => VERSION_17,
             _ => LOWEST,
         }
@@ -76,6 +75,8 @@ impl Envelope {
             Self::Custody(message) => match message {
                 // The question is whether the payloads before it have arrived.
                 Custody::Question { .. } => false,
+                // Their receiver needs the writes before them.
+                Custody::Digest(_) | Custody::Versions(_) => false,
                 Custody::State(..)
                 | Custody::Answer { .. }
                 | Custody::AwaitCopy(..)

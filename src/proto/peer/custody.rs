@@ -241,6 +241,11 @@ impl PeerMachine {
             }
             Custody::TimeLeft(left) => self.replica.on_time_left(&mut self.cx.turn(), conn, &left),
             Custody::Recap(recap) => return self.recap_received(&recap),
+            Custody::Digest(digest) => self.replica.on_digest(&mut self.cx.turn(), conn, digest),
+            Custody::Versions(list) if !list.context.is_sane() => return Err(Breach),
+            Custody::Versions(list) => {
+                self.replica.on_version_list(&mut self.cx.turn(), conn, *list)
+            }
             // These are parts of the answer to `Inspection::AskWrites`, which does not use a link.
             Custody::Unconfirmed(_) | Custody::Recovered => return Err(Breach),
 

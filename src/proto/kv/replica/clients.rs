@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::blocking::has_past;
 use super::client_view::ClientView;
+use super::expiry;
 use super::{
     DeferredAction, DurableQueue, KeyChange, Limit, OpenPaths, PeerTurn, ReplicaTimer, Replication,
     Request, Seen, Severity, SortedSet, StoreError, Value, VersionVector, Write,
@@ -399,6 +400,7 @@ impl Replication {
         if !writes.is_empty() {
             self.counters.written += writes.len() as u64;
             let keys = self.persist_applied(turn, &writes);
+            let writes = expiry::exported(writes, turn.now);
             self.disk.when_durable(turn, DeferredAction::PushWrites(writes));
             self.notify_follower(turn, keys, 0);
         }

@@ -104,17 +104,21 @@ impl Replication {
             return None;
         }
 
-        let first_listed = *theirs.keys().next()?;
+        // A write that another replica has keeps its dot in any case. An audit repairs that one.
         let at_neighbour = *theirs.keys().next_back()?;
-        let ours = self.store.checksums_like(name, theirs, self.reverts.copied.get(name));
+        let copied = self.reverts.copied.get(name);
+        let uncopied = theirs.iter().filter(|(count, _)| **count > copied);
+        let theirs: Checksums = uncopied.map(|(count, checksum)| (*count, *checksum)).collect();
+        let first_listed = *theirs.keys().next()?;
+        let ours = self.store.checksums_like(name, &theirs);
 
         let mut last_equal = 0;
-        let mut first_different = None;
-        for (count, checksum) in theirs {
+        let mut differs = false;
+        for (count, checksum) in &theirs {
             match ours.get(count) {
                 Some(own) if own == checksum => last_equal = *count,
                 Some(_) => {
-                    first_different = Some(*count);
+                    differs = true;
                     break;
                 }
                 None => {}
@@ -124,7 +128,7 @@ impl Replication {
         // Under an earlier name, further writes show only that the disk is an old copy.
         let is_present = name == self.store.name();
         let has_unmade_writes = is_present && at_neighbour > self.store.count(name);
-        if first_different.is_none() && !has_unmade_writes {
+        if !differs && !has_unmade_writes {
             return None;
         }
 
@@ -133,9 +137,6 @@ impl Replication {
         let mut shared = last_equal.max(self.last_copied(name));
         if shared == 0 && !is_present {
             shared = first_listed - 1;
-        }
-        if let Some(different) = first_different {
-            shared = shared.min(different - 1);
         }
         Some(Parting { last_shared: Dot { replica: name.clone(), count: shared }, at_neighbour })
     }
