@@ -113,10 +113,15 @@ impl ReplicaDisk {
     }
 }
 
-/// True if a replica of that name made the write, the seal or the anchor.
+/// True if a replica of that name made the write or the anchor.
 fn is_by(dot: &Dot, name: &str) -> bool {
-    let maker = dot.replica.strip_suffix('!').unwrap_or(&dot.replica);
-    maker == name || run_of(maker).is_some_and(|run| Some(run) == run_of(name))
+    *dot.replica == *name || run_of(&dot.replica).is_some_and(|run| Some(run) == run_of(name))
+}
+
+/// True if a replica at the address of that name made the seal.
+fn is_sealed_at(seal: &Write, name: &str) -> bool {
+    let address = |name: &str| run_of(name).map(|(address, _)| address);
+    seal.is_seal() && address(seal.dot.replica.trim_end_matches('!')) == address(name)
 }
 
 /// True if the client that made `write` had seen `dot`. `past` is the write's version vector, with
@@ -161,6 +166,8 @@ pub struct Stores {
     writes: SortedMap<Dot, Arc<Write>>,
     /// The seals among all writes.
     seals: SortedMap<Dot, Arc<Write>>,
+    /// The replica that has made each seal.
+    sealers: SortedMap<Dot, Replica>,
     /// By token, like the next five tables.
     open_requests: SortedMap<u64, OpenRequest>,
     /// The writes that a client had seen when a request was answered.
@@ -206,7 +213,10 @@ impl Stores {
                     self.parted.insert(write.dot.clone());
                 }
                 Some(known) => return Some(format!("{write:?} has the dot of {known:?}")),
-                None if is_by(&write.dot, store.name()) => {
+                None if is_by(&write.dot, store.name()) || is_sealed_at(write, store.name()) => {
+                    if write.is_seal() {
+                        self.sealers.insert(write.dot.clone(), store.name().clone());
+                    }
                     self.add_write(write);
                     self.note_context(store, &write.dot, &changes[index..]);
                 }
@@ -277,7 +287,8 @@ impl Stores {
     /// vector of its disk. Its own writes that are not there never left the process.
     pub fn process_ended(&mut self, name: &Replica, on_disk: &VersionVector) {
         let on_disk = self.unsealed(on_disk);
-        self.writes.retain(|dot, _| !is_by(dot, name) || on_disk.contains(dot));
+        let is_own = |dot: &Dot| is_by(dot, name) || self.sealers.get(dot) == Some(name);
+        self.writes.retain(|dot, _| !is_own(dot) || on_disk.contains(dot));
         self.seals.retain(|dot, _| self.writes.contains_key(dot));
     }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// replicas ever have the same name.
 pub type Replica = Arc<str>;
 
-/// Suffix of the name under which a replica numbers its seals (clock compaction writes). Seals need
+/// Suffix of the name under which a replica makes a seal (a clock compaction write). Seals need
 /// a counter of their own. With a shared counter, seeing a write would imply seeing all earlier
 /// seals, and every write that they cover.
 pub(crate) const SEAL_SIGN: char = '!';
@@ -27,7 +27,7 @@ enum WireName {
     Usual(SocketAddr, u64),
     /// Any other name.
     Text(Arc<str>),
-    /// A usual name followed by [`SEAL_SIGN`], under which that replica makes seals.
+    /// A usual name followed by [`SEAL_SIGN`], under which a seal was made.
     Sealer(SocketAddr, u64),
 }
 

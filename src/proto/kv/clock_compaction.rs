@@ -26,15 +26,14 @@ struct Run<'a> {
 }
 
 impl StoreState {
-    /// This replica's context, including its own entries even if clock compaction has removed them.
+    /// This replica's context, including its own entry even if clock compaction has removed it.
     /// A neighbour replies with its count for a removed entry only if the received context lists
     /// that entry. A higher count in the reply shows that this replica runs on an old copy of its
     /// disk.
     pub(super) fn context_with_own(&self) -> VersionVector {
-        let own = [self.me.clone(), seal::seal_name(&self.me)].into_iter();
-        let own = own.filter(|name| self.context.get(name) == 0);
-        let own = own.map(|name| (name.clone(), self.seals.count(&name)));
-        self.context.with_entries(own.filter(|(_, count)| *count > 0))
+        let count = self.count(&self.me);
+        let is_sealed = count > 0 && self.context.get(&self.me) == 0;
+        self.context.with_entries(is_sealed.then(|| (self.me.clone(), count)).into_iter())
     }
 
     /// Incarnations of replicas that seem to have ended, each with its write count. An incarnation
@@ -65,28 +64,27 @@ impl StoreState {
     /// Makes and applies a [seal](super::seal::Seals) for the `last` writes of replicas that no
     /// longer run. None if the context has no room for the seal, or no entry of `last` is current.
     pub fn seal(&mut self, now: Time, last: &VersionVector) -> Option<Arc<Write>> {
-        let replica = seal::seal_name(&self.me);
-        let has_room = self.context.has_room_for(&replica);
-
         // An entry of `last` is current if the context still has exactly that count.
         let current = last.iter().filter(|(replica, count)| self.context.get(replica) == *count);
         let mut replaces: Vec<Dot> =
             current.map(|(replica, count)| Dot { replica: replica.clone(), count }).collect();
         replaces.truncate(Bound::Sealed.applied_to(replaces.len(), MAX_ENDED));
-        if !has_room || replaces.is_empty() {
+
+        // The seal depends on all earlier seals. So it implies all that those imply, and version
+        // vectors can drop their entries too.
+        let mut past = self.context.clone();
+        past.retain(|name, _| replica_name::is_seal_name(name));
+
+        let replica = seal::seal_name(&self.me, &replaces, &past)?;
+        if replaces.is_empty() || !self.context.has_room_for(&replica) {
             return None;
         }
-
-        // The seal depends on the seals of all other replicas. So it implies all that those imply,
-        // and version vectors can drop their entries too.
-        let mut past = self.context.without(&replica);
-        past.retain(|name, _| replica_name::is_seal_name(name));
 
         let own = self.count(&replica);
         self.step_lamport();
         let write = Arc::new(Write {
+            past: Seen::of(past.without(&replica)),
             dot: Dot { replica, count: own + 1 },
-            past: Seen::of(past),
             own,
             lamport: self.lamport,
             at: now,

@@ -2,7 +2,7 @@
 //! that no longer write.
 //!
 //! Each incarnation of a replica that ever wrote adds one entry to every version vector. A seal
-//! removes such entries. Replica `NAME` numbers its seals under `NAME!`.
+//! removes such entries. Its own dot has a name of the form `NAME!`.
 //!
 //! A write that was not seen never counts as seen. If an incarnation seemed to have ended and
 //! writes again, it gets a new entry. A replica that was away receives a seal like any write that
@@ -16,8 +16,9 @@ use std::cell::OnceCell;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use super::checksums::sum_of_dots;
 use super::write::Write;
-use crate::proto::base::replica_name::{self, Replica, SEAL_SIGN};
+use crate::proto::base::replica_name::{self, Replica, SEAL_SIGN, fnv, format_name};
 use crate::proto::base::sorted::{SortedMap, sort, sort_by_key};
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
@@ -25,9 +26,21 @@ use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
 /// Approximate bytes that an ended incarnation takes in a frame.
 pub(super) const ENDED_BYTES: usize = 32;
 
-/// The name under which a replica makes seals.
-pub(super) fn seal_name(replica: &str) -> Replica {
-    format!("{replica}{SEAL_SIGN}").into()
+/// Bits of a hash that the name of a seal leaves out. The other 42 take as many bytes as a time.
+const DROPPED_HASH_BITS: u32 = 22;
+
+/// The name under which a replica makes the seal that ends `ended` and follows the seals `past`:
+/// its address, and a hash in the place of the time. A replica that was put back in time thus gives
+/// no other seal the same dot. None if its own name has no address.
+pub(super) fn seal_name(replica: &str, ended: &[Dot], past: &VersionVector) -> Option<Replica> {
+    let (address, _) = replica_name::parse(replica)?;
+    let mut content = past.clone();
+    for last in ended {
+        content.add(last);
+    }
+
+    let hash = fnv(replica.bytes().chain(sum_of_dots(&content).to_le_bytes()));
+    Some(format!("{}{SEAL_SIGN}", format_name(address, hash >> DROPPED_HASH_BITS)).into())
 }
 
 /// A seal's metadata. The incarnations that it ends are stored in `Seals::ended`.

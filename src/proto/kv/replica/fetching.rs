@@ -1,7 +1,6 @@
 //! The messages of a snapshot: its offer, the requests for its parts, and the parts. `steps` merges
 //! it.
 
-use super::renaming::names_unmade_writes;
 use super::{
     Breach, Conn, Downlink, FETCH_TIMEOUT, PeerTurn, ReplicaTimer, Replication, Severity, Snapshot,
     Time, Version, VersionVector,
@@ -92,7 +91,8 @@ impl Replication {
         for seal in &part.seals {
             self.rename_if_ended(turn, seal);
         }
-        if names_unmade_writes(&self.store, |name| part.context.get(name)) {
+        let mine = self.store.name();
+        if part.context.get(mine) > self.store.count(mine) {
             // A replica that really was behind was renamed just above, and has no writes under its
             // new name. So a snapshot that still claims unknown writes of this replica is forged.
             return self.refuse_snapshot(turn, "it names writes that this replica has not made");

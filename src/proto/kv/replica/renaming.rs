@@ -3,11 +3,8 @@
 
 use super::continuity::Runs;
 use super::pasts::last_own_runs;
-use super::{
-    PeerTurn, Replica, Replication, Severity, StoreChange, StoreState, VersionVector, Write,
-};
+use super::{PeerTurn, Replica, Replication, Severity, StoreChange, VersionVector, Write};
 use crate::proto::base::replica_name::{format_name, run_of};
-use crate::proto::kv::seal;
 
 /// Maximum number of new names that a replica takes in a minute. Among honest replicas one is
 /// enough, because no other replica has seen writes under a new name yet. But a malicious peer
@@ -26,7 +23,7 @@ impl Replication {
     /// count that the other replica has for a name.
     fn rename_if_known(&mut self, turn: &mut PeerTurn<'_>, known: impl Fn(&str) -> u64) {
         let mine = self.store.name().clone();
-        if !mine.is_empty() && names_unmade_writes(&self.store, &known) {
+        if !mine.is_empty() && known(&mine) > self.store.count(&mine) {
             self.leave_name(turn, &mine, known(&mine), &VersionVector::new());
         }
     }
@@ -108,12 +105,4 @@ fn unused_name(turn: &PeerTurn<'_>, present: &Replica, known: &VersionVector) ->
     let earliest = turn.wall().millis().max(time + 1);
     let mut names = (earliest..).map(|time| format_name(address, time));
     names.find(|name| known.get(name) == 0).map(Replica::from)
-}
-
-/// Whether the counts that are `known` for its names credit this replica with more writes or seals
-/// than it has made.
-pub(super) fn names_unmade_writes(store: &StoreState, known: impl Fn(&str) -> u64) -> bool {
-    let mine = store.name();
-    let names = [mine.clone(), seal::seal_name(mine)];
-    names.iter().any(|name| known(name) > store.count(name))
 }

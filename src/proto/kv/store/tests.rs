@@ -369,9 +369,9 @@ fn client_metadata_covers_a_delete_by_a_sealed_replica() {
         store.receive(write).unwrap();
     }
     let last: VersionVector = [("127.0.0.1:2@1".into(), 2)].into_iter().collect();
-    store.seal(NOW, &last).unwrap();
+    let seal = store.seal(NOW, &last).unwrap();
     let seen = store.seen_with("k", Some(&Seen::default()));
-    assert_eq!(seen.floor, [("127.0.0.1:1@7!".into(), 1)].into_iter().collect());
+    assert_eq!(seen.floor, [(seal.dot.replica.clone(), 1)].into_iter().collect());
     let mut behind = replica(3);
     behind.receive(store.since(&VersionVector::new()).unwrap()[0].clone()).unwrap();
     assert!(!behind.is_as_far_as(&seen), "it still shows the key");
@@ -392,7 +392,7 @@ fn a_seal_is_applied_after_its_dependencies_regardless_of_lamport_time() {
     early.lamport = 1;
     early.dot.replica = "127.0.0.1:9@7!".into();
     (early.dot.count, early.own) = (1, 0);
-    early.past.clock = [("127.0.0.1:1@7!".into(), 2)].into_iter().collect();
+    early.past.clock = [(seal.dot.replica.clone(), 1)].into_iter().collect();
     assert_eq!(
         b.receive(Arc::new(early.clone())),
         Ok(ReceiveResult::Held),
@@ -404,6 +404,20 @@ fn a_seal_is_applied_after_its_dependencies_regardless_of_lamport_time() {
 }
 
 #[test]
+fn a_reverted_replica_gives_another_seal_another_dot() {
+    let mut later = of_many_lives(4);
+    let mut reverted = later.clone();
+    let (write, _) = StoreState::new("127.0.0.1:4@7".into()).put(NOW, "k", value(json!(1)), None);
+    later.receive(write).unwrap();
+    for store in [&mut later, &mut reverted] {
+        store.seal(NOW, &store.ended_lives(|_| false)).unwrap();
+    }
+
+    reverted.merge(later.snapshot(reverted.context())).unwrap();
+    assert_eq!(shown(&reverted, "k"), [json!(1)]);
+}
+
+#[test]
 fn a_snapshot_that_names_seals_and_does_not_bring_them_is_refused() {
     let a = of_many_lives(100);
     let mut b = replica(3);
@@ -411,10 +425,11 @@ fn a_snapshot_that_names_seals_and_does_not_bring_them_is_refused() {
     let bare = Snapshot { seals: Vec::new(), ..a.snapshot(&VersionVector::new()) };
     assert_eq!(b.merge(bare).unwrap_err(), WriteError::Metadata);
     let mut more = a.snapshot(&VersionVector::new());
-    more.context.raise(&"127.0.0.1:1@7!".into(), 9);
+    let sealer = more.seals[0].dot.replica.clone();
+    more.context.raise(&sealer, 9);
     assert_eq!(b.merge(more).unwrap_err(), WriteError::Metadata);
     let mut unseen = a.snapshot(&VersionVector::new());
-    unseen.context = unseen.context.without("127.0.0.1:1@7!");
+    unseen.context = unseen.context.without(&sealer);
     assert_eq!(b.merge(unseen).unwrap_err(), WriteError::Metadata);
     assert_eq!(b.snapshot(&VersionVector::new()), before, "nothing is taken over");
 }
