@@ -115,6 +115,8 @@ enum ReplicaTimer {
     SourceOutrun,
     /// Check whether a full disk has room again.
     Room,
+    /// Drop the parts of batches whose links have ended.
+    Orphans,
 }
 
 /// The timers of all parts. They are one set, so that those of one time fire in a fixed order.
@@ -372,6 +374,9 @@ impl Replication {
         self.backlog.link_down(conn);
         self.announcements.link_down(conn);
         self.audits.link_down(conn);
+        if self.store.unfinished.bytes() > 0 {
+            self.timers.set_if_unset(ReplicaTimer::Orphans, self.now);
+        }
 
         self.transfers.link_down(conn);
         if self.transfers.fetch_from(conn).is_some() {
@@ -508,6 +513,11 @@ impl Replication {
                 ReplicaTimer::Room => {
                     self.room.check(turn, &mut self.timers, &self.store, &self.disk, paths)
                 }
+                // The end of such a batch may still wait in the backlog.
+                ReplicaTimer::Orphans if !self.backlog.is_empty() => {
+                    self.timers.set(ReplicaTimer::Orphans, turn.now + ANNOUNCE_DELAY)
+                }
+                ReplicaTimer::Orphans => self.store.unfinished.remove_orphans(&paths.all),
                 ReplicaTimer::SourceSilent => self.check_sources(turn, &mut flow.downlink),
                 ReplicaTimer::Progress => self.announce_progress(turn, paths),
                 ReplicaTimer::Missing(conn) => self.request_missing(turn, &flow.downlink, conn),

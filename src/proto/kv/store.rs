@@ -130,7 +130,7 @@ pub struct StoreState {
     pub(super) seals: Seals,
     pub(super) table: Arc<Table>,
     buffer: CausalBuffer,
-    unfinished: UnfinishedBatches,
+    pub(super) unfinished: UnfinishedBatches,
     log: WriteLog,
     pub(super) last_writes: LastWrites,
     /// Writes that stand for each delete that was seen, and perhaps for more. It is not kept on
@@ -246,7 +246,7 @@ impl StoreState {
         fork.me = self.me.clone();
         fork.lamport = fork.lamport.max(self.lamport);
         fork.buffer = std::mem::take(&mut self.buffer);
-        self.unfinished.remove_seen(|dot| fork.has(dot));
+        self.unfinished.remove_all(|dot| fork.has(dot));
         fork.unfinished = std::mem::take(&mut self.unfinished);
         fork.neighbour_heads = self.neighbour_heads.take();
         fork.anchors = std::mem::take(&mut self.anchors);

@@ -2,13 +2,16 @@
 //!
 //! A batch may take many messages, and its sender may crash between two of them. So each write that
 //! has [`Write::more`] waits here, in memory only. The last write of the batch stands for all of
-//! them: it waits for their causal past, and they are applied with it.
+//! them: it waits for their causal past, and they are applied with it. If their link ends
+//! before that, they are dropped.
 
 use std::sync::Arc;
 
 use super::write::Write;
+use crate::proto::base::replica_name::Replica;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::version_vector::Dot;
+use crate::proto::machine::Conn;
 
 /// Maximum number of writes that wait. It is twice the length of a replica's log, so each batch
 /// that a repair can bring has room. A longer one arrives in a snapshot.
@@ -20,6 +23,8 @@ const MAX_BYTES: usize = 32 << 20;
 pub(super) struct UnfinishedBatches {
     writes: SortedMap<Dot, Arc<Write>>,
     bytes: usize,
+    /// For each writer, the link that has brought its last such write.
+    links: SortedMap<Replica, Conn>,
 }
 
 impl UnfinishedBatches {
@@ -54,9 +59,22 @@ impl UnfinishedBatches {
         }
     }
 
-    /// Drops the writes that the replica has got in another way.
-    pub(crate) fn remove_seen(&mut self, is_seen: impl Fn(&Dot) -> bool) {
-        self.writes.retain(|dot, _| !is_seen(dot));
+    pub(crate) fn note_link(&mut self, writer: Replica, conn: Conn) {
+        self.links.insert(writer, conn);
+    }
+
+    /// Drops the writes whose link is not among the `open` ones. Their writer may have crashed, or
+    /// may be put back in time and give their dots to other writes.
+    pub(crate) fn remove_orphans(&mut self, open: &[Conn]) {
+        let mut links = std::mem::take(&mut self.links);
+        links.retain(|_, conn| open.contains(conn));
+        self.remove_all(|dot| !links.contains_key(&dot.replica));
+        self.links = links;
+    }
+
+    /// Drops the writes whose dots pass a test.
+    pub(crate) fn remove_all(&mut self, is_dropped: impl Fn(&Dot) -> bool) {
+        self.writes.retain(|dot, _| !is_dropped(dot));
         self.bytes = self.writes.values().map(|write| write.size()).sum();
     }
 }

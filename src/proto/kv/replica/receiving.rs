@@ -169,7 +169,7 @@ impl Replication {
                 received.applied.extend(writes);
             }
             // The write counts against the turn's limit when its batch is applied.
-            Ok(ReceiveResult::Unfinished) => {}
+            Ok(ReceiveResult::Unfinished) => self.store.unfinished.note_link(dot.replica, conn),
             Ok(ReceiveResult::Known) => self.counters.duplicates += 1,
             // The write is buffered, because a write that it depends on is missing.
             Ok(ReceiveResult::Held) => {

@@ -50,6 +50,26 @@ fn a_batch_waits_for_its_last_write_and_for_its_past() {
 }
 
 #[test]
+fn a_part_of_a_batch_ends_with_its_link() {
+    let mut reverted = writer(2);
+    let forgotten = batch(&mut reverted.clone(), &["a", "b", "c"], 1);
+    let new = batch(&mut reverted, &["x", "y", "z"], 1);
+
+    let mut stage = TestReplica::new();
+    stage.keys_after(&forgotten[..2]);
+    for (ended, open) in [(LINK + 1, vec![LINK]), (LINK, Vec::new())] {
+        assert!(stage.replica.store().waiting_bytes() > 0);
+        stage.replica.link_down(ended);
+        let turn = &mut PeerTurn { now: stage.now, ahead: 0, effects: &mut stage.effects };
+        let paths = OpenPaths { eager: Vec::new(), all: open };
+        stage.replica.tick(turn, &mut stage.flow, &paths, |_| true);
+    }
+
+    assert_eq!(stage.keys_after(&new[2..]), "");
+    assert_eq!(stage.keys_after(&new), "xyz");
+}
+
+#[test]
 fn a_write_that_an_earlier_release_passes_on_does_not_wait_for_its_batch() {
     let writes = batch(&mut writer(2), &["a", "b", "c"], 1);
     let unmarked = Arc::new(Write { more: false, ..(*writes[0]).clone() });
