@@ -1,16 +1,18 @@
-"""A watch applies a batch in one step. The test plays the peer, so it decides where the stream pauses or breaks."""
+"""A watch applies a batch in one step."""
 
 import asyncio
+import functools
 import json
 import socket
 import threading
 import unittest
+import urllib.request
 from collections.abc import Callable
 from typing import Any
 from unittest import mock
 
 import rumormill
-from network import TIMEOUT, in_thread
+from network import TIMEOUT, NetworkCase, Node, answers, in_thread, until
 from rumormill import Change, aio
 from rumormill._watch import KeyFeed
 
@@ -23,12 +25,26 @@ def event(key: str, value: object, **fields: bool) -> bytes:
     return f"data: {json.dumps({'key': key, 'value': value, **fields})}\n\n".encode()
 
 
-class BatchTest(unittest.TestCase):
+class Watcher(unittest.TestCase):
     def open(self, address: str) -> tuple[Callable[[], dict[str, Any]], Callable[[], Change | None]]:
         """Opens a watch. Returns the calls for its values and for its next change."""
         watch = rumormill.connect(address).watch("")
         self.addCleanup(watch.close)
         return lambda: watch.values, lambda: watch.next(TIMEOUT)
+
+
+class AsyncWatcher(Watcher):
+    def open(self, address: str) -> tuple[Callable[[], dict[str, Any]], Callable[[], Change | None]]:
+        async def open_watch() -> aio.Watch:
+            return await aio.connect(address).watch("")
+
+        watch = asyncio.run(open_watch())
+        self.addCleanup(watch.close)
+        return lambda: asyncio.run(watch.values()), lambda: asyncio.run(watch.next(TIMEOUT))
+
+
+class BatchTest(Watcher):
+    """The test plays the peer, so it decides where the stream pauses or breaks."""
 
     def setUp(self) -> None:
         self.listener = socket.create_server(("127.0.0.1", 0))
@@ -76,11 +92,36 @@ class BatchTest(unittest.TestCase):
         self.assertEqual([before, *seen], [OLD, {"user": "new"}])
 
 
-class AsyncBatchTest(BatchTest):
-    def open(self, address: str) -> tuple[Callable[[], dict[str, Any]], Callable[[], Change | None]]:
-        async def open_watch() -> aio.Watch:
-            return await aio.connect(address).watch("")
+class AsyncBatchTest(AsyncWatcher, BatchTest):
+    pass
 
-        watch = asyncio.run(open_watch())
-        self.addCleanup(watch.close)
-        return lambda: asyncio.run(watch.values()), lambda: asyncio.run(watch.next(TIMEOUT))
+
+class RealPeerTest(Watcher, NetworkCase):
+    # The events of so many keys take several reads of a stream.
+    KEYS = tuple(f"key {number:03}" for number in range(200))
+
+    def write_batch(self, number: int) -> None:
+        writes = [{"key": key, "value": [number, "x" * 1_000]} for key in self.KEYS]
+        body, headers = json.dumps({"writes": writes}).encode(), {"Content-Type": "application/json"}
+        self.assertTrue(answers(urllib.request.Request(f"http://{self.peer.address}/kvs", body, headers)))
+
+    def has_batch(self, node: Node, number: int) -> bool:
+        return bool(node.connect().get(self.KEYS[0], [None])[0] == number)
+
+    def test_the_first_keys_and_each_batch_are_whole_at_the_writer_and_at_another_peer(self) -> None:
+        self.write_batch(0)
+        for number, node in [(1, self.peer), (2, self.other)]:
+            until("the peer has the last batch", functools.partial(self.has_batch, node, number - 1))
+            values, next_change = self.open(node.address)
+            self.assertEqual([getattr(next_change(), "key", None) for _ in self.KEYS], list(self.KEYS))
+
+            # The first change of a batch wakes the program, which then finds all of them.
+            written = in_thread(functools.partial(self.write_batch, number))
+            for _ in self.KEYS:
+                next_change()
+                self.assertEqual([value[0] for value in values().values()], [number] * len(self.KEYS))
+            written.result()
+
+
+class AsyncRealPeerTest(AsyncWatcher, RealPeerTest):
+    pass
