@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import functools
 import itertools
 import threading
 
 from ._data import Message
 from ._subscription import MessageFeed
+from ._topics import Topics
 
 # Number of messages whose ids a client keeps. A restarted peer may send its messages again.
 _KEPT_IDS = 200_000
@@ -16,8 +18,8 @@ class Ids:
     """The latest messages of all streams. As at the peer, a busy origin does not displace those of a quiet one."""
 
     def __init__(self) -> None:
-        # The ids of each stream and origin, oldest first.
-        self._of: dict[tuple[object, str], dict[str, None]] = {}
+        # The ids of each stream and origin with their topics, oldest first.
+        self._of: dict[tuple[object, str], dict[str, str]] = {}
         self._count, self._mutex = 0, threading.Lock()
 
     def add(self, stream: object, message: Message) -> bool:
@@ -26,7 +28,7 @@ class Ids:
             ids = self._of.setdefault((stream, message.origin), {})
             if message.id in ids:
                 return False
-            ids[message.id] = None
+            ids[message.id] = message.topic
             self._count += 1
 
             if self._count > _KEPT_IDS:
@@ -37,6 +39,15 @@ class Ids:
                 if not ids:
                     del self._of[key]
             return True
+
+    def copy(self, stream: object, target: object, topics: Topics) -> None:
+        """Lets a new stream recognise the messages of these topics that another one has had."""
+        is_wanted = functools.cache(topics.selects)
+        with self._mutex:
+            for (owner, origin), ids in list(self._of.items()):
+                if owner is stream and (wanted := {key: topic for key, topic in ids.items() if is_wanted(topic)}):
+                    self._of[target, origin] = wanted
+                    self._count += len(wanted)
 
     def forget(self, stream: object) -> None:
         with self._mutex:

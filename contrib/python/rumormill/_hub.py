@@ -2,7 +2,10 @@
 
 Subscriptions that want the same messages share a hub, so each message is read once. The others are spread over a few
 hubs, because a stream that falls behind delays all of its topics. A further hub begins only when those have as many
-topics as a request can name. A subscription stays on its one hub, which keeps the order between its topics.
+topics as a request can name. A subscription is on one hub at a time, which keeps the order between its topics.
+
+A stream that falls far behind also has gaps. So in a flood the busy subscriptions leave the quiet ones. They move
+together to a new hub, which resumes where the old one was, and takes only further subscriptions that want the flood.
 
 The peer filters the stream, and a request cannot be changed. So a new subscription ends the connection, and the thread
 resumes the stream with the new topics. The peer first sends what the older subscriptions still lack, and then the event
@@ -30,6 +33,7 @@ from ._process import Worker
 from ._stream import failure_of
 from ._subscription import MessageFeed
 from ._topics import Topics, filter_for
+from ._traffic import Flood, Traffic
 from ._waiting import Wakeup, backoff, now
 
 # Number of hubs over which the subscriptions are spread. A hub for each would cost thousands of idle threads.
@@ -58,14 +62,15 @@ class Hubs:
     def hub_for(self, topics: Topics) -> Hub:
         # The hubs with the least traffic come first. Among those that differ by less than a read-ahead, the emptiest.
         hubs = sorted(self.share.users.copy(), key=lambda hub: (hub.received // _READ_AHEAD_BYTES, hub.topics.size))
-        with_room = [hub for hub in hubs if hub.topics.size + topics.size <= _FULL]
-        covering = [hub for hub in hubs if hub.topics.covers(topics)]
+        suitable = [hub for hub in hubs if hub.suits(topics)]
+        with_room = [hub for hub in suitable if hub.topics.size + topics.size <= _FULL]
+        covering = [hub for hub in suitable if hub.topics.covers(topics)]
         if related := covering or [hub for hub in with_room if hub.topics.overlaps(topics)]:
             return related[0]
 
         if with_room and len(hubs) >= _FEW_HUBS:
             return with_room[0]
-        return Hub(self) if self.share.has_room() else hubs[0]
+        return Hub(self) if self.share.has_room() else (suitable or hubs)[0]
 
 
 class Hub:
@@ -76,20 +81,29 @@ class Hub:
         self.feeds: set[MessageFeed] = set()
         #: The topics of `feeds`, and the bytes of their messages so far. A new subscription chooses its hub by these.
         self.topics, self.received = Topics(), 0
+        #: The last flood, if all of `feeds` have wanted it.
+        self.flood: Flood | None = None
         #: The changes of `feeds` that the thread has yet to take.
         self.joined: deque[MessageFeed] = deque()
         self.left: deque[MessageFeed] = deque()
+        #: The id of the event after which the next connection goes on.
+        self.last_id: str | None = None
         self.connection: Connection | None = None
         #: The last connection that has had `synced`, and the last one that was ended on purpose.
         self.synced: Connection | None = None
         self.interrupted: Connection | None = None
 
-    def join(self, feed: MessageFeed) -> None:
-        self.feeds.add(feed)
-        self.topics = Topics.union([self.topics, feed.topics])
+    def suits(self, topics: Topics) -> bool:
+        """Whether a subscription would get no flood here that it does not want."""
+        flood = self.flood
+        return not flood or flood.is_wanted_by(topics)
+
+    def join(self, *feeds: MessageFeed) -> None:
+        self.feeds.update(feeds)
+        self.topics = Topics.union([self.topics, *(feed.topics for feed in feeds)])
         self.hubs.share.add(self)
 
-        self.joined.append(feed)
+        self.joined.extend(feeds)
         self._interrupt(self.synced)
         self.worker.ensure(self.feeds, lambda: _Reader(self).run())
 
@@ -113,7 +127,7 @@ class _Reader:
 
     def __init__(self, hub: Hub) -> None:
         self._hub, self._hubs, self._fanout, self._pauses = hub, hub.hubs, Fanout(), backoff()
-        self._last_id: str | None = None
+        self._traffic = Traffic()
         # The value of `hub.received` at which the stream waits for its subscriptions.
         self._pause_at = _READ_AHEAD_BYTES
         # Whether a subscription has left since the last request, and whether that request has to be replaced.
@@ -131,6 +145,7 @@ class _Reader:
                 if not hub.connection or hub.connection is not hub.interrupted:
                     self._fail(error)
             hub.connection = None
+        hub.last_id = None
         self._hubs.ids.forget(hub)
 
     def _take_changes(self) -> bool:
@@ -138,19 +153,20 @@ class _Reader:
         while self._hub.joined:
             if (feed := self._hub.joined.popleft()).is_closed:
                 self._hub.leave(feed)
-            else:
+            elif feed in self._hub.feeds:
                 self._fanout.add(feed)
-        self._remove_closed()
+        self._remove_left()
         return bool(self._fanout.feeds) and self._hub.worker.is_here
 
-    def _remove_closed(self) -> None:
+    def _remove_left(self) -> None:
         hub = self._hub
         while hub.left:
             feed = hub.left.popleft()
             # An exception may have interrupted `leave`.
             hub.feeds.discard(feed)
             self._fanout.remove(feed)
-            feed.items.clear()
+            if feed.is_closed:
+                feed.items.clear()
             if not hub.left:
                 hub.topics, self._has_shrunk = Topics.union([feed.topics for feed in hub.feeds.copy()]), True
 
@@ -160,10 +176,10 @@ class _Reader:
         self._has_shrunk = self._needs_new_filter = False
         topics = filter_for(Topics.union([feed.topics for feed in self._fanout.feeds]), tuple(self._avoided))
         query: Query = {"watch": True, "repeats": True, "clock": True, **topics.query()}
-        with contextlib.closing(self._hubs.peer.events("/gossip", query, self._last_id, self._opened)) as events:
+        with contextlib.closing(self._hubs.peer.events("/gossip", query, hub.last_id, self._opened)) as events:
             for event in events:
                 self._handle(event)
-                self._remove_closed()
+                self._remove_left()
                 if self._needs_new_filter or not self._fanout.feeds or (hub.joined and hub.synced is hub.connection):
                     return
                 if hub.received >= self._pause_at:
@@ -180,6 +196,7 @@ class _Reader:
 
     def _handle(self, event: dict[str, str]) -> None:
         kind = event.get("event")
+        self._hub.last_id = event.get("id", self._hub.last_id)
         if kind == "missed":
             for feed in self._fanout.feeds:
                 if feed.has_begun:
@@ -189,7 +206,6 @@ class _Reader:
             self._begin(json.loads(event["data"])["clock"])
         elif kind is None and "data" in event:
             self._deliver(json.loads(event["data"]))
-        self._last_id = event.get("id", self._last_id)
 
     def _deliver(self, data: dict[str, Any]) -> None:
         topic, origin = _shared_text(data.get("topic", "")), _shared_text(data["origin"])
@@ -203,7 +219,41 @@ class _Reader:
             for feed in feeds:
                 feed.add(message)
             self._hubs.backlogs.count(message, len(feeds))
-            self._hub.received += bytes_of(message)
+
+            size = bytes_of(message)
+            self._hub.received += size
+            if flood := self._traffic.count(topic, size, data["clock"]):
+                self._separate(flood)
+
+    def _separate(self, flood: Flood) -> None:
+        """Moves the subscriptions that want a flood to a new hub, if there are others."""
+        feeds = self._hub.feeds.copy()
+        busy = [feed for feed in feeds if flood.is_wanted_by(feed.topics)]
+        self._hub.flood = flood if len(busy) == len(feeds) else None
+        if not busy or self._hub.flood or not self._hubs.share.has_room():
+            return
+
+        target = Hub(self._hubs)
+        target.flood = flood
+        target.last_id = self._hub.last_id
+        self._hubs.ids.copy(self._hub, target, Topics.union([feed.topics for feed in busy]))
+        for feed in busy:
+            feed.source = target
+        try:
+            target.join(*busy)
+        except RuntimeError:
+            # The process can start no further thread.
+            self._hubs.ids.forget(target)
+            for feed in busy:
+                feed.source = self._hub
+                target.leave(feed)
+                if feed.is_closed:
+                    self._hub.leave(feed)
+            return
+
+        for feed in busy:
+            self._hub.leave(feed)
+        self._needs_new_filter = True
 
     def _note_unwanted(self, topic: str) -> None:
         self._needs_new_filter = self._has_shrunk

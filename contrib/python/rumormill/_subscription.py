@@ -43,7 +43,8 @@ class MessageFeed(Feed[Any]):
         self.topics = topics
         self._wants_gaps = wants_gaps
         self._choose_source = choose
-        self._source: Source | None = None
+        #: The thread of that stream replaces it when the feed moves to another one.
+        self.source: Source | None = None
         #: The time of its start by the peer's clock. Earlier messages are not for it.
         self.since = 0
         #: Whether its stream has gone on in another run of the peer, or at another peer.
@@ -56,17 +57,17 @@ class MessageFeed(Feed[Any]):
 
     def _connect(self) -> None:
         self.topics.check()
-        self._source = self._choose_source(self.topics)
-        self._source.join(self)
+        self.source = self._choose_source(self.topics)
+        self.source.join(self)
 
     def _disconnect(self) -> None:
-        if self._source:
-            self._source.leave(self)
+        if self.source:
+            self.source.leave(self)
 
     def prepare_item(self) -> bool:
         # The stream may have paused until this reader has caught up.
-        if not self.items and self._source:
-            self._source.wakeup.notify()
+        if not self.items and self.source:
+            self.source.wakeup.notify()
         return bool(self.items)
 
     def is_after_start(self, origin: str, clock: int, published: str) -> bool:

@@ -60,6 +60,9 @@ class Topics:
             text = f"a topic has 1 to {_LONGEST_TOPIC} bytes"
             raise Refused(text, 400, {"error": text})
 
+    def selects(self, topic: str) -> bool:
+        return topic in self.names or (topic != "" and topic.startswith(tuple(self.prefixes)))
+
     def covers(self, other: Topics) -> bool:
         prefixes = tuple(self.prefixes)
         return all(text.startswith(prefixes) for text in (other.names - self.names) | other.prefixes)

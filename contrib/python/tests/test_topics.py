@@ -221,6 +221,40 @@ class StreamsTest(PeerCase):
             for topic, subscription in zip("abcdefghijklmnop", quiet, strict=True):
                 self.assertEqual(client.publish(topic, "text"), next(subscription).id)
 
+    @mock.patch("rumormill._hub._FEW_HUBS", 1)
+    @mock.patch("rumormill._traffic._SECOND", 1 << 60)
+    def test_quiet_topics_do_not_wait_behind_a_flood(self) -> None:
+        def deliver(reader: _Reader, data: dict[str, Any]) -> None:
+            if data["message"] == "2500":
+                may_go_on.wait()
+            real_deliver(reader, data)
+
+        may_go_on, real_deliver = threading.Event(), _Reader._deliver
+        self.addCleanup(may_go_on.set)
+        for selection in ["busy", None]:
+            may_go_on.clear()
+            with self.peer.connect() as client, mock.patch.object(_Reader, "_deliver", deliver):
+                early = client.subscribe("early", gaps=True)
+                with client.subscribe(selection, gaps=True) as busy, early:
+                    payloads = self.flood("busy")
+                    self.assertEqual(client.publish("early", "text"), getattr(early.next(TIMEOUT), "id", None))
+                    with client.subscribe("late") as late:
+                        self.assertEqual(client.publish("late", "text"), next(late).id)
+
+                    may_go_on.set()
+                    # The peer publishes sample messages too.
+                    ours = (item for item in busy if getattr(item, "topic", "busy") == "busy")
+                    self.assertEqual([getattr(next(ours), "payload", "gap") for _ in payloads], payloads)
+
+    @mock.patch("rumormill._hub._FEW_HUBS", 1)
+    @mock.patch("rumormill._traffic._SECOND", 1 << 60)
+    def test_a_flood_stays_on_its_stream_without_a_further_thread(self) -> None:
+        client = self.peer.connect()
+        with client.subscribe("quiet"), client.subscribe("busy", gaps=True) as busy:
+            with mock.patch("threading.Thread.start", side_effect=RuntimeError) as start:
+                self.assert_gets(busy, self.flood("busy"))
+            self.assertEqual([start.called, len(client._hubs.get().share.users)], [True, 1])
+
     @mock.patch("rumormill._budget.Share.has_room", lambda share: not share.users)
     def test_without_a_further_file_a_full_stream_takes_more_topics(self) -> None:
         client = self.peer.connect()
@@ -246,6 +280,19 @@ class RestartTest(NetworkCase):
                 self.assertEqual(quiet.next(TIMEOUT), Gap())
                 message = next(room)
                 self.assertEqual([message.payload, message.after_gap, unread(news)], ["while away", True, []])
+
+    @mock.patch("rumormill._traffic._FLOOD_BYTES", 20_000)
+    def test_a_subscription_that_has_moved_gets_no_message_twice(self) -> None:
+        client, publisher = self.peer.connect(), self.other.connect()
+        with client.subscribe("quiet"), client.subscribe("busy") as busy:
+            for payload in ["small", "x" * 20_000, "small"]:
+                self.assertEqual(publisher.publish("busy", payload), next(busy).id)
+            self.assertEqual(len(client._hubs.get().share.users), 2)
+
+            self.peer.kill()
+            sent = publisher.publish("busy", "while away")
+            self.peer.start()
+            self.assertEqual(next(busy).id, sent)
 
     def test_an_old_message_that_a_restarted_peer_takes_for_newer_does_not_come(self) -> None:
         def deliver(reader: _Reader, data: dict[str, Any]) -> None:
