@@ -57,7 +57,7 @@ impl fmt::Display for Cursor {
         let began = self.began.micros();
         let reached = self.reached.micros();
         write!(f, "{run:x}-{position:x}-{began:x}-{reached:x}-{read}-{read_before}")?;
-        write!(f, "-{unfetched:x}-{subscriber:x}")
+        write!(f, "-{unfetched:x}-{subscriber:x}-{}-{}", read.numbers(), read_before.numbers())
     }
 }
 
@@ -67,7 +67,7 @@ impl FromStr for Cursor {
     fn from_str(text: &str) -> Result<Self, ()> {
         let mut parts = text.split('-');
         let mut next = || parts.next().ok_or(());
-        Ok(Self {
+        let mut cursor = Self {
             run: hex(next()?)?,
             position: hex(next()?)?,
             began: Time::from_micros(hex(next()?)?),
@@ -76,7 +76,11 @@ impl FromStr for Cursor {
             read_before: next()?.parse()?,
             unfetched: hex(next()?)?,
             subscriber: hex(next()?)?,
-        })
+        };
+
+        cursor.read.set_numbers(next().unwrap_or_default())?;
+        cursor.read_before.set_numbers(next().unwrap_or_default())?;
+        Ok(cursor)
     }
 }
 
@@ -374,7 +378,7 @@ impl MessageFeed {
 
         let is_wanted = message.is_for(self.cursor.began) && self.is_new(message);
         if is_wanted {
-            self.cursor.read.add(message.tag(), message.published());
+            self.cursor.read.add(message.tag(), message.published(), message.number());
         }
         is_wanted
     }
@@ -383,7 +387,7 @@ impl MessageFeed {
     /// have waited on a link.
     fn is_new(&self, message: &KeptMessage) -> bool {
         let Cursor { began, reached, read_before, .. } = &self.cursor;
-        match read_before.was_read(message.tag(), message.published()) {
+        match read_before.was_read(message.tag(), message.published(), message.number()) {
             WasRead::No => message.published_by_age() >= *began,
             _ if self.may_repeat => message.published_by_age() >= *began,
             WasRead::Yes => false,
@@ -394,7 +398,8 @@ impl MessageFeed {
     /// Why a message is incomplete for the client. One that is in turn in this run of the peer is
     /// still out of turn if the client may have had a later one of its publisher in another run.
     fn mark_of(&self, message: &KeptMessage) -> Option<Incomplete> {
-        let was_read = self.cursor.read_before.was_read(message.tag(), message.published());
+        let was_read =
+            self.cursor.read_before.was_read(message.tag(), message.published(), message.number());
         message.mark().or((was_read != WasRead::No).then_some(Incomplete::OutOfTurn))
     }
 }

@@ -9,15 +9,17 @@ use std::str::FromStr;
 use crate::proto::base::time::Time;
 use crate::proto::message::Tag;
 
-/// Maximum number of origins with a mark of their own. Each takes about 13 bytes in every id.
+/// Maximum number of origins with a mark of their own. Each takes about 18 bytes in every id.
 const MAX_MARKS: usize = 16;
 
-/// The latest time of publication among the messages of one origin that were read.
+/// The latest message of one origin that was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Mark {
     published: Time,
     /// The start of the origin's tag.
     origin: u32,
+    /// Its number among the origin's messages. Many of a list have the same time.
+    number: u64,
 }
 
 /// How far a reader has come in the messages of each origin.
@@ -45,11 +47,10 @@ fn short(&[a, b, c, d, ..]: &Tag) -> u32 {
 
 impl ReadMarks {
     /// Records that the reader has had a message.
-    pub(crate) fn add(&mut self, origin: &Tag, published: Time) {
-        let mut mark = Mark { published, origin: short(origin) };
+    pub(crate) fn add(&mut self, origin: &Tag, published: Time, number: u64) {
+        let mut mark = Mark { published, origin: short(origin), number };
         if let Some(index) = self.latest.iter().position(|old| old.origin == mark.origin) {
-            let old = self.latest.remove(index);
-            mark.published = published.max(old.published);
+            mark = mark.max(self.latest.remove(index));
         }
         self.latest.insert(self.latest.partition_point(|other| *other < mark), mark);
 
@@ -60,12 +61,25 @@ impl ReadMarks {
         }
     }
 
-    pub(crate) fn was_read(&self, origin: &Tag, published: Time) -> WasRead {
+    pub(crate) fn was_read(&self, origin: &Tag, published: Time, number: u64) -> WasRead {
         match self.latest.iter().find(|mark| mark.origin == short(origin)) {
-            Some(mark) if published <= mark.published => WasRead::Yes,
+            Some(mark) if (published, number) <= (mark.published, mark.number) => WasRead::Yes,
             _ if published <= self.others => WasRead::Unknown,
             _ => WasRead::No,
         }
+    }
+
+    /// The numbers of the marks as text. An id has them apart from the marks, at its end.
+    pub(crate) fn numbers(&self) -> impl fmt::Display {
+        fmt::from_fn(|f| self.latest.iter().try_for_each(|mark| write!(f, "{:x}.", mark.number)))
+    }
+
+    /// Gives the marks the numbers in this text. A mark without one covers its whole millisecond.
+    pub(crate) fn set_numbers(&mut self, text: &str) -> Result<(), ()> {
+        for (mark, number) in self.latest.iter_mut().zip(text.split_terminator('.')) {
+            mark.number = hex(number)?;
+        }
+        Ok(())
     }
 }
 
@@ -74,7 +88,7 @@ impl fmt::Display for ReadMarks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x}", self.others.micros())?;
         let mut before = 0;
-        for Mark { published, origin } in &self.latest {
+        for Mark { published, origin, .. } in &self.latest {
             write!(f, ".{origin:x}_{:x}", published.millis() - before)?;
             before = published.millis();
         }
@@ -96,7 +110,7 @@ impl FromStr for ReadMarks {
             let (origin, step) = part.split_once('_').ok_or(())?;
             micros = micros.saturating_add(hex(step)?.saturating_mul(1_000));
             let origin = hex(origin)?.try_into().map_err(drop)?;
-            latest.push(Mark { published: Time::from_micros(micros), origin });
+            latest.push(Mark { published: Time::from_micros(micros), origin, number: u64::MAX });
         }
         Ok(Self { latest, others })
     }
@@ -114,8 +128,8 @@ mod tests {
     fn each_origin_is_judged_by_its_own_clock_and_the_earliest_marks_are_merged() {
         let at = |millis: u8| Time::from_millis(1_800_000_000_000 + u64::from(millis));
         let mut marks = ReadMarks::default();
-        (1..=18).rev().for_each(|origin| marks.add(&[origin; 8], at(origin * 10)));
-        marks.add(&[5; 8], at(45));
+        (1..=18).rev().for_each(|origin| marks.add(&[origin; 8], at(origin * 10), 1));
+        marks.add(&[5; 8], at(45), 0);
         let marks: ReadMarks = marks.to_string().parse().unwrap();
         for (origin, millis, read) in [
             (5, 50, WasRead::Yes),
@@ -124,7 +138,7 @@ mod tests {
             (99, 20, WasRead::Unknown),
             (99, 21, WasRead::No),
         ] {
-            assert_eq!(marks.was_read(&[origin; 8], at(millis)), read, "{origin} {millis}");
+            assert_eq!(marks.was_read(&[origin; 8], at(millis), 1), read, "{origin} {millis}");
         }
     }
 }

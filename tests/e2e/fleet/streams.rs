@@ -139,6 +139,27 @@ fn a_message_that_may_be_behind_a_later_one_is_flagged_at_another_peer() {
 }
 
 #[test]
+fn a_stream_goes_on_inside_a_list_at_another_peer() {
+    let fleet = Fleet::new();
+    let (first, second) = (fleet.start(""), fleet.start(""));
+    let path = "/gossip?watch=true&topic=news";
+    let mut stream = first.follow(path, None);
+
+    // Many messages of a list are published in one millisecond.
+    let payloads: Vec<String> = (0..200).map(|number| number.to_string()).collect();
+    let list = json!({ "topic": "news", "payloads": payloads });
+    assert_eq!(first.ask("POST /gossip", &list).0, 202);
+    for (payload, next) in payloads.iter().zip(&payloads[1..]).take(20) {
+        assert_eq!(stream.event().1["message"], *payload);
+
+        let mut resumed = second.follow(path, Some(&stream.last_id));
+        assert_eq!(resumed.event().0, "missed");
+        let message = resumed.event().1;
+        assert_eq!((&message["message"], message.get("incomplete")), (&json!(next), None));
+    }
+}
+
+#[test]
 fn topics_and_prefixes_select_each_message_once() {
     let fleet = Fleet::new();
     let peer = fleet.start("");

@@ -172,6 +172,10 @@ impl KeptMessage {
         &self.common.tag
     }
 
+    pub(crate) fn number(&self) -> u64 {
+        self.number
+    }
+
     /// The time of its publication by the origin's clock. It is the same at every peer.
     pub(crate) fn published(&self) -> Time {
         published(self.common.facts.life, self.offset)
