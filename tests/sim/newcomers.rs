@@ -8,14 +8,16 @@ use super::deployment::{Deployment, Listing};
 
 #[test]
 fn a_newcomer_gets_each_earlier_message_once() {
-    for number in 0..8 {
+    for number in 0..24 {
+        // Fresh messages are compared later, from a whole second on.
         let mut net = Deployment::new(number, 3, Listing::Addresses, 8);
+        net.run_for(Duration::from_millis(number / 3 * 125));
         for token in 0..10 {
             for peer in &net.peers {
                 net.world.command(*peer, PeerCommand::Publish { token, payload: "early".into() });
             }
         }
-        net.run_for(Duration::from_secs(5));
+        net.run_for(Duration::from_millis([5_000, 500, 100][number as usize % 3]));
 
         let newcomer = net.add_peer(&[]);
         net.run_for(Duration::from_secs(5));

@@ -559,9 +559,10 @@ impl Repair<'_> {
 
     /// Whether lacking messages that need no offer are only announced, so that the other side
     /// requests each from one neighbour. That holds for a new link, because a newcomer opens several
-    /// at once, and each would bring a copy. The follow-up round sends what is still lacking.
+    /// at once, and each would bring a copy. It lasts until the messages from before the link are no
+    /// longer fresh. A later round sends what is still lacking.
     fn must_announce_lacking(&self) -> bool {
-        self.takes_offers && self.now.since(self.link.since) < CONFIRM_AFTER
+        self.takes_offers && self.now.since(self.link.since) < SETTLE_TIME
     }
 }
 
