@@ -143,8 +143,6 @@ mod maelstrom;
 mod mass_start;
 #[cfg(test)]
 mod member_lists;
-#[cfg(test)]
-mod newcomers;
 pub(crate) mod node;
 #[cfg(test)]
 mod one_server;

@@ -304,7 +304,6 @@ impl Plumtree {
         sort(&mut lacking);
         lacking.dedup();
         let is_offered = repair.must_offer_lacking(&lacking, self.links.is_owing(conn));
-        let is_announced = repair.must_announce_lacking();
 
         let is_over = !reply.is_question();
         if !reply.is_empty() {
@@ -318,9 +317,6 @@ impl Plumtree {
         // decline them.
         let sent = if is_offered {
             self.owe_lacking(turn.now, conn, &lacking, Debt::Repair);
-            lacking.len()
-        } else if is_announced {
-            self.links.announce_lacking(turn.now, &self.list, &mut self.timers, conn, &lacking);
             lacking.len()
         } else {
             self.send_messages(turn, uplink, conn, &lacking, true)
@@ -337,8 +333,7 @@ impl Plumtree {
 
         // If one answer could not carry everything, another round begins at once, up to a limit of
         // rounds in a row. Otherwise a later digest confirms that the messages have arrived.
-        let is_sent = !is_offered && !is_announced;
-        let has_more = is_sent && sent > 0 && (cut || sent < lacking.len());
+        let has_more = !is_offered && sent > 0 && (cut || sent < lacking.len());
         if has_more && link.comparison.count_consecutive_round() <= MAX_CONSECUTIVE_ROUNDS {
             self.next_round(turn, conn, true);
         } else if sent > 0 {
@@ -555,14 +550,6 @@ impl Repair<'_> {
         let would_pass_owed = !lacking.is_empty() && is_owing;
         let was_sent = lacking.iter().any(|position| self.link.sent.get(*position));
         is_much || would_pass_owed || was_sent
-    }
-
-    /// Whether lacking messages that need no offer are only announced, so that the other side
-    /// requests each from one neighbour. That holds for a new link, because a newcomer opens several
-    /// at once, and each would bring a copy. It lasts until the messages from before the link are no
-    /// longer fresh. A later round sends what is still lacking.
-    fn must_announce_lacking(&self) -> bool {
-        self.takes_offers && self.now.since(self.link.since) < SETTLE_TIME
     }
 }
 

@@ -390,26 +390,6 @@ impl Links {
         std::mem::take(&mut link.owed.resumes_sync)
     }
 
-    /// Announces the messages at these log positions at once, because the other side lacks them.
-    pub(super) fn announce_lacking(
-        &mut self,
-        now: Time,
-        list: &MessageList,
-        timers: &mut GossipTimers,
-        conn: Conn,
-        positions: &[u64],
-    ) {
-        let Some(link) = self.by_conn.get_mut(&conn) else { return };
-        for &position in positions {
-            let Some(entry) = list.entry(position) else { continue };
-            // A message that counts as known to the other side would not be announced.
-            link.known.clear(position);
-            let origin = entry.origin_index();
-            link.announce.push(Announcement { origin, number: entry.number(), position });
-        }
-        self.announce_now(now, timers);
-    }
-
     /// Makes pending announcements due immediately.
     pub(super) fn announce_now(&mut self, now: Time, timers: &mut GossipTimers) {
         if self.by_conn.values().any(|link| !link.announce.is_empty()) {

@@ -131,11 +131,9 @@ impl Tree {
         links: &mut Links,
         conn: Conn,
     ) {
-        // The silence of a parent begins with its link at the earliest.
-        let silent_since = self.parent.and_then(|parent| {
-            Some(downlink.link(parent)?.last_message.max(links.get(parent)?.since))
-        });
-        let is_parent_silent = silent_since.is_none_or(|since| now.since(since) > PARENT_SILENCE);
+        let parent = self.parent.and_then(|parent| downlink.link(parent));
+        let is_parent_silent =
+            parent.is_none_or(|parent| now.since(parent.last_message) > PARENT_SILENCE);
 
         // One stand-in is enough while it has more than half of its time left. Each further one
         // would push one more copy.
