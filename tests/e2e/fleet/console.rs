@@ -116,7 +116,8 @@ fn each_command_ends_with_a_message_if_its_peer_stops_answering() {
         scope.spawn(|| {
             until("each stream has an event", || {
                 peer.ask("PUT /kvs/k", &json!({ "value": 1 }));
-                peer.publish("t", "for the log");
+                // Only a message without a topic is logged.
+                peer.ask("POST /gossip", &json!({ "payload": "for the log" }));
                 is_done.load(Ordering::Relaxed).then_some(())
             })
         });
