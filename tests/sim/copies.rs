@@ -144,7 +144,7 @@ fn writers_get_the_pace_of_a_thin_link_and_lose_nothing_with_their_machine() {
 
 #[test]
 fn frozen_or_thin_neighbours_beside_a_healthy_one_cost_nothing() {
-    for_all(numbers(12, 48), |number| {
+    let rates = for_all(numbers(12, 48), |number| {
         let mut load = unchecked(number, 4);
         let place = number as usize;
         let writer = load.peers[place % 4];
@@ -176,9 +176,14 @@ fn frozen_or_thin_neighbours_beside_a_healthy_one_cost_nothing() {
         let longest = first.iter().chain(&after).map(|write| write.took).max().unwrap();
         println!("number {number}: {rate:.2} of the rate, at most {longest:?}");
         // A large value is offered to one neighbour after another, which costs some of the rate.
-        let least = if bytes < 1_000 { 0.9 } else { 0.8 };
+        let least = if bytes < 1_000 { 0.9 } else { 0.75 };
         assert!(rate > least && longest < SECOND / 2, "number {number}: {rate:.2}, {longest:?}");
+        rate
     });
+
+    // Any new message changes each run, so the mean has the closer bound.
+    let mean = rates.iter().sum::<f64>() / rates.len() as f64;
+    assert!(mean > 0.95, "{mean:.3}");
 }
 
 #[test]
