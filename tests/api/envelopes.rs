@@ -33,7 +33,7 @@ use rumormill::internals::proto::message::progress::{AnchorChain, Progress};
 use rumormill::internals::proto::message::seed::DeathVote;
 use rumormill::internals::proto::message::seed_lists::{Intent, ListLookup, ListNews};
 use rumormill::internals::proto::message::signal::{
-    Answer, Evicted, Exchange, Intake, Offer, Signal,
+    Answer, Evicted, Exchange, Intake, Offer, RateLimit, Signal,
 };
 use rumormill::internals::proto::message::slowness::{SlowReport, Slowness};
 use rumormill::internals::proto::message::tags::TagSync;
@@ -217,7 +217,7 @@ fn of_version_17() -> Vec<Envelope> {
     let vote = DeathVote { peer: addr(6001), incarnation: 5, accept: true, reason: "no".into() };
     let line = ReportedLine { name: "job".into(), length: 2, first: vec![(7, addr(6001))] };
     vec![
-        Signal::Limited(Some(125_000)).into(),
+        Signal::Limited(Some(RateLimit { rate: 125_000, is_proven: true })).into(),
         Envelope::DataDisks(DataDisks::Listed(vec![addr(6001)])),
         Envelope::DataDisks(DataDisks::Add),
         Envelope::DataDisks(DataDisks::Remove(vec![addr(6001)])),

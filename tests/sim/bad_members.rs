@@ -110,18 +110,21 @@ fn healthy_members_do_not_wait_however_many_others_are_bad() {
         }
 
         let (bytes, messages) = LOADS[number as usize % LOADS.len()];
-        let began = load.world.now;
-        load.offer(healthy[0], &Job::Publish(bytes), messages, STREAM / messages);
+        // The stream goes on for its whole time after the first transfers.
+        let at_first = TOLERATED_AT_FIRST * ((peers - count) * bytes) as f64 / 1e6;
+        let (began, interval) = (load.world.now, STREAM / messages);
+        let measured = began + Duration::from_secs_f64(at_first);
+        let messages = messages + (at_first / interval.as_secs_f64()) as u32;
+        load.offer(healthy[0], &Job::Publish(bytes), messages, interval);
         deliver(&mut load, &healthy);
 
         let wait_from = |from| ratio(longest_wait(&load, &healthy, from), SECOND);
-        let at_first = TOLERATED_AT_FIRST * ((peers - count) * bytes) as f64 / 1e6;
         let figures = vec![
             ("never accepted", load.unaccepted() as f64, ZERO),
             ("lost deliveries", load.undelivered(&healthy) as f64, ZERO),
             ("longest wait", wait_from(began), Goal::None),
             ("beyond the first transfers", wait_from(began) - at_first, Goal::Always(TOLERATED)),
-            ("in the last quarter", wait_from(began + STREAM * 3 / 4), Goal::Always(TOLERATED)),
+            ("in the last quarter", wait_from(measured + STREAM * 3 / 4), Goal::Always(TOLERATED)),
         ];
         (load, figures)
     });
@@ -136,6 +139,7 @@ fn members_that_share_a_bottleneck_miss_nothing() {
 
         let on_host = linked_peers(&load, 2, rng);
         let mbit = *[20.0, 20.0, 5.0].choose(rng).unwrap();
+        println!("number {number}: the host has {mbit} Mbit/s");
         load.world.share_link(&on_host, Rates::mbit(mbit));
 
         let (bytes, messages) = LOADS[number as usize % LOADS.len()];

@@ -13,7 +13,7 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
-use crate::proto::message::signal::Signal;
+use crate::proto::message::signal::{RateLimit, Signal};
 use crate::proto::message::{Message, Runs, Tag};
 
 /// Number of links with long fetches at which offers are deferred. Many transfers over a slow
@@ -69,7 +69,7 @@ pub(crate) struct Inflow {
     /// Time at which a whole message of gossip last arrived.
     pub last_message: Time,
     /// The limit of this peer that the neighbour knows of.
-    reported_limit: Option<u64>,
+    reported_limit: Option<RateLimit>,
     pub round_trip: RoundTrip,
     /// Time of the last answer to a ping, and of that ping.
     pub answered: Time,
@@ -145,17 +145,17 @@ impl Downlink {
 
     /// Bytes a second that this peer has shown that it can take.
     pub(super) fn shown_rate(&self, now: Time) -> Option<u64> {
-        self.own_limit.rate(now).or(self.rate())
+        self.own_limit.limit(now).map(|limit| limit.rate).or(self.rate())
     }
 
     /// Whether a neighbour has yet to learn of this peer's present limit.
     pub(crate) fn has_news_of_limit(&self, now: Time, conn: Conn) -> bool {
-        self.links.get(&conn).is_some_and(|link| link.reported_limit != self.own_limit.rate(now))
+        self.links.get(&conn).is_some_and(|link| link.reported_limit != self.own_limit.limit(now))
     }
 
     /// The report of this peer's limit, which the caller sends to a neighbour.
     pub(crate) fn report_limit(&mut self, now: Time, conn: Conn) -> Signal {
-        let limit = self.own_limit.rate(now);
+        let limit = self.own_limit.limit(now);
         if let Some(link) = self.links.get_mut(&conn) {
             link.reported_limit = limit;
         }

@@ -16,7 +16,7 @@ use crate::proto::base::bound::Bound;
 use crate::proto::base::round_trip::LOCAL;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::earliest;
-use crate::proto::message::signal::{Intake, Signal};
+use crate::proto::message::signal::{Intake, RateLimit, Signal};
 
 /// Bytes of offered payloads under way on all links below which another offer is made. So one large
 /// payload is enough, and its receiver passes it on before a second copy can fill the uplink.
@@ -155,9 +155,8 @@ pub(super) struct Outflow {
     served_rate: MeasuredRate,
     /// The rate that the receipts show, also those of pushes.
     carried: Average,
-    /// Bytes a second to which the neighbour reports that it is limited (`own_limit`), and the
-    /// time of that report.
-    limit: Option<u64>,
+    /// The limit that the neighbour reports (`own_limit`), and the time of that report.
+    limit: Option<RateLimit>,
     limit_at: Time,
 }
 
@@ -196,13 +195,17 @@ impl Outflow {
         self.intake_at = now;
     }
 
-    pub(crate) fn set_limit(&mut self, now: Time, limit: Option<u64>) {
+    pub(crate) fn set_limit(&mut self, now: Time, limit: Option<RateLimit>) {
         self.limit = limit;
         self.limit_at = now;
     }
 
     pub(crate) fn has_limit(&self) -> bool {
         self.limit.is_some()
+    }
+
+    pub(crate) fn has_unproven_limit(&self) -> bool {
+        self.limit.is_some_and(|limit| !limit.is_proven)
     }
 }
 
@@ -418,7 +421,8 @@ impl Outflow {
     /// Bytes a second that the neighbour has lately shown that it can take.
     pub(crate) fn shown_rate(&self, now: Time) -> Option<u64> {
         let is_recent = now.since(self.last_receipt) < RATE_LIFETIME;
-        self.limit.or(self.carried.rate().filter(|_| is_recent).max(self.rate(now)))
+        let limit = self.limit.map(|limit| limit.rate);
+        limit.or(self.carried.rate().filter(|_| is_recent).max(self.rate(now)))
     }
 
     /// The rate that is expected of this neighbour if others reach `rate`. No link to another
@@ -427,10 +431,11 @@ impl Outflow {
         if self.is_far { rate.min(ASSUMED_RATE) } else { rate }
     }
 
-    /// Whether the neighbour reports a limit of its own that is far below the `best` rate of any
-    /// member here.
+    /// Whether the neighbour reports a proven limit that is far below the `best` rate of any member
+    /// here.
     pub(crate) fn is_limited(&self, best: u64) -> bool {
-        self.limit.is_some_and(|limit| limit < self.expected(best) / u64::from(SLOW_FACTOR))
+        let low = self.expected(best) / u64::from(SLOW_FACTOR);
+        self.limit.is_some_and(|limit| limit.is_proven && limit.rate < low)
     }
 
     /// Whether the neighbour is *silent*: it owes a receipt or an answer, and has long given no

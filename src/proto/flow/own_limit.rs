@@ -13,6 +13,7 @@ use super::{SILENCE, SLOW_FACTOR};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
+use crate::proto::message::signal::RateLimit;
 
 /// Bytes a second from which a peer is not limited: 40 Mbit/s. A link of 100 Mbit/s stays above it,
 /// so two peers on one host do not leave the rest of an ordinary network behind.
@@ -26,6 +27,8 @@ const LONGEST_SAMPLE: Duration = Duration::from_secs(4);
 /// Number of samples after a quick source in which a peer is not limited. For a while, the members
 /// behind one bottleneck may all fetch the same messages, and have none to give to each other.
 const EXCUSED_SAMPLES: u32 = 5;
+/// Time after which a limit is proven. Meanwhile the senders serve such peers in turns.
+const PROVING_TIME: Duration = Duration::from_secs(3);
 
 /// The fetches since the last verdict.
 #[derive(Debug, Default)]
@@ -48,9 +51,9 @@ enum Finding {
 }
 
 impl Sample {
-    /// `rate` is that of all links together.
-    fn finding(&self, length: Duration, rate: u64) -> Finding {
-        let quick = rate * u64::from(SLOW_FACTOR);
+    /// `rate` is that of all links together. A quick source is this `factor` faster.
+    fn finding(&self, length: Duration, rate: u64, factor: u32) -> Finding {
+        let quick = rate * u64::from(factor);
         let mut rates_of_links = self.by_link.values().filter_map(Average::rate);
         if 2 * self.all.time() < length || rate >= FAIR_RATE {
             Finding::KeepsUp
@@ -71,6 +74,8 @@ pub(super) struct OwnLimit {
     last_rate: Option<u64>,
     /// Number of further samples for which the last quick source counts.
     excused: u32,
+    /// Since when each sample has shown a limit.
+    limited_since: Time,
     /// The verdict of the last sample, and the time until which it holds.
     limit: Option<u64>,
     until: Time,
@@ -79,6 +84,8 @@ pub(super) struct OwnLimit {
 impl OwnLimit {
     /// Counts a fetch that ends now. This peer has been fetching without a pause `since` then.
     pub(super) fn add(&mut self, now: Time, since: Time, conn: Conn, fetch: &Transfer) {
+        let is_proven = self.limit(now).is_some_and(|limit| limit.is_proven);
+
         // A long fetch may have been under way during earlier samples too.
         let since = since.max(self.sampled);
         let sample =
@@ -100,7 +107,14 @@ impl OwnLimit {
         // the link carries.
         let measured = sample.all.rate().unwrap_or(0);
         let rate = measured.max(self.last_rate.unwrap_or(0));
-        let finding = sample.finding(length, rate);
+
+        // A wrong limit loses messages, so a little evidence refutes a new one. A proven one needs
+        // more, or the others would wait after each lucky fetch.
+        let factor = if is_proven { SLOW_FACTOR } else { 2 };
+        let finding = sample.finding(length, rate, factor);
+        if self.limit.is_none() {
+            self.limited_since = now;
+        }
         self.limit = (finding == Finding::Limit && self.excused == 0).then_some(rate);
 
         // After a pause, a rate limiter lets the first fetches through at once. So a quick source
@@ -114,8 +128,9 @@ impl OwnLimit {
         self.sample = None;
     }
 
-    /// Bytes a second to which this peer is limited. None if it is not.
-    pub(super) fn rate(&self, now: Time) -> Option<u64> {
-        self.limit.filter(|_| now < self.until)
+    /// None if this peer is not limited.
+    pub(super) fn limit(&self, now: Time) -> Option<RateLimit> {
+        let rate = self.limit.filter(|_| now < self.until)?;
+        Some(RateLimit { rate, is_proven: now.since(self.limited_since) >= PROVING_TIME })
     }
 }

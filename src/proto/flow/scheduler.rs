@@ -64,7 +64,9 @@ impl Flow {
         {
             let Some(link) = self.uplink.links.get(&conn) else { continue };
             let Some(ready_at) = link.ready_at().map(|at| at.max(not_before)) else { continue };
-            if self.uplink.awaits_turn(now, class, conn) {
+            if class == Traffic::Messages && self.uplink.awaits_proving_turn(now, conn) {
+                later.set_earlier(now + SILENCE);
+            } else if self.uplink.awaits_turn(now, class, conn) {
                 // This happens if this link and most others are very slow. The cause is then at
                 // this peer, so they are served one at a time, or each would carry the same
                 // payloads. A transfer is under way, so check again later.
@@ -133,12 +135,16 @@ impl Flow {
             ]
         };
 
+        // A limited neighbour is slow only beside a faster one, so a link without a measurement
+        // does not wait for its transfers.
+        let has_limited = self.uplink.links.values().any(Outflow::has_limit);
+
         // Slow neighbours need no share of the window, because they leave most of the uplink
         // unused.
         ready.retain(|ready| {
             let has_room = match ready.link.was_late() {
                 Some(true) => for_late,
-                None => for_unmeasured,
+                None => for_unmeasured || has_limited,
                 Some(false) => for_prompt,
             };
             has_room || pace.is_slow(ready.conn)
@@ -151,6 +157,16 @@ impl Uplink {
     /// only take time.
     pub(crate) fn prefer_one_neighbour(&mut self, now: Time) {
         self.next_trial = Some(now + TRIAL_INTERVAL);
+    }
+
+    /// Whether a link waits for the transfer to another neighbour, because both have unproven
+    /// limits. Members behind one bottleneck may be fetching the same messages in step. If they take
+    /// turns, they have quick copies for each other again, and withdraw their limits.
+    fn awaits_proving_turn(&self, now: Time, conn: Conn) -> bool {
+        let unproven = || self.links.iter().filter(|(_, link)| link.has_unproven_limit());
+        let mut others = unproven().filter(|(other, _)| **other != conn);
+        unproven().any(|(own, _)| *own == conn)
+            && others.any(|(_, link)| link.is_transferring(now, Traffic::Messages))
     }
 
     /// Whether the window that all links share has room for an offer, if transfers are expected to

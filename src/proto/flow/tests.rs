@@ -6,7 +6,7 @@ use super::payloads::Payloads;
 use super::*;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::Message;
-use crate::proto::message::signal::{Intake, Signal};
+use crate::proto::message::signal::{Intake, RateLimit, Signal};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 /// Bytes a second.
@@ -125,7 +125,8 @@ fn most_neighbours_are_slow_only_if_each_is_limited_itself() {
     rig.send(1, LARGE);
     rig.now = rig.now + 2 * SILENCE;
 
-    for (limit, slow) in [(None, &[][..]), (Some(THIN), &[0, 1])] {
+    let limit = |is_proven| Some(RateLimit { rate: THIN, is_proven });
+    for (limit, slow) in [(None, &[][..]), (limit(false), &[]), (limit(true), &[0, 1])] {
         rig.flow.uplink.set_limit(rig.now, 0, limit);
         rig.flow.uplink.set_limit(rig.now, 1, limit);
         assert_eq!(rig.slow_links(), slow);
@@ -144,13 +145,14 @@ fn a_peer_is_limited_only_if_it_is_busy_and_has_no_quick_source() {
         (step, Some(15), None),
     ] {
         let mut rig = Rig::with_rates(&[0, 0]);
-        for serial in 1..=40 {
+        for serial in 1..=60 {
             rig.fetch(0, THIN as usize / 10, took);
             rig.now = rig.now + (step - took);
             if quick_at == Some(serial) {
                 rig.fetch(1, LARGE, MILLISECOND);
             }
         }
+        let limit = limit.map(|rate| RateLimit { rate, is_proven: true });
         assert_eq!(rig.flow.downlink.report_limit(rig.now, 0), Signal::Limited(limit));
     }
 }

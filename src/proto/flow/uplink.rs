@@ -10,7 +10,7 @@ use super::outflow::{OfferRoom, Outflow, Served, Traffic};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
-use crate::proto::message::signal::Intake;
+use crate::proto::message::signal::{Intake, RateLimit};
 
 /// The sending sides of all links, which gossip and the store share.
 #[derive(Debug, Default)]
@@ -174,7 +174,7 @@ impl Uplink {
         }
     }
 
-    pub(crate) fn set_limit(&mut self, now: Time, conn: Conn, limit: Option<u64>) {
+    pub(crate) fn set_limit(&mut self, now: Time, conn: Conn, limit: Option<RateLimit>) {
         if let Some(link) = self.links.get_mut(&conn) {
             link.set_limit(now, limit);
         }

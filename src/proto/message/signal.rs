@@ -37,9 +37,17 @@ pub enum Signal {
     Busy,
     /// The sender has found that the round trip of this link has changed to this.
     RoundTrip(Duration),
-    /// The sender's own link or processor limits it to this many bytes a second, or no longer
-    /// does. Since protocol version 17.
-    Limited(Option<u64>),
+    /// The sender's own link or processor limits it, or no longer does. Since protocol version 17.
+    Limited(Option<RateLimit>),
+}
+
+/// The rate to which a peer's own link or processor limits it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct RateLimit {
+    /// Bytes a second.
+    pub rate: u64,
+    /// Whether it has lasted for some seconds. Until then the cause may be a shared bottleneck.
+    pub is_proven: bool,
 }
 
 /// The messages of one origin that the sender has dropped before their time.
