@@ -147,7 +147,7 @@ pub(crate) struct MessageSelection {
     pub before: Option<MessageId>,
     /// Only those with this text in their payload, topic or origin.
     pub contains: Option<String>,
-    /// Only the newest so many of those.
+    /// The greatest number of messages. The newest ones are kept.
     pub most: usize,
 }
 

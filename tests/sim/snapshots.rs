@@ -29,7 +29,7 @@ pub struct Snapshot {
     resets: Vec<Input>,
 }
 
-/// What the clock of a node shows after a revert.
+/// The time on a node's clock after a revert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClockAfter {
     /// The present time, so the process seems to have slept.

@@ -40,7 +40,7 @@ pub(crate) fn answer_all(open: Arc<OpenView>) -> Response {
     in_pieces("application/json", parts, open)
 }
 
-/// What a list shows about the keys that have siblings.
+/// The way in which a list treats the keys that have siblings.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct SiblingOptions {
     /// Whether it has no other keys (`siblings=true`).

@@ -39,7 +39,7 @@ struct Sample {
     by_link: SortedMap<Conn, Average>,
 }
 
-/// What a sample shows.
+/// The result of a sample.
 #[derive(Clone, Copy, PartialEq)]
 enum Finding {
     /// This peer has time to spare, or takes messages at a fair rate.

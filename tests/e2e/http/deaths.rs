@@ -1,4 +1,4 @@
-//! What a seed shows about the reports of a death and the votes on it.
+//! A seed shows the reports of a death, and the votes on it.
 
 use rumormill::internals::proto::base::sorted::SortedSet;
 
