@@ -84,7 +84,10 @@ pub(super) struct OwnLimit {
 impl OwnLimit {
     /// Counts a fetch that ends now. This peer has been fetching without a pause `since` then.
     pub(super) fn add(&mut self, now: Time, since: Time, conn: Conn, fetch: &Transfer) {
-        let is_proven = self.limit(now).is_some_and(|limit| limit.is_proven);
+        // A limit that has lapsed in a pause has to be proven again.
+        let limit = self.limit(now);
+        self.limit = limit.map(|limit| limit.rate);
+        let is_proven = limit.is_some_and(|limit| limit.is_proven);
 
         // A long fetch may have been under way during earlier samples too.
         let since = since.max(self.sampled);

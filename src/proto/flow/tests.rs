@@ -134,6 +134,20 @@ fn most_neighbours_are_slow_only_if_each_is_limited_itself() {
 }
 
 #[test]
+fn a_limit_does_not_return_with_the_first_fetch_after_a_pause() {
+    let step = 100 * MILLISECOND;
+    let mut rig = Rig::with_rates(&[0]);
+    for _ in 0..60 {
+        rig.fetch(0, THIN as usize / 10, step);
+    }
+    assert!(rig.flow.downlink.has_news_of_limit(rig.now, 0));
+
+    rig.now = rig.now + 10 * SILENCE;
+    rig.fetch(0, THIN as usize / 10, step);
+    assert_eq!(rig.flow.downlink.report_limit(rig.now, 0), Signal::Limited(None));
+}
+
+#[test]
 fn a_peer_is_limited_only_if_it_is_busy_and_has_no_quick_source() {
     let step = 100 * MILLISECOND;
     // Link 0 brings `THIN`, in a tenth of the time or in all of it. Link 1 may bring a little at
