@@ -18,14 +18,13 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Streams as their messages a second and the bytes of each. The last two overflow the lists.
 const STREAMS: [(u32, usize); 4] = [(20, 100), (20, 20_000), (600, 100), (60, 20_000)];
 
-/// A known fault. In this run the restarted peer begins its history without a flag, and later gets
-/// still older messages. Those have the flag.
-const OLDER_HISTORY_COMES_LATE: u64 = 21;
-
 /// The number of messages that a peer has delivered without a flag, and before an earlier one.
-fn unflagged_overtakers(load: &Workload, id: NodeId) -> usize {
+///
+/// A history begins with the oldest message that the neighbours have. Unless the peer `knew_oldest`,
+/// a later neighbour may bring still older ones, and those only need the flag themselves.
+fn unflagged_overtakers(load: &Workload, id: NodeId, knew_oldest: bool) -> usize {
     let replies = load.other_replies.iter().flatten().filter(|(at, _)| *at == id);
-    let deliveries: Vec<_> = replies
+    let mut deliveries: Vec<_> = replies
         .filter_map(|(_, reply)| match reply {
             ToHost::Delivered(it) => {
                 Some((it.message.gossip.number, it.message.incomplete.is_some()))
@@ -37,6 +36,9 @@ fn unflagged_overtakers(load: &Workload, id: NodeId) -> usize {
         let runs = deliveries.chunk_by(|one, next| *next == (one.0 + 1, one.1));
         runs.for_each(|run| println!("{} from {:?}", run.len(), run[0]));
     }
+    let start = deliveries.first().filter(|_| !knew_oldest).map_or(0, |(number, _)| *number);
+    deliveries.retain(|(number, is_flagged)| *number >= start || !is_flagged);
+
     // A flag stands for all earlier messages.
     let (mut excused, mut unflagged, mut count) = (0, 0, 0);
     for (number, is_flagged) in deliveries {
@@ -71,16 +73,14 @@ fn partition(number: u64) -> (Workload, Vec<Figure>) {
     load.other_replies = Some(Vec::new());
     load.world.start(restarted);
     load.run_for(rng.random_range(1..20) * SECOND);
+    let neighbours = load.world.nodes[restarted].peer().unwrap().neighbours();
+    let could_ask_away = neighbours.contains(&load.world.nodes[away].addr);
     load.world.heal();
     load.run_until(120 * SECOND, |load| load.unaccepted() == 0);
     load.run_for(45 * SECOND);
     let (lacking, reported) =
         (load.undelivered(&[away]) as f64, missed(load.world.nodes[away].peer().unwrap()) as f64);
-    let mut overtaken = unflagged_overtakers(&load, restarted);
-    if number == OLDER_HISTORY_COMES_LATE {
-        println!("known fault: {overtaken} messages are overtaken with number {number}");
-        overtaken = 0;
-    }
+    let overtaken = unflagged_overtakers(&load, restarted, could_ask_away);
     let figures = vec![
         ("missed", lacking, Goal::None),
         ("missed and not reported", (lacking - reported).max(0.0), ZERO),
