@@ -18,7 +18,7 @@ use rumormill::internals::proto::membership::registry::Status;
 
 use super::chaos::{for_all, numbers, peer_addr};
 use super::check::Checks;
-use super::conditions::{Delay, Vacancy};
+use super::conditions::{Delay, Traffic, Vacancy};
 use super::node::{Kind, NodeId};
 use super::settle::unsettled;
 use super::world::LEAVE;
@@ -115,17 +115,23 @@ fn calm_network_in(mut world: World, peers: u8, suspect_timeout: Duration) -> (W
 
     let mut ids = Vec::new();
     for place in 0..peers {
-        let config = PeerConfig::new(peer_addr(place), Network::without_seeds("simulated"))
-            .membership(Membership::Open(vec![peer_addr(0)]))
-            .suspect_timeout(suspect_timeout)
-            .gossip_count(0);
-        let id = world.add(peer_addr(place), Kind::Peer(config));
-        world.start(id);
+        let id = start_peer(&mut world, place, suspect_timeout);
         world.run_for(ms(200));
         ids.push(id);
     }
     world.run_for(ms(5_000));
     (world, ids)
+}
+
+/// Starts a peer that names the first one.
+fn start_peer(world: &mut World, place: u8, suspect_timeout: Duration) -> NodeId {
+    let config = PeerConfig::new(peer_addr(place), Network::without_seeds("simulated"))
+        .membership(Membership::Open(vec![peer_addr(0)]))
+        .suspect_timeout(suspect_timeout)
+        .gossip_count(0);
+    let id = world.add(peer_addr(place), Kind::Peer(config));
+    world.start(id);
+    id
 }
 
 fn write(world: &mut World, id: NodeId) {
@@ -146,6 +152,26 @@ fn a_firewall_that_forgets_its_connections_makes_no_suspect() {
     for_all(numbers(5, 50), |number| {
         let (mut world, _) = calm_network(number, 6);
         world.forget_connections();
+        settle(&mut world);
+
+        assert_unharmed(&world, number);
+        assert_eq!(world.tally.get("suspicions"), 0, "number {number}");
+    });
+}
+
+#[test]
+fn a_newcomer_is_no_suspect_while_it_waits_for_the_list_of_its_contact() {
+    for_all(numbers(5, 50), |number| {
+        let (mut world, ids) = calm_network(number, 2);
+        let newcomer = start_peer(&mut world, 2, ms(15_000));
+        while world.nodes[newcomer].peer().unwrap().neighbours().is_empty() {
+            world.run_for(Duration::from_micros(50));
+        }
+
+        // The other member learns of the newcomer meanwhile, and dials it.
+        world.conditions.one_way.push(Traffic::from_to(1 << ids[0], 1 << newcomer));
+        world.run_for(ms(500));
+        world.conditions.one_way.clear();
         settle(&mut world);
 
         assert_unharmed(&world, number);

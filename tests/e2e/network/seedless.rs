@@ -58,7 +58,8 @@ fn run(network: &Network, line: &str) {
 
 fn assert_never_logged(network: &mut Network, event: &str) {
     network.log.read_more();
-    assert_eq!(network.log.events(event).count(), 0, "{event}");
+    let lines: Vec<_> = network.log.events(event).collect();
+    assert!(lines.is_empty(), "{lines:?}");
 }
 
 #[test]

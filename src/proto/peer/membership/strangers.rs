@@ -117,11 +117,18 @@ impl Strangers {
             failure => return self.failed_otherwise(cx, peer, failure.into_error()),
         };
 
+        // A newcomer's record may spread before the foundings reach it. So a peer without a network
+        // may be the very member that is probed, and its refusal counts only as much as silence.
+        let error = match (dial, &origin) {
+            (Dial::Probe(_), Origin::Undecided | Origin::Blank { .. }) => OpenError::TimedOut,
+            _ => OpenError::Garbage,
+        };
+
         // The refusal has the addresses that the refusing peer knows, and the `Founding` of its
         // network, unless it belongs to none yet.
         let (founding, known) = match &origin {
             // That peer has just started, and still waits for its own contacts.
-            Origin::Undecided => return OpenError::Garbage,
+            Origin::Undecided => return error,
             Origin::Blank { known } => (None, known),
             Origin::Founded { founding, known } => (Some(*founding), known),
         };
@@ -132,7 +139,7 @@ impl Strangers {
             || cx.lineage.is_invited(&peer);
         if !should_join {
             self.keep_apart(cx, peer, founding, false);
-            return OpenError::Garbage;
+            return error;
         }
 
         // The second dial requests to be accepted although the networks differ.
@@ -140,7 +147,7 @@ impl Strangers {
         if is_member && self.redials.allows(cx.now(), REDIALS_A_MINUTE) {
             cx.link_to_join(peer);
         }
-        OpenError::Garbage
+        error
     }
 
     /// Whether the network of `peer` is taken for members of this one that have restarted without
