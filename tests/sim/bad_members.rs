@@ -25,7 +25,7 @@ const STREAM: Duration = Duration::from_secs(20);
 const TOLERATED: f64 = 2.0;
 /// Further seconds for each bad member and each megabyte of a payload, until the rates of the links
 /// are known (docs/CONTRACT.md).
-const TOLERATED_AT_FIRST: f64 = 3.0;
+const TOLERATED_AT_FIRST: f64 = 4.0;
 
 #[derive(Clone, Copy, Debug)]
 enum Trouble {
@@ -109,7 +109,14 @@ fn healthy_members_do_not_wait_however_many_others_are_bad() {
             trouble = if are_alike { trouble } else { Trouble::draw(rng) };
         }
 
+        // With long frames, only the queue before a thin link tells it from a shared bottleneck.
         let (bytes, messages) = LOADS[number as usize % LOADS.len()];
+        if bytes > 64 << 10 {
+            for id in load.peers.clone().into_iter().filter(|id| !healthy.contains(id)) {
+                load.world.add_router_queue(id);
+            }
+        }
+
         // The stream goes on for its whole time after the first transfers.
         let at_first = TOLERATED_AT_FIRST * ((peers - count) * bytes) as f64 / 1e6;
         let (began, interval) = (load.world.now, STREAM / messages);

@@ -5,8 +5,8 @@
 //! a slow receiver leaves the rest of the uplink to the others. A frame whose last byte has left
 //! travels with the latency of [`super::wire`].
 //!
-//! The model leaves out TCP's slow start and retransmissions, and the queues of routers. Handshakes
-//! take no bandwidth.
+//! The model leaves out TCP's slow start and retransmissions. Routers have no queues, unless a test
+//! [adds one](World::add_router_queue). Handshakes take no bandwidth.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -34,6 +34,8 @@ const EPSILON: f64 = 0.01;
 /// Interval at which a receiver learns of an incomplete frame. Flows notice the start and the end
 /// of a partition within the same time.
 const REPORT_INTERVAL: Duration = Duration::from_millis(100);
+/// The time that each packet waits in the queue of a router before a full downlink.
+const ROUTER_QUEUE: Duration = Duration::from_millis(60);
 
 /// The tally's name for connections that were closed for a full queue.
 pub const FULL_QUEUES: &str = "full queues";
@@ -255,6 +257,8 @@ pub struct Bandwidth {
     pub snapshot_parts: SortedMap<NodeId, u64>,
     /// The nodes on one host, and the rates of the link that they share to all other nodes.
     host: Option<(Vec<NodeId>, Rates)>,
+    /// The nodes before whose downlinks all connections share one queue.
+    behind_queues: Vec<NodeId>,
     /// The time of the one [`Action::Transmit`] that counts.
     due: Option<Time>,
 }
@@ -264,6 +268,13 @@ impl Bandwidth {
     fn include(&mut self, nodes: usize) {
         self.rates.resize(nodes, Rates::UNLIMITED);
         self.sent.resize(nodes, 0.0);
+    }
+
+    /// The time that a packet to this node now waits in its router.
+    pub(super) fn queue_before(&self, id: NodeId) -> Duration {
+        let inflows = self.flows.values().filter(|flow| flow.to == id && !flow.is_empty());
+        let is_full = || inflows.map(|flow| flow.rate).sum::<f64>() > 0.9 * self.rates[id].down;
+        if self.behind_queues.contains(&id) && is_full() { ROUTER_QUEUE } else { Duration::ZERO }
     }
 
     /// Sets max-min fair rates for these flows. `rates` has the uplink and the downlink of each
@@ -331,6 +342,11 @@ impl World {
     /// Puts these nodes on one host, whose link to all other nodes has these rates.
     pub fn share_link(&mut self, nodes: &[NodeId], rates: Rates) {
         self.bandwidth.get_or_insert_default().host = Some((nodes.to_vec(), rates));
+    }
+
+    /// Lets all connections to a node wait in one queue while its downlink is full.
+    pub fn add_router_queue(&mut self, id: NodeId) {
+        self.bandwidth.get_or_insert_default().behind_queues.push(id);
     }
 
     /// The bytes that a node has sent since the model was turned on.

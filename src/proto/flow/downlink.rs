@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::average::{Average, MIN_SPAN};
 use super::own_limit::OwnLimit;
 use super::transfer::{THIN_RATE, Terms, Transfer};
-use super::{LONG_TRANSFER, MAX_DELAY, ROUND_TRIPS, SILENCE, rate_of};
+use super::{LONG_FRAME, LONG_TRANSFER, MAX_DELAY, ROUND_TRIPS, SILENCE, rate_of};
 use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
@@ -24,6 +24,8 @@ const MAX_FETCHES_OF_LINK: usize = 16;
 /// Time beyond the round trips within which the answer to a ping shows that no queue has formed
 /// before this peer. Two packets take as long at 1 Mbit/s.
 const PROMPT_ANSWER: Duration = Duration::from_millis(25);
+/// Time for which a late answer to a ping shows a queue before this peer.
+const QUEUE_MEMORY: Duration = Duration::from_secs(3);
 
 /// The result of [`Downlink::challenge`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +80,11 @@ pub(crate) struct Inflow {
     challenged: Time,
     /// Whether it has answered that ping promptly.
     is_prompt: bool,
+    /// When it has last answered a ping during a long frame, and when it has last answered late.
+    answered_under_load: Time,
+    answered_late: Time,
+    /// The round trip as it was known when nothing was last arriving. Zero before.
+    idle_round_trip: Duration,
 }
 
 impl Inflow {
@@ -95,6 +102,13 @@ impl Inflow {
     /// link, all neighbours would seem silent without the time of their pings.
     fn answer_time(&self) -> Duration {
         SILENCE + 2 * self.answered.since(self.answered_ping)
+    }
+
+    /// Whether the link is *free*: its answers stay prompt while long frames arrive here. They then
+    /// pass no queue, so the bottleneck is not this peer's own link.
+    fn is_free(&self, now: Time) -> bool {
+        now.since(self.answered_under_load) < SILENCE
+            && now.since(self.answered_late) > QUEUE_MEMORY
     }
 
     /// The oldest fetch, unless it is silent. It is credited with all its bytes.
@@ -129,6 +143,8 @@ pub(crate) struct Downlink {
     /// Of all fetches together.
     rate: Average,
     own_limit: OwnLimit,
+    /// When a part of a frame has last arrived behind its first `LONG_FRAME` bytes.
+    long_frame_at: Time,
     /// Whether this peer lags (`peer::lag`).
     pub is_lagging: bool,
 }
@@ -173,10 +189,13 @@ impl Downlink {
         std::mem::replace(&mut link.is_stream, is_wanted) != is_wanted
     }
 
-    /// Notes that a part of a message has arrived over a link.
-    pub(crate) fn part_arrived(&mut self, now: Time, conn: Conn) {
+    /// Notes that a part of a message has arrived over a link, which makes this many `bytes` of it.
+    pub(crate) fn part_arrived(&mut self, now: Time, conn: Conn, bytes: usize) {
         if let Some(link) = self.links.get_mut(&conn) {
             link.arriving = now;
+        }
+        if bytes >= LONG_FRAME {
+            self.long_frame_at = now;
         }
     }
 
@@ -196,9 +215,23 @@ impl Downlink {
     /// Notes the answer to a ping, which has taken this long. Returns true if it is a rival's
     /// prompt answer, with which that may now win its challenge.
     pub(crate) fn ping_answered(&mut self, now: Time, conn: Conn, took: Duration) -> bool {
+        let since_long_frame = now.since(self.long_frame_at);
+        let is_idle = since_long_frame > SILENCE && !self.is_receiving(now);
+
         let Some(link) = self.links.get_mut(&conn) else { return false };
         link.answered = now;
         link.answered_ping = now.saturating_sub(took);
+
+        // The round trip of a link that was opened under load includes the queue.
+        if is_idle {
+            link.idle_round_trip = link.round_trip.least().unwrap_or(took).min(took);
+        }
+        if took > PROMPT_ANSWER + link.idle_round_trip {
+            link.answered_late = now;
+        }
+        if since_long_frame < MAX_DELAY {
+            link.answered_under_load = now;
+        }
 
         let is_proof =
             link.answered_ping == link.challenged && took <= PROMPT_ANSWER + link.round_trips();
@@ -319,6 +352,7 @@ impl Downlink {
         // All links share the downlink, so it has been busy since the oldest fetch over any of them
         // began.
         let busy_since = self.transfers(now).map(|(_, transfer)| transfer.since).min();
+        let has_free_link = self.links.values().any(|link| link.is_free(now));
 
         let Some(link) = self.links.get_mut(&conn) else { return };
         while link.fetches.front().is_some_and(|fetch| fetch.serial <= served)
@@ -336,7 +370,7 @@ impl Downlink {
                 let since = busy_since.unwrap_or(now).min(fetch.since);
                 let bytes = fetch.bytes as u64;
                 let transfer = Transfer { since: fetch.since, progress: now, bytes, partial: 0 };
-                self.own_limit.add(now, since, conn, &transfer);
+                self.own_limit.add(now, since, conn, &transfer, has_free_link);
                 if !is_far {
                     self.rate.fade();
                     self.rate.add(now, since, bytes);

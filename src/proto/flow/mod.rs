@@ -88,6 +88,9 @@ pub(crate) const GOSSIP_BYTES: usize = 40;
 pub(crate) const LARGE: usize = 8 << 10;
 /// Bytes under way on one link below which it gets another offer. They fill a local link.
 pub(crate) const WINDOW: usize = 32 << 10;
+/// Bytes of an arriving frame from which its receiver pings all neighbours, to find out whether its
+/// own link is full (`own_limit`).
+pub(crate) const LONG_FRAME: usize = 64 << 10;
 /// Bytes from which a transfer shows the rate of its link. A rate limiter may let fewer through at
 /// once.
 const LONG_TRANSFER: u64 = 24 << 10;

@@ -4,6 +4,9 @@
 //! shared bottleneck, or behind its own thin uplink. But those behind a shared bottleneck get quick
 //! copies from each other. So a peer is *limited* if it fetches most of the time at a low rate,
 //! and no neighbour serves it much faster. It reports that with `Signal::Limited`.
+//!
+//! Large messages are too few to bring such copies for certain. So a peer is not limited either
+//! while one of its links is free of queues.
 
 use std::time::Duration;
 
@@ -83,7 +86,14 @@ pub(super) struct OwnLimit {
 
 impl OwnLimit {
     /// Counts a fetch that ends now. This peer has been fetching without a pause `since` then.
-    pub(super) fn add(&mut self, now: Time, since: Time, conn: Conn, fetch: &Transfer) {
+    pub(super) fn add(
+        &mut self,
+        now: Time,
+        since: Time,
+        conn: Conn,
+        fetch: &Transfer,
+        has_free_link: bool,
+    ) {
         // A limit that has lapsed in a pause has to be proven again.
         let limit = self.limit(now);
         self.limit = limit.map(|limit| limit.rate);
@@ -118,7 +128,8 @@ impl OwnLimit {
         if self.limit.is_none() {
             self.limited_since = now;
         }
-        self.limit = (finding == Finding::Limit && self.excused == 0).then_some(rate);
+        let is_limited = finding == Finding::Limit && self.excused == 0 && !has_free_link;
+        self.limit = is_limited.then_some(rate);
 
         // After a pause, a rate limiter lets the first fetches through at once. So a quick source
         // counts for later samples only if this peer was behind already.

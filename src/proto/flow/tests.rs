@@ -148,6 +148,20 @@ fn a_limit_does_not_return_with_the_first_fetch_after_a_pause() {
 }
 
 #[test]
+fn long_frames_show_a_limit_only_if_they_delay_the_answers_of_other_neighbours() {
+    let step = 400 * MILLISECOND;
+    for (answer, is_limited) in [(MILLISECOND, false), (60 * MILLISECOND, true)] {
+        let mut rig = Rig::with_rates(&[0, 0]);
+        for _ in 0..20 {
+            rig.flow.downlink.part_arrived(rig.now, 0, LONG_FRAME);
+            rig.flow.downlink.ping_answered(rig.now, 1, answer);
+            rig.fetch(0, LONG_FRAME, step);
+        }
+        assert_eq!(rig.flow.downlink.has_news_of_limit(rig.now, 0), is_limited);
+    }
+}
+
+#[test]
 fn a_peer_is_limited_only_if_it_is_busy_and_has_no_quick_source() {
     let step = 100 * MILLISECOND;
     // Link 0 brings `THIN`, in a tenth of the time or in all of it. Link 1 may bring a little at

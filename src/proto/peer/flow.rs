@@ -16,7 +16,7 @@ use crate::proto::base::timers::earliest;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::flow::outflow::Traffic;
 use crate::proto::flow::scheduler::NextOffer;
-use crate::proto::flow::{OpenPaths, SILENCE};
+use crate::proto::flow::{LONG_FRAME, OpenPaths, SILENCE};
 use crate::proto::gossip::anti_entropy::ReceivedDigest;
 use crate::proto::kv::message::ReplicaMessage;
 use crate::proto::machine::{Conn, Remote};
@@ -376,12 +376,18 @@ impl PeerMachine {
             Some(Session::Neighbour(peer)) => {
                 self.overlay.mark_received(&mut self.cx, &peer);
                 self.silence.reset(now);
-                self.flow.downlink.part_arrived(now, conn);
+                self.flow.downlink.part_arrived(now, conn, bytes);
                 self.replica.arriving(now, conn, bytes);
 
                 // A ping shows the sender that this peer lives, and the report that it receives.
                 if self.pings.part_arrived(&mut self.cx, conn) {
                     self.report_limit(conn);
+
+                    // The answers of the others show whether the frame fills this peer's own link.
+                    if bytes >= LONG_FRAME {
+                        let others = self.cx.links().into_iter().filter(|other| *other != conn);
+                        ping(&mut self.cx, others.collect());
+                    }
                 }
             }
             Some(Session::Seed(seed)) => self.mark_seed_reachable(seed),

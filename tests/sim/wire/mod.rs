@@ -259,7 +259,9 @@ impl World {
 
     /// Draws when bytes that leave now reach an end, if they overtake no earlier ones.
     fn draw_arrival_in_order(&mut self, to: Side) -> Time {
-        let at = self.now + self.draw_link_latency(to.link);
+        let receiver = self.end_at(to).node;
+        let queue = self.bandwidth.as_ref().map(|bandwidth| bandwidth.queue_before(receiver));
+        let at = self.now + self.draw_link_latency(to.link) + queue.unwrap_or_default();
         at.max(self.inbound(to).last_in_order)
     }
 
