@@ -60,15 +60,13 @@ struct Shared {
     keys: watch::Sender<NetworkKeys>,
     secret: Secret,
     seeds: KnownSeeds,
-    verifier: signatures::Verifier,
 }
 
 impl Security {
     /// Encrypts links with these network keys. `secret` proves the identity of this process.
     /// `seeds` has the identities of the seeds, and new ones are added to it.
     pub fn new(keys: NetworkKeys, secret: Secret, seeds: KnownSeeds) -> Self {
-        let shared =
-            Shared { keys: watch::Sender::new(keys), secret, seeds, verifier: Default::default() };
+        let shared = Shared { keys: watch::Sender::new(keys), secret, seeds };
         Self { shared: Arc::new(shared), seed_checks: SeedChecks::Handshake }
     }
 
@@ -178,6 +176,6 @@ impl Signer for Security {
             return self.sign(statement) == *signature;
         }
 
-        self.shared.verifier.has_signed(who, statement, signature)
+        signatures::has_signed(who, statement, signature)
     }
 }
