@@ -97,7 +97,7 @@ fn a_mistake_in_a_peers_options_is_one_line_and_exit_code_2() {
         refused(&[option, "many"], &[option, "'many'"]);
     }
     for (value, says) in
-        [("many", "512MiB"), ("1GB", "512MiB"), ("-1", "512MiB"), ("0", "at least 1")]
+        [("many", "512MiB"), ("1G", "512MiB"), ("-1", "512MiB"), ("0", "at least 1")]
     {
         refused(&["--max-store-bytes", value], &["--max-store-bytes", says]);
     }

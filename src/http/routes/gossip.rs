@@ -125,8 +125,7 @@ async fn messages(
 
 /// Parses the id of a message.
 pub(super) fn id_of(text: &str) -> Result<MessageId, ApiError> {
-    let id = hex::parse(text).and_then(|bytes| bytes.try_into().ok());
-    id.map(MessageId).ok_or_else(|| bad("an id is 64 hexadecimal digits"))
+    hex::parse(text).map(MessageId).ok_or_else(|| bad("an id is 64 hexadecimal digits"))
 }
 
 pub(super) fn no_such_message() -> ApiError {

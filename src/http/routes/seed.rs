@@ -21,7 +21,6 @@ use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::request_body::as_documented;
 use crate::node::{EventLog, SeedHandle};
 use crate::proto::base::address::Addr;
-use crate::proto::base::hex::Hex;
 use crate::proto::membership::change::Decision;
 use crate::proto::membership::topology::Topology;
 use crate::proto::message::Role;
@@ -146,7 +145,7 @@ async fn votes(State(seed): State<SeedHandle>) -> Served {
     let views::VotesView { held, open, decisions } = seed.look(views::votes).await?;
 
     let registries = held.iter().map(|(seed, (records, digest))| {
-        json!({ "address": seed.to_string(), "records": records, "digest": Hex(digest).to_string() })
+        json!({ "address": seed.to_string(), "records": records, "digest": const_hex::encode(digest) })
     });
     let open = open.iter().map(|proposal| with_peer(proposal_json(proposal), proposal));
     let decisions =

@@ -188,7 +188,7 @@ async fn a_legacy_process_and_this_one_understand_each_others_refusal() {
     let at = listener.local_addr().unwrap();
     let old_calls = async {
         let mut old = TcpStream::connect(at).await.unwrap();
-        old.write_all(&crate::proto::base::hex::parse(&hello_7).unwrap()).await.unwrap();
+        old.write_all(&const_hex::decode(&hello_7).unwrap()).await.unwrap();
         let mut answer = Vec::new();
         old.read_to_end(&mut answer).await.unwrap();
         answer

@@ -6,7 +6,7 @@ use rand::TryRng;
 use rand::rngs::SysRng;
 use sha2::{Digest, Sha256};
 
-use crate::proto::base::hex::{self, Hex};
+use crate::proto::base::hex;
 use crate::proto::base::text::lines;
 
 /// Bytes of a key (Noise, section 9: a pre-shared key has 32 bytes).
@@ -48,7 +48,7 @@ impl NetworkKey {
 
     /// The key as a line of a key file: 64 hexadecimal digits.
     pub fn line(&self) -> String {
-        Hex(&self.0).to_string()
+        const_hex::encode(self.0)
     }
 
     pub(super) fn bytes(&self) -> &[u8; KEY] {
@@ -61,7 +61,7 @@ impl NetworkKey {
             .chain_update(b"rumormill key fingerprint")
             .chain_update(self.0)
             .finalize();
-        Hex(&hash[..FINGERPRINT]).to_string()
+        const_hex::encode(&hash[..FINGERPRINT])
     }
 
     /// A hash that identifies this key, sent before the first handshake message. A process that has
@@ -121,8 +121,7 @@ impl NetworkKeys {
                 continue;
             }
 
-            let key = hex::parse(entry).and_then(|bytes| bytes.try_into().ok());
-            keys.push(NetworkKey(key.ok_or(BadKeys::Line(number))?));
+            keys.push(NetworkKey(hex::parse(entry).ok_or(BadKeys::Line(number))?));
             if keys.len() > MAX_KEYS {
                 return Err(BadKeys::TooMany);
             }

@@ -8,7 +8,7 @@ use rand::rngs::SysRng;
 
 use super::primitives::FastKey;
 use super::signatures::key_of;
-use crate::proto::base::hex::{self, Hex};
+use crate::proto::base::hex;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::signature::{Signature, Statement};
 
@@ -63,13 +63,12 @@ impl Secret {
     ///
     /// If the text is anything else.
     pub fn parse(text: &str) -> Result<Self, SecretError> {
-        let bytes = hex::parse(text.trim()).and_then(|bytes| bytes.try_into().ok());
-        bytes.map(|seed| Self::from_seed(&seed)).ok_or(SecretError)
+        hex::parse(text.trim()).map(|seed| Self::from_seed(&seed)).ok_or(SecretError)
     }
 
     /// The secret in 64 hexadecimal digits, for a file that nobody else can read.
     pub fn line(&self) -> String {
-        Hex(self.key.as_bytes()).to_string()
+        const_hex::encode(self.key.as_bytes())
     }
 
     /// The public half.

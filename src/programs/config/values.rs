@@ -4,6 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use bytesize::{ByteSize, ParseOptions};
+
 use crate::http::json::parse_duration;
 use crate::proto::base::address::Addr;
 use crate::proto::gossip::MAX_AGE;
@@ -121,28 +123,24 @@ pub(super) fn history(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Parses the value of `--max-store-bytes`, a number of bytes that `KiB`, `MiB` or `GiB` may
-/// follow. 0 is refused, because the store would then take no write.
+/// Parses the value of `--max-store-bytes`, a number of bytes that a unit such as `MiB` may follow.
+/// 0 is refused, because the store would then take no write.
 pub(super) fn bytes(text: &str) -> Result<usize, String> {
-    const HOW: &str = "write a number of bytes, such as 1000000, 512MiB or 2GiB";
+    const HOW: &str = "not a number of bytes; write one such as 1000000, 512MiB or 2GiB";
 
+    // `1G` could be 1GB or 1GiB, and `512.000` could be 512 or 512000.
     let text = text.trim();
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let shift = match unit.trim_start() {
-        "" => 0,
-        "KiB" => 10,
-        "MiB" => 20,
-        "GiB" => 30,
-        _ => return Err(format!("not a number of bytes; {HOW}")),
-    };
-    let number = number.parse::<u64>().map_err(|_| format!("not a number of bytes; {HOW}"))?;
+    let size = ParseOptions::default().reject_short_units().parse(text).map_err(|_| HOW)?;
+    if text.contains('.') {
+        return Err(HOW.into());
+    }
 
-    let bytes = number.checked_mul(1 << shift).and_then(|bytes| usize::try_from(bytes).ok());
-    match bytes {
-        None => Err("more than this machine can count; write less, such as 2GiB".into()),
-        Some(0) => Err("nothing could be written; write at least 1".into()),
-        Some(bytes) => Ok(bytes),
+    // bytesize returns its maximum for each greater size.
+    let has_overflowed = size == ByteSize::MAX && text.parse::<u64>().is_err();
+    match usize::try_from(size.as_u64()) {
+        Ok(0) => Err("nothing could be written; write at least 1".into()),
+        Ok(bytes) if !has_overflowed => Ok(bytes),
+        _ => Err("more than this machine can count; write less, such as 2GiB".into()),
     }
 }
 
@@ -207,20 +205,22 @@ mod tests {
             ("3KiB", 3 << 10),
             ("512MiB", 512 << 20),
             (" 1 GiB ", 1 << 30),
+            ("1GB", 1_000_000_000),
         ] {
             assert_eq!(bytes(text), Ok(expected), "{text:?}");
         }
         for (text, says) in [
             ("", "512MiB"),
             ("GiB", "512MiB"),
-            ("1GB", "512MiB"),
+            ("1G", "512MiB"),
+            ("512.000", "512MiB"),
             ("1.5GiB", "512MiB"),
             ("-1", "512MiB"),
             ("many", "512MiB"),
             ("0", "at least 1"),
             ("0GiB", "at least 1"),
             ("18446744073709551615GiB", "write less"),
-            ("99999999999999999999", "512MiB"),
+            ("99999999999999999999", "write less"),
         ] {
             let error = bytes(text).unwrap_err();
             assert!(error.contains(says), "{text:?}: {error}");

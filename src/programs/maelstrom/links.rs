@@ -18,7 +18,6 @@ use super::delivery::{Deliveries, Parcel};
 use super::sightings::{LostGossip, Sightings};
 use crate::net::codec::{self, HIGHEST, VersionRange};
 use crate::proto::base::address::Addr;
-use crate::proto::base::hex::{self, Hex};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::interface::{Effect, Input, OpenFailure};
@@ -326,7 +325,7 @@ impl NodeLinks {
 
         // Strip the length prefix, because the JSON string already delimits the frame.
         let bytes = bytes.get(4..).unwrap_or(&[]);
-        let frame = json!([name.number, name.is_opened_here, kind, Hex(bytes).to_string()]);
+        let frame = json!([name.number, name.is_opened_here, kind, const_hex::encode(bytes)]);
         self.queue_for_node(name.node, frame, now + wait);
     }
 
@@ -541,7 +540,7 @@ impl<'a> Frame<'a> {
         };
 
         let number = number.as_u64().ok_or("no number of a connection")?;
-        let bytes = hex::parse(digits).ok_or("not hex")?;
+        let bytes = const_hex::decode(digits).map_err(|_| "not hex")?;
         Ok(Self { number, is_from_opener: *is_from_opener, kind, bytes })
     }
 }

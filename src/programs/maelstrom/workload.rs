@@ -6,7 +6,6 @@
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use crate::proto::base::hex::Hex;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::message::Gossip;
 
@@ -109,7 +108,7 @@ impl Elements {
             }
             hash.update(element.to_string());
         }
-        Hex(&hash.finalize()).to_string()
+        const_hex::encode(hash.finalize())
     }
 }
 

@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::hex::{self, Hex};
+use super::hex;
 
 /// Bytes of an identity.
 pub(crate) const IDENTITY: usize = 32;
@@ -24,7 +24,7 @@ pub struct NoIdentity;
 
 impl fmt::Display for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Hex(&self.0).fmt(f)
+        write!(f, "{}", const_hex::display(self.0))
     }
 }
 
@@ -38,8 +38,7 @@ impl FromStr for Identity {
     type Err = NoIdentity;
 
     fn from_str(digits: &str) -> Result<Self, NoIdentity> {
-        let bytes = hex::parse(digits).and_then(|bytes| bytes.try_into().ok());
-        bytes.map(Self).ok_or(NoIdentity)
+        hex::parse(digits).map(Self).ok_or(NoIdentity)
     }
 }
 

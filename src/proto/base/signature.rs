@@ -11,7 +11,6 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::hex::Hex;
 use super::identity::Identity;
 
 /// Bytes of a signature.
@@ -39,7 +38,7 @@ impl Signature {
 
 impl fmt::Display for Signature {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Hex(self.0.as_flattened()).fmt(f)
+        write!(f, "{}", const_hex::display(self.0.as_flattened()))
     }
 }
 

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use sha2::{Digest, Sha256};
 
 use super::write::Version;
-use crate::proto::base::hex::{self, Hex};
+use crate::proto::base::hex;
 use crate::proto::base::version_vector::Dot;
 
 /// Identifies the versions that a key has at one moment.
@@ -40,7 +40,7 @@ impl ETag {
 
 impl fmt::Display for ETag {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Hex(&self.0).fmt(f)
+        write!(f, "{}", const_hex::display(self.0))
     }
 }
 
@@ -53,8 +53,7 @@ impl FromStr for ETag {
     type Err = NoTag;
 
     fn from_str(text: &str) -> Result<Self, NoTag> {
-        let bytes = hex::parse(text).and_then(|bytes| bytes.try_into().ok());
-        bytes.map(Self).ok_or(NoTag)
+        hex::parse(text).map(Self).ok_or(NoTag)
     }
 }
 

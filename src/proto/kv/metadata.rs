@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 
 use super::write::MAX_WRITERS;
 use crate::proto::base::bound::Bound;
-use crate::proto::base::hex::{self, Hex};
+use crate::proto::base::hex;
 use crate::proto::base::planted::StoreFlaw;
 use crate::proto::base::replica_name::{Fingerprint, Replica, fingerprint};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
@@ -330,7 +330,7 @@ impl Packed {
     pub fn read(value: &serde_json::Value) -> Option<Self> {
         let text = value.as_str()?.strip_prefix(FORMAT)?;
         let (list, key_note) = match text.split_once(NOTE_SIGN) {
-            Some((list, note)) => (list, Some(Note(hex::parse(note)?.try_into().ok()?))),
+            Some((list, note)) => (list, Some(Note(hex::parse(note)?))),
             None => (text, None),
         };
         Some(Self { writes: unpack(&from_text(list)?)?, key_note })
@@ -426,7 +426,8 @@ impl Seen {
         }
 
         let mut json = Seen { floor: self.floor.clone(), ..Seen::default() }.to_json();
-        let note = self.note.as_ref().map(|note| format!("{NOTE_SIGN}{}", Hex(&note.0)));
+        let note =
+            self.note.as_ref().map(|note| format!("{NOTE_SIGN}{}", const_hex::display(note.0)));
         json[PACKED] = (to_text(&packer.bytes) + &note.unwrap_or_default()).into();
         json
     }

@@ -6,7 +6,6 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use super::normal_form::{Form, RAW, Rewritten, rewrite};
-use crate::proto::base::hex::Hex;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::time::Time;
 use bytes::Bytes;
@@ -26,7 +25,7 @@ pub struct Cid(pub [u8; 32]);
 
 impl fmt::Display for Cid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Hex(&self.0).fmt(f)
+        write!(f, "{}", const_hex::display(self.0))
     }
 }
 

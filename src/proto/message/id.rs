@@ -7,7 +7,6 @@ use sha2::{Digest, Sha256};
 
 use super::gossip::{Gossip, Tag};
 use crate::proto::base::address::{Addr, Incarnation};
-use crate::proto::base::hex::Hex;
 use crate::proto::base::signature::Statement;
 use crate::proto::base::time::Time;
 use crate::proto::membership::registry::hash_addr;
@@ -20,7 +19,7 @@ pub struct MessageId(pub [u8; 32]);
 
 impl fmt::Display for MessageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Hex(&self.0).fmt(f)
+        write!(f, "{}", const_hex::display(self.0))
     }
 }
 

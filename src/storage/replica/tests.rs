@@ -427,7 +427,7 @@ const RELEASED_JOURNAL: &str = "\
 
 #[test]
 fn released_formats_open_whole_and_their_times_to_live_begin_only_once() {
-    let journal = crate::proto::base::hex::parse(RELEASED_JOURNAL).unwrap();
+    let journal = const_hex::decode(RELEASED_JOURNAL).unwrap();
     for format in [2, 3, 4] {
         let dir = released(format);
         fs::write(dir.path().join(JOURNAL), &journal).unwrap();
