@@ -27,8 +27,8 @@ pub(crate) use system::access::{
     mode_of, open_log,
 };
 pub(crate) use system::files::{
-    allocate, file_name, is_deleted, is_on_volume_of, is_same_file, move_command, remove_command,
-    shell_word, space_of, sync_dir, write_all_at,
+    allocate, file_name, is_deleted, is_on_volume_of, move_command, remove_command, shell_word,
+    space_of, sync_dir, write_all_at,
 };
 pub(crate) use system::net::{
     LOCAL_REFUSAL_TIME, allow_rebinding, delay_acks, interface_addresses, ipv6_addresses,

@@ -18,7 +18,7 @@ use std::{fmt, io};
 use chrono::{DateTime, Utc};
 
 use self::console::ConsoleOutput;
-use self::file::{LogFile, PAGE};
+use self::file::LogFile;
 use self::file_queue::FileQueue;
 use crate::logging::{self, AT, Node, Sink, TARGET};
 use crate::proto::base::address::Addr;
@@ -223,7 +223,7 @@ fn dispatch(
 /// Maximum number of bytes in one write to the file, unless a single line is longer. This is one
 /// page. `kill -9` or a full disk cut a `write` only between pages, so lines in one page are no
 /// more likely to be torn than single ones.
-const MAX_WRITE: usize = PAGE as usize;
+const MAX_WRITE: usize = 4_096;
 
 /// Shortest time between two warnings about dropped lines.
 const WARN_EVERY: Duration = Duration::from_secs(60);
@@ -284,7 +284,7 @@ impl Sinks {
     pub(crate) fn take(&self, record: &str) {
         let mut waiting = self.waiting();
         let earlier_bytes = waiting.file.len();
-        self.file.file.line(record, &mut waiting.file);
+        line_format::line(record, FILE_LINE_LIMIT, &mut waiting.file);
 
         // If the new line does not fit into one write with the earlier ones, those are queued now.
         if waiting.file.len() > MAX_WRITE && earlier_bytes > 0 {

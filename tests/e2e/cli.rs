@@ -589,21 +589,6 @@ fn sigusr1_reopens_the_log() {
     assert_eq!(seed.process.stop("TERM").0, Some(0));
 }
 
-/// The file is as `kill -9` leaves it when it stops a write between two pages.
-#[cfg(unix)]
-#[test]
-fn a_line_that_a_kill_has_cut_does_not_swallow_the_next_one() {
-    let sandbox = Sandbox::new();
-    let cut = "2026-12-26T08:55:19.855968Z INFO seed 127.0.0.1:5000 dead-node committed peer=127.0.0.1:60";
-    let earlier = "x".repeat(4_096 - cut.len() - 1);
-    fs::write(sandbox.path("outputfile.txt"), format!("{earlier}\n{cut}")).unwrap();
-    let mut seed = start_seed(&sandbox, &[], &[]);
-    assert_eq!(seed.process.stop("TERM").0, Some(0));
-    let log = fs::read_to_string(sandbox.path("outputfile.txt")).unwrap();
-    let lines: Vec<&str> = log.lines().map(str::trim_end).take(3).collect();
-    assert_eq!(lines, [&earlier, "", seed.heard[0].trim_end()]);
-}
-
 #[cfg(unix)]
 #[test]
 fn a_closed_stdout_does_not_stop_a_seed() {

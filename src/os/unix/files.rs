@@ -19,10 +19,6 @@ pub(crate) fn is_deleted(file: &Metadata) -> bool {
     file.is_file() && file.nlink() == 0
 }
 
-pub(crate) fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
-    one.dev() == other.dev() && one.ino() == other.ino()
-}
-
 /// Whether a file takes its space from the volume of a directory. False if one of them is missing.
 /// Two volumes with exactly the same size and free space count as one.
 pub(crate) fn is_on_volume_of(file: &Path, dir: &Path) -> bool {

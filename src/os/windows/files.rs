@@ -2,7 +2,7 @@
 
 use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, Seek, SeekFrom, Write};
-use std::os::windows::fs::{MetadataExt, OpenOptionsExt};
+use std::os::windows::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// The flag of `CreateFile` without which a directory cannot be opened.
@@ -23,11 +23,6 @@ pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
 /// Stable Rust does not show the number of links.
 pub(crate) fn is_deleted(_: &Metadata) -> bool {
     false
-}
-
-/// Stable Rust does not show the number of a file, so this compares the times.
-pub(crate) fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
-    one.creation_time() == other.creation_time() && one.last_write_time() == other.last_write_time()
 }
 
 /// A name must not contain a colon.

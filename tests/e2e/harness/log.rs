@@ -126,8 +126,8 @@ fn words(text: &str) -> Option<Vec<String>> {
 
 /// Parses the bytes from this offset of the file through the next newline. None for a blank line.
 ///
-/// `kill -9` can cut a line at the end of a page. The next writer blanks the part before its own line,
-/// but this reader may be faster. So a whole line may begin at a page without a newline before it.
+/// `kill -9` can cut a line at the end of a page. So a whole line may begin at a page without a
+/// newline before it. A process of 0.1.8 overwrites the cut line with spaces.
 fn parse_at(offset: u64, bytes: &[u8]) -> Result<Option<Line>, String> {
     let parse = |bytes: &[u8]| {
         let text = str::from_utf8(bytes).map_err(|_| format!("not UTF-8: {bytes:?}"))?;

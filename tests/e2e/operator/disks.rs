@@ -50,7 +50,7 @@ fn a_seed_reports_a_full_disk_and_the_fix() {
 }
 
 #[test]
-fn the_log_on_a_full_disk_ends_with_a_whole_line() {
+fn a_log_on_a_full_disk_cuts_only_its_last_line_and_is_reported_once() {
     require!(Mounts);
     let sandbox = Sandbox::new();
     fs::create_dir(sandbox.path("small")).unwrap();
@@ -70,8 +70,8 @@ fn the_log_on_a_full_disk_ends_with_a_whole_line() {
     }
     let text = read();
     assert!(text.len() > 60_000, "{} bytes: the disk is not full", text.len());
-    assert!(text.ends_with('\n'), "it ends with {:?}", text.lines().last());
-    for line in text.lines() {
+    let (whole_lines, _cut) = text.rsplit_once('\n').unwrap();
+    for line in whole_lines.lines() {
         let time = line.split(' ').next().unwrap_or_default();
         assert!(chrono::DateTime::parse_from_rfc3339(time).is_ok(), "{line:?}");
         assert!(line.contains(&format!(" seed {} ", sandbox.seed())), "{line:?}");
