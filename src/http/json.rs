@@ -7,12 +7,8 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-pub(crate) use self::text::NotExactly;
 use self::text::check_numbers;
-pub(crate) use self::text::exactly;
-pub(crate) use self::text::{Structure, items};
-#[cfg(feature = "http")]
-pub(crate) use self::text::{Taken, fields, take_field};
+pub(crate) use self::text::{NotExactly, Structure, Taken, each_field, exactly, items, take_field};
 use crate::http::views::{LinkView, MemberView, MessageView, SeedView, SeedsView};
 use crate::proto::base::address::Addr;
 use crate::proto::base::version_vector::VersionVector;

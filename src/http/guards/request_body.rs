@@ -12,7 +12,6 @@ use axum::extract::{MatchedPath, Request};
 use axum::http::{StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use serde::de::IgnoredAny;
 use serde_json::Value;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::StreamExt;
@@ -279,16 +278,23 @@ pub(crate) fn body_in(lane: Lane, bytes: &[u8], known: &[&str]) -> Result<Tree, 
 
     // The names of the fields are checked before the size of the tree, because a misspelt `value`
     // may have any structure.
-    check_syntax(text)?;
-    match json::fields(text).find(|(name, _)| !known.contains(&name.as_str())) {
-        Some((name, _)) => Err(bad(format!("unknown field {name:?}"))),
+    let mut unknown = None;
+    let checked = json::each_field(text, &mut |name, _| {
+        if !known.contains(&name.as_str()) {
+            unknown.get_or_insert(name);
+        }
+    });
+    checked.map_err(not_json)?;
+
+    match unknown {
+        Some(name) => Err(bad(format!("unknown field {name:?}"))),
         None => Tree::of(lane, text, "the body"),
     }
 }
 
-fn check_syntax(body: &[u8]) -> Result<(), ApiError> {
-    let not_json = |error| bad(format!("the body {}", NotExactly::NotJson(error)));
-    serde_json::from_slice::<IgnoredAny>(body).map(drop).map_err(not_json)
+/// The error for a body with wrong syntax.
+pub(crate) fn not_json(error: serde_json::Error) -> ApiError {
+    bad(format!("the body {}", NotExactly::NotJson(error)))
 }
 
 /// A tree of JSON that is charged to the budget.
@@ -360,10 +366,10 @@ impl Deref for Tree {
 /// 400 if the body is not JSON.
 pub(crate) fn take_field<'a>(body: &'a [u8], name: &str) -> Result<Taken<'a>, ApiError> {
     let body = without_mark(body);
-    if !body.is_empty() {
-        check_syntax(body)?;
+    if body.is_empty() {
+        return Ok(Taken { text: None, rest: body.into() });
     }
-    Ok(json::take_field(body, name))
+    json::take_field(body, name).map_err(not_json)
 }
 
 #[cfg(test)]

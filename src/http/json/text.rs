@@ -1,6 +1,16 @@
-//! Reads JSON as text. A strict parser rejects JSON that would not survive a round trip. Scanners
-//! split and measure a text without building its tree.
+//! Reads JSON as text. A strict parser rejects JSON that would not survive a round trip. Other
+//! functions split and measure a text without building its tree.
+//!
+//! Two scanners are ours, [`check_numbers`] and [`Structure::of`]. serde_json shows the digits of a
+//! number only with a feature that would change all numbers of the embedding program. And a text is
+//! measured before any parser takes memory for it.
 
+use std::borrow::Cow;
+use std::fmt;
+
+use serde::Deserializer;
+use serde::de::{IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_json::value::RawValue;
 use serde_json::{Number, Value};
 
 use crate::proto::kv::value::Literal;
@@ -64,72 +74,86 @@ fn is_short(number: &[u8]) -> bool {
     number.len() <= 18 && !number.iter().any(|byte| matches!(byte, b'e' | b'E'))
 }
 
-/// Splits a valid JSON array into the texts of its items, without building a tree. For an object,
-/// names and values alternate.
-pub(crate) fn items(json: &[u8]) -> impl Iterator<Item = &[u8]> {
-    // The items are between the two outer brackets.
-    let json = json.trim_ascii();
-    let mut rest = json.get(1..json.len().saturating_sub(1)).unwrap_or_default().trim_ascii();
+/// The texts of the first items of a JSON list, at most `most`.
+pub(crate) fn items(json: &[u8], most: usize) -> serde_json::Result<Vec<&[u8]>> {
+    struct Items(usize);
 
-    std::iter::from_fn(move || {
-        let from_item = rest;
-        let mut depth = 0_usize;
+    impl<'a> Visitor<'a> for Items {
+        type Value = Vec<&'a [u8]>;
 
-        // An item ends at the next separator that is outside of strings and nested brackets.
-        while let Some((first, after)) = rest.split_first() {
-            rest = after;
-            match first {
-                b'"' => rest = after_string(after),
-                b'[' | b'{' => depth += 1,
-                b']' | b'}' => depth = depth.saturating_sub(1),
-                b',' | b':' if depth == 0 => {
-                    let item_length = from_item.len() - rest.len() - 1;
-                    return from_item.get(..item_length).map(<[u8]>::trim_ascii);
-                }
-                _ => {}
-            }
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a list")
         }
 
-        // The last item has no separator after it. Then nothing is left, which ends the iteration.
-        let last = from_item.trim_ascii();
-        if last.is_empty() { None } else { Some(last) }
-    })
+        fn visit_seq<L: SeqAccess<'a>>(self, mut list: L) -> Result<Self::Value, L::Error> {
+            let mut items = Vec::new();
+            while let Some(item) = list.next_element::<&RawValue>()? {
+                if items.len() < self.0 {
+                    items.push(item.get().as_bytes());
+                }
+            }
+            Ok(items)
+        }
+    }
+
+    serde_json::Deserializer::from_slice(json).deserialize_seq(Items(most))
+}
+
+/// Checks the syntax of a JSON text, and calls `visit` with the name and the text of each field.
+/// JSON that is no object has no fields. They are not collected, because a list of many tiny fields
+/// would take many times the bytes of their text.
+pub(crate) fn each_field<'a>(
+    json: &'a [u8],
+    visit: &mut dyn FnMut(String, &'a [u8]),
+) -> serde_json::Result<()> {
+    struct Fields<'a, 'v>(&'v mut dyn FnMut(String, &'a [u8]));
+
+    impl<'a> Visitor<'a> for Fields<'a, '_> {
+        type Value = ();
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("an object")
+        }
+
+        fn visit_map<O: MapAccess<'a>>(self, mut object: O) -> Result<(), O::Error> {
+            while let Some((name, text)) = object.next_entry::<String, &RawValue>()? {
+                (self.0)(name, text.get().as_bytes());
+            }
+            Ok(())
+        }
+    }
+
+    if !json.trim_ascii_start().starts_with(b"{") {
+        return serde_json::from_slice::<IgnoredAny>(json).map(drop);
+    }
+    let mut parser = serde_json::Deserializer::from_slice(json);
+    parser.deserialize_map(Fields(visit))?;
+    parser.end()
 }
 
 /// A JSON text from which one field was taken out.
-#[cfg(feature = "http")]
 pub(crate) struct Taken<'a> {
     /// The text of the field's value. None if there is no such field.
     pub text: Option<&'a [u8]>,
     /// The JSON with null in place of that value.
-    pub rest: std::borrow::Cow<'a, [u8]>,
+    pub rest: Cow<'a, [u8]>,
 }
 
-/// Takes a field out of valid JSON, without building a tree.
-#[cfg(feature = "http")]
-pub(crate) fn take_field<'a>(json: &'a [u8], name: &str) -> Taken<'a> {
-    let Some((_, text)) = fields(json).find(|(field, _)| field == name) else {
-        return Taken { text: None, rest: json.into() };
-    };
+/// Takes a field out of a JSON text, without building a tree.
+pub(crate) fn take_field<'a>(json: &'a [u8], name: &str) -> serde_json::Result<Taken<'a>> {
+    let mut found = None;
+    each_field(json, &mut |field, text| {
+        if field == name {
+            found.get_or_insert(text);
+        }
+    })?;
+    let Some(text) = found else { return Ok(Taken { text: None, rest: json.into() }) };
 
     // `text` is a slice of `json`, so the two addresses give its offset.
     let start = text.as_ptr().addr() - json.as_ptr().addr();
     let end = start + text.len();
     let without_field = [&json[..start], b"null", &json[end..]].concat();
-    Taken { text: Some(text), rest: without_field.into() }
-}
-
-/// The name and the text of each field, if valid JSON is an object.
-#[cfg(feature = "http")]
-pub(crate) fn fields(json: &[u8]) -> impl Iterator<Item = (String, &[u8])> {
-    let is_object = json.trim_ascii().starts_with(b"{");
-    let mut items = items(if is_object { json } else { b"" });
-
-    std::iter::from_fn(move || {
-        let name = serde_json::from_slice(items.next()?).ok()?;
-        let text = items.next()?;
-        Some((name, text))
-    })
+    Ok(Taken { text: Some(text), rest: without_field.into() })
 }
 
 /// The measures of a JSON text that bound the size of its tree.
@@ -308,9 +332,15 @@ mod tests {
     #[test]
     fn json_is_split_and_measured_without_a_tree() {
         let text = br#" { "a,\":" : [1.50, {"b": "]"}] , "c":null } "#;
-        let found: Vec<&[u8]> = items(text).collect();
-        assert_eq!(found, [&br#""a,\":""#[..], br#"[1.50, {"b": "]"}]"#, br#""c""#, b"null"]);
-        assert_eq!(items(b"[ ]").count(), 0);
+        let Taken { text: list, rest } = take_field(text, "a,\":").unwrap();
+        assert_eq!(*rest, *br#" { "a,\":" : null , "c":null } "#);
+        assert_eq!(items(list.unwrap(), 3).unwrap(), [&b"1.50"[..], br#"{"b": "]"}"#]);
+        assert_eq!(items(list.unwrap(), 1).unwrap(), [b"1.50"]);
+        assert!(take_field(b"[1]", "a").unwrap().text.is_none());
+        for wrong in [&br#"{"a": 1} 2"#[..], br#"{"a": 1,}"#, b"[1", b"{\"a\": \"\xff\"}"] {
+            assert!(take_field(wrong, "a").is_err(), "{wrong:?}");
+        }
+
         let bytes = r#"[1,{"":""}]"#.len();
         assert_eq!(Structure::of(br#" [ 1.50 , {"b": "{"} ] "#), Structure { objects: 1, bytes });
     }

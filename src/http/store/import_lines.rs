@@ -8,7 +8,6 @@ use std::time::{Duration, SystemTime};
 
 use axum::body::{Body, BodyDataStream};
 use bytes::{Buf, BytesMut};
-use serde::de::IgnoredAny;
 use serde_json::Value;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
@@ -63,28 +62,25 @@ impl<'a> Fields<'a> {
             let advice = if line.trim_ascii().contains(&b'\r') { BARE_RETURN } else { "" };
             format!("it {}{advice}", NotExactly::NotJson(error))
         };
-        serde_json::from_slice::<IgnoredAny>(line).map_err(not_json)?;
 
-        let mut fields = SortedMap::new();
-        if !line.trim_ascii().starts_with(b"{") {
-            return Ok(Self(fields));
-        }
-
-        // The items of an object are its names and values in turn.
-        let mut items = json::items(line);
-        while let Some(name) = items.next()
-            && let Some(text) = items.next()
-        {
-            let name: String = serde_json::from_slice(name).map_err(not_json)?;
-            let Some(known) = FIELDS.into_iter().chain([BEGIN, END]).find(|known| *known == name)
-            else {
-                return Err(unknown(&name));
-            };
-            if fields.insert(known, text).is_some() {
-                return Err(format!("it has {name:?} twice"));
+        let mut fields = Self(SortedMap::new());
+        let mut added = Ok(());
+        let checked = json::each_field(line, &mut |name, text| {
+            if added.is_ok() {
+                added = fields.add(&name, text);
             }
+        });
+        checked.map_err(not_json)?;
+        added.map(|()| fields)
+    }
+
+    /// Adds a field. Fails if it is unknown or repeated.
+    fn add(&mut self, name: &str, text: &'a [u8]) -> Result<(), String> {
+        let known = FIELDS.into_iter().chain([BEGIN, END]).find(|known| *known == name);
+        match self.0.insert(known.ok_or_else(|| unknown(name))?, text) {
+            Some(_) => Err(format!("it has {name:?} twice")),
+            None => Ok(()),
         }
-        Ok(Self(fields))
     }
 
     /// The text of a field. A missing field is null.
@@ -107,8 +103,8 @@ impl<'a> Fields<'a> {
     fn values(&self) -> Result<Vec<&'a [u8]>, String> {
         let mut values: Vec<&[u8]> = match self.text("siblings") {
             b"null" | b"\"\"" => Vec::new(),
-            list if list.starts_with(b"[") => json::items(list).take(MAX_SIBLINGS + 1).collect(),
-            _ => return Err("siblings has to be a list of values".to_owned()),
+            list => json::items(list, MAX_SIBLINGS + 1)
+                .map_err(|_| "siblings has to be a list of values")?,
         };
 
         match values.len() {

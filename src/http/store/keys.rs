@@ -19,7 +19,7 @@ use super::metadata::{
 use super::store_routes::StoreRoutes;
 use crate::http::answer::{ApiError, Served, bad, flag_of, out_of_memory, parameters_of};
 use crate::http::guards::budget::BUDGET;
-use crate::http::guards::request_body::{Tree, take_field};
+use crate::http::guards::request_body::{Tree, not_json, take_field};
 use crate::http::json::{self, TTL, Taken};
 use crate::http::route::Lane;
 use crate::node::Store;
@@ -206,15 +206,16 @@ pub(crate) async fn write(
     };
 
     // The writes are counted and charged to the budget of memory before any is parsed.
-    let count = json::items(writes).take(MAX_EDITS + 1).count();
+    let writes = json::items(writes, MAX_EDITS + 1).map_err(not_json)?;
+    let count = writes.len();
     if count > MAX_EDITS {
         return Err(StoreError::TooManyEdits.into());
     }
     let _charge = BUDGET.try_charge(count * EDIT_BYTES).ok_or_else(out_of_memory)?;
 
     let mut edits = Vec::with_capacity(count);
-    for (index, write) in json::items(writes).enumerate() {
-        let Taken { text: value, rest } = json::take_field(write, "value");
+    for (index, write) in writes.into_iter().enumerate() {
+        let Taken { text: value, rest } = take_field(write, "value")?;
         let edit = edit_of(&Tree::of(Lane::Bulk, &rest, "a write")?.json, value);
         edits.push(edit.map_err(|why| bad(format!("writes[{index}] {why}")))?);
     }
