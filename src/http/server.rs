@@ -9,8 +9,10 @@ pub(super) mod sent_body;
 pub(super) mod stages;
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use axum::Router;
@@ -21,7 +23,6 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
@@ -36,8 +37,7 @@ use self::sent_body::SentBody;
 use self::stages::CurrentRoutes;
 use super::answer::OverLimit;
 use super::guards::auth::Gate;
-use super::guards::budget::{BUDGET, Overload};
-use super::guards::connection_limits::{ConnectionLimits, ConnectionSlot, too_many_requests};
+use super::guards::connection_limits::{ConnectionLimits, ConnectionSlot};
 use super::route::{REQUEST_TIMES, Route};
 use crate::proto::base::limits::Limit;
 
@@ -209,6 +209,7 @@ async fn serve_one(
             request.extensions_mut().insert(TooManyRequests);
         }
 
+        let slot = &slot;
         let wanted = &wanted;
         let api = &api;
         let stream_slots = &stream_slots;
@@ -216,19 +217,20 @@ async fn serve_one(
         // The box frees the memory of the request while the connection is idle or streams.
         Box::pin(async move {
             wanted.enter(lane).await;
-            let mut answer = lasting_streams::answer(
-                api.clone(),
-                Arc::clone(stream_slots),
-                request.map(Body::new),
-            )
-            .await;
+            let request = request.map(Body::new);
+            let mut answer = if active.is_some() {
+                lasting_streams::answer(api.clone(), Arc::clone(stream_slots), request).await
+            } else {
+                // A refusal does not wait for the node.
+                api.now().answer(request).await
+            };
             drop(lookup_permit);
             is_answer_due.store(false, Ordering::Relaxed);
 
             if let Some(began) = began {
                 REQUEST_TIMES.add(began.elapsed());
             }
-            if stopping.is_cancelled() {
+            if stopping.is_cancelled() || slot.is_evicted() {
                 answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
             Ok::<_, Infallible>(SentBody::of(answer, active))
@@ -246,9 +248,15 @@ async fn serve_one(
                 // A request has begun just as the connection was chosen.
                 connection.as_mut().graceful_shutdown();
                 let _ = connection.await;
-            } else if socket.discard_unread() || is_answer_due.load(Ordering::Relaxed) {
-                // Without an answer, the client could not know whether its request took effect.
-                socket.send_last(&refusal_at_eviction());
+            } else {
+                // A request that has arrived is refused. Without an answer, the client could not
+                // know whether it took effect. The connection waits for nothing else.
+                socket.stop_waiting();
+                poll_fn(|cx| match connection.as_mut().poll(cx) {
+                    Poll::Pending if is_answer_due.load(Ordering::Relaxed) => Poll::Pending,
+                    _ => Poll::Ready(()),
+                })
+                .await;
             }
         }
         // The connection has ended. Errors matter only to its client.
@@ -262,20 +270,6 @@ async fn serve_one(
         }
     }
     socket.end_sending();
-}
-
-/// The whole answer to a request that has arrived on a connection which gives way to a new one.
-fn refusal_at_eviction() -> String {
-    BUDGET.count_refusal(Overload::Requests);
-    let body = json!({ "error": too_many_requests() }).to_string();
-    format!(
-        "HTTP/1.1 503 Service Unavailable\r\n\
-         content-type: application/json\r\n\
-         retry-after: 1\r\n\
-         connection: close\r\n\
-         content-length: {}\r\n\r\n{body}",
-        body.len()
-    )
 }
 
 /// hyper's server, with the limits on idle connections and on the heads of requests.
@@ -297,8 +291,24 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
+    use crate::http::Origins;
     use crate::http::answer::health;
     use crate::http::routes::routing::get;
+
+    /// The start of a request from a page of an allowed site.
+    const PUT: &str = "PUT /key HTTP/1.1\r\nHost: localhost\r\nOrigin: https://one.example\r\n";
+
+    /// Asserts that the answer is a 503 which that page can read.
+    fn assert_refusal(answer: &str) {
+        assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
+        for header in [
+            "retry-after: 1",
+            "connection: close",
+            "access-control-allow-origin: https://one.example",
+        ] {
+            assert!(answer.contains(header), "{header}: {answer}");
+        }
+    }
 
     /// The client's side of a connection, and the server's.
     async fn connected_pair() -> (TcpStream, TcpStream) {
@@ -309,7 +319,9 @@ mod tests {
 
     async fn serve_health(stream: TcpStream, slot: Arc<ConnectionSlot>) {
         let routes = Router::new().route("/health", get(health));
-        let api = CurrentRoutes::fixed(CheckedRoutes::new(routes, None, Arc::new(|_| {})));
+        let origins = Origins::new(["https://one.example".parse().unwrap()]);
+        let gate = Gate::new(None, stream.local_addr().unwrap().ip()).open_to(origins);
+        let api = CurrentRoutes::fixed(CheckedRoutes::new(routes, Some(gate), Arc::new(|_| {})));
         let socket = ClientSocket::new(stream);
         let streams = Arc::new(Semaphore::new(1));
         serve_one(socket, slot, Arc::default(), api, streams, CancellationToken::new()).await;
@@ -329,6 +341,8 @@ mod tests {
             client.write_all(request).await.unwrap();
             stream.readable().await.unwrap();
         }
+        // As after a move to another lane, the runtime has not noticed the request.
+        let stream = TcpStream::from_std(stream.into_std().unwrap()).unwrap();
 
         let limits = ConnectionLimits::new();
         let slot = limits.enter(stream.peer_addr().unwrap().ip()).unwrap();
@@ -339,10 +353,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_that_gives_way_refuses_its_unread_request() {
-        let answer =
-            answer_after_eviction(b"PUT /health HTTP/1.1\r\nHost: localhost\r\n\r\n").await;
-        assert!(answer.starts_with("HTTP/1.1 503") && answer.contains("retry-after"), "{answer}");
+        for rest in ["\r\n", "Content-Length: 2\r\n\r\n{}", "Content-Length: 2\r\n\r\n{"] {
+            assert_refusal(&answer_after_eviction(format!("{PUT}{rest}").as_bytes()).await);
+        }
         assert_eq!(answer_after_eviction(b"").await, "");
+        assert_eq!(answer_after_eviction(b"PUT /hea").await, "");
     }
 
     #[tokio::test]
@@ -354,7 +369,7 @@ mod tests {
         let _all_requests: Vec<_> = std::iter::from_fn(|| other.request(Lane::Bulk)).collect();
 
         // The refusal waits for the body, which the server has requested.
-        let head = "PUT /key HTTP/1.1\r\nExpect: 100-continue\r\nContent-Length: 9\r\n\r\n";
+        let head = format!("{PUT}Expect: 100-continue\r\nContent-Length: 9\r\n\r\n");
         let asking = async {
             client.write_all(head.as_bytes()).await.unwrap();
             assert!(client.read(&mut [0; 100]).await.unwrap() > 0);
@@ -363,7 +378,7 @@ mod tests {
             limits.make_room();
         };
         tokio::join!(serve_health(stream, limits.enter(ip).unwrap()), asking);
-        assert!(rest_of(client).await.starts_with("HTTP/1.1 503"));
+        assert_refusal(&rest_of(client).await);
     }
 
     #[tokio::test]

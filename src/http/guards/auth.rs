@@ -3,6 +3,7 @@
 //! If a token is configured, everything but `GET /health` requires it. `cross_site` has the checks
 //! for web pages, and `cors` the exceptions to them.
 
+use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -15,8 +16,10 @@ use base64::prelude::BASE64_STANDARD;
 use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
+use tower::{Layer, ServiceExt, service_fn};
+use tower_http::cors::CorsLayer;
 
-use super::cors::{Origins, is_preflight, preflight};
+use super::cors::{Origins, is_preflight};
 use super::cross_site::{check_content_type, check_name, check_site};
 use super::request_body::MAX_BODY;
 use crate::http::answer::ApiError;
@@ -38,6 +41,7 @@ pub struct Gate {
     /// The other names that it may be then.
     names: Vec<String>,
     origins: Origins,
+    cors: Option<CorsLayer>,
 }
 
 impl Gate {
@@ -47,12 +51,13 @@ impl Gate {
     pub fn new(token: Option<&str>, listen: IpAddr) -> Self {
         let token = token.map(|token| Sha256::digest(token).into());
         let checks_host_name = token.is_none() && listen.to_canonical().is_loopback();
-        Self { checks_host_name, names: Vec::new(), token, origins: Origins::default() }
+        Self { checks_host_name, names: Vec::new(), token, origins: Origins::default(), cors: None }
     }
 
     /// Allows cross-origin requests from these origins.
     #[must_use]
     pub fn open_to(mut self, origins: Origins) -> Self {
+        self.cors = origins.layer();
         self.origins = origins;
         self
     }
@@ -166,15 +171,23 @@ fn check_host(request: &Request) -> Result<(), ApiError> {
 pub(crate) async fn guarded<F: Future<Output = Response>>(
     gate: &Gate,
     request: Request,
-    next: impl FnOnce(Request) -> F,
+    next: impl Fn(Request) -> F,
 ) -> Response {
-    let allowed = gate.origins.allow(request.headers());
-    let mut response = match gate.check(&request) {
-        Ok(()) if allowed.is_some() && is_preflight(&request) => preflight(),
-        Ok(()) => next(request).await,
-        Err(failure) => refuse(request, failure).await,
+    let checked = gate.check(&request);
+    let answer = |request| async {
+        Ok::<_, Infallible>(match checked.clone() {
+            Ok(()) => next(request).await,
+            Err(failure) => refuse(request, failure).await,
+        })
     };
-    gate.origins.mark(&mut response, allowed);
+
+    // tower-http answers each OPTIONS with 200, so it gets only the preflights that have access.
+    let is_allowed_preflight = is_preflight(&request) && checked.is_ok();
+    let needs_cors = request.method() != Method::OPTIONS || is_allowed_preflight;
+    let Ok(response) = match &gate.cors {
+        Some(cors) if needs_cors => cors.layer(service_fn(answer)).oneshot(request).await,
+        _ => answer(request).await,
+    };
     response
 }
 

@@ -214,13 +214,23 @@ impl ConnectionSlot {
         self.client.leave.cancelled().await;
     }
 
+    /// Whether the connection has to close.
+    pub(crate) fn is_evicted(&self) -> bool {
+        self.client.leave.is_cancelled()
+    }
+
     /// Whether a request is under way.
     pub(crate) fn is_busy(&self) -> bool {
         self.client.idle_since.load(Ordering::Relaxed) == BUSY
     }
 
-    /// Counts a request as under way until the result is dropped. None if there are too many.
+    /// Counts a request as under way until the result is dropped. None if there are too many, or
+    /// the connection has to close.
     pub(crate) fn request(self: &Arc<Self>, lane: Lane) -> Option<ActiveRequest> {
+        if self.is_evicted() {
+            return None;
+        }
+
         let Self { limits, client, .. } = &**self;
         client.idle_since.store(BUSY, Ordering::Relaxed);
         let request = ActiveRequest { slot: Arc::clone(self), lane };
@@ -274,10 +284,6 @@ mod tests {
         ConnectionLimits::scaled(|limit| limit / 64)
     }
 
-    fn is_evicted(slot: &ConnectionSlot) -> bool {
-        slot.client.leave.is_cancelled()
-    }
-
     /// Begins requests on new connections until one is refused.
     fn all_requests(limits: &Arc<ConnectionLimits>, ip: IpAddr) -> Vec<ActiveRequest> {
         std::iter::from_fn(|| limits.enter(ip)?.request(Lane::Bulk)).collect()
@@ -290,11 +296,11 @@ mod tests {
         let slots: Vec<_> = (1..128).map(|_| limits.enter(ip(1)).unwrap()).collect();
         let asking = slots[0].request(Lane::Bulk);
         let _new = limits.enter(ip(1)).unwrap();
-        assert!(is_evicted(&slots[1]) && !is_evicted(&slots[0]) && !is_evicted(&other));
+        assert!(slots[1].is_evicted() && !slots[0].is_evicted() && !other.is_evicted());
         // This connection was active most recently, so it is not closed next.
         drop(asking);
         let _newer = limits.enter(ip(1)).unwrap();
-        assert!(is_evicted(&slots[2]) && !is_evicted(&slots[0]));
+        assert!(slots[2].is_evicted() && !slots[0].is_evicted());
     }
 
     #[test]

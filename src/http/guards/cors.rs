@@ -2,20 +2,14 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
 
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, header};
+use tower_http::cors::{AllowOrigin, CorsLayer};
 
-/// Methods allowed in cross-origin requests.
-const METHODS: HeaderValue = HeaderValue::from_static("GET, PUT, POST, DELETE, PATCH");
-const HEADERS: HeaderValue = HeaderValue::from_static(
-    "authorization, causal-metadata, content-type, if-match, if-none-match, last-event-id",
-);
-/// Response headers exposed to cross-origin pages.
-const SHOWN: HeaderValue = HeaderValue::from_static("causal-metadata, etag, retry-after");
-/// Seconds for which a browser remembers a preflight.
-const REMEMBERED: HeaderValue = HeaderValue::from_static("600");
+/// Time for which a browser remembers a preflight.
+const REMEMBERED: Duration = Duration::from_secs(600);
 
 /// The port that browsers omit for this scheme.
 pub(crate) fn usual_port(scheme: &str) -> Option<&'static str> {
@@ -95,19 +89,30 @@ impl Origins {
         is_listed.then(|| asking.clone())
     }
 
-    /// Adds the CORS headers to a response.
-    pub fn mark(&self, response: &mut Response, allowed: Option<HeaderValue>) {
+    /// The layer that answers preflights, and adds the CORS headers to other answers. None if no
+    /// origin is allowed.
+    pub(crate) fn layer(&self) -> Option<CorsLayer> {
         if self.0.is_empty() {
-            return;
+            return None;
         }
 
-        let headers = response.headers_mut();
-        // A cache must not give the answer for one site to another.
-        headers.append(header::VARY, HeaderValue::from_static("origin"));
-        if let Some(allowed) = allowed {
-            headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, allowed);
-            headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, SHOWN);
-        }
+        let origins = self.clone();
+        let allowed = AllowOrigin::predicate(move |_, head| origins.allow(&head.headers).is_some());
+        let metadata = HeaderName::from_static("causal-metadata");
+        let layer = CorsLayer::new()
+            .allow_origin(allowed)
+            .allow_methods([Method::GET, Method::PUT, Method::POST, Method::DELETE, Method::PATCH])
+            .allow_headers([
+                header::AUTHORIZATION,
+                metadata.clone(),
+                header::CONTENT_TYPE,
+                header::IF_MATCH,
+                header::IF_NONE_MATCH,
+                HeaderName::from_static("last-event-id"),
+            ])
+            .expose_headers([metadata, header::ETAG, header::RETRY_AFTER])
+            .max_age(REMEMBERED);
+        Some(layer)
     }
 }
 
@@ -116,16 +121,6 @@ impl Origins {
 pub(crate) fn is_preflight(request: &Request) -> bool {
     *request.method() == Method::OPTIONS
         && request.headers().contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
-}
-
-/// Answers a preflight.
-pub(crate) fn preflight() -> Response {
-    let headers = [
-        (header::ACCESS_CONTROL_ALLOW_METHODS, METHODS),
-        (header::ACCESS_CONTROL_ALLOW_HEADERS, HEADERS),
-        (header::ACCESS_CONTROL_MAX_AGE, REMEMBERED),
-    ];
-    (StatusCode::NO_CONTENT, headers).into_response()
 }
 
 #[cfg(test)]

@@ -30,9 +30,6 @@ const MAX_UNSENT: u32 = 32 << 10;
 /// system's own records. A large packet can add up to 64 KiB. To ask for the exact figure would
 /// slow each long answer down.
 const BLOCKED_BYTES: usize = 40 << 10;
-/// Bytes of an unread request that are discarded at once. Most requests are shorter. A close with
-/// unread bytes is a reset, after which some systems drop the last answer.
-const DISCARDED_BYTES: usize = 16 << 10;
 
 /// A client's connection. Handlers share it with hyper, which lets them run on after the client has
 /// closed its side.
@@ -55,6 +52,8 @@ struct Socket {
     limited: Option<Instant>,
     /// The charge for the unsent bytes that the system holds, while it takes no more.
     blocked: Option<Charge>,
+    /// See [`ClientSocket::stop_waiting`].
+    waits: bool,
 }
 
 impl Socket {
@@ -81,6 +80,7 @@ impl ClientSocket {
             patience: Duration::ZERO,
             limited: None,
             blocked: None,
+            waits: true,
         })))
     }
 
@@ -165,17 +165,17 @@ impl ClientSocket {
         socket.limited = None;
     }
 
-    /// Discards the start of a request that has arrived unread. Returns whether there was one.
-    pub(crate) fn discard_unread(&self) -> bool {
-        // This asks the system, because the runtime may not have noticed the request yet.
-        let read = |stream: &TcpStream| (&*SockRef::from(stream)).read(&mut [0; DISCARDED_BYTES]);
-        matches!(self.lock().stream.as_ref().map(read), Some(Ok(1..)))
+    /// Lets each later read or write ask the system at once, and fail where it would wait. The
+    /// runtime may not have noticed yet what has arrived.
+    pub(crate) fn stop_waiting(&self) {
+        self.lock().waits = false;
     }
 
-    /// Sends a short last answer without waiting, unless an earlier answer is still unfinished.
-    pub(crate) fn send_last(&self, answer: &str) {
-        if let Socket { stream: Some(stream), blocked: None, .. } = &*self.lock() {
-            let _ = SockRef::from(stream).send(answer.as_bytes());
+    /// Runs a read or write after [`ClientSocket::stop_waiting`].
+    fn at_once<T>(&self, operation: impl FnOnce(SockRef) -> io::Result<T>) -> Poll<io::Result<T>> {
+        match &self.lock().stream {
+            Some(stream) => Poll::Ready(operation(SockRef::from(stream))),
+            None => Poll::Ready(Err(ErrorKind::NotConnected.into())),
         }
     }
 
@@ -193,6 +193,10 @@ impl AsyncRead for ClientSocket {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if !self.lock().waits {
+            let read = self.at_once(|socket| (&*socket).read(buffer.initialize_unfilled()));
+            return read.map_ok(|length| buffer.advance(length));
+        }
         self.poll(|stream| stream.poll_read(cx, buffer))
     }
 }
@@ -203,7 +207,7 @@ impl AsyncWrite for ClientSocket {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.poll_send(|stream| stream.poll_write(cx, bytes))
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
     }
 
     fn poll_write_vectored(
@@ -211,6 +215,9 @@ impl AsyncWrite for ClientSocket {
         cx: &mut Context<'_>,
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        if !self.lock().waits {
+            return self.at_once(|socket| socket.send_vectored(pieces));
+        }
         self.poll_send(|stream| stream.poll_write_vectored(cx, pieces))
     }
 
