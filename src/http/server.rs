@@ -10,8 +10,7 @@ pub(super) mod stages;
 
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -30,7 +29,7 @@ use tokio_util::task::TaskTracker;
 
 use self::checked_routes::{CheckedRoutes, TooManyRequests};
 use self::client_socket::ClientSocket;
-use self::client_stream::ClientStream;
+use self::client_stream::{ClientStream, Progress};
 use self::lanes::{Connection, Lane, LaneChoice, Lanes, WantedLane};
 use self::lasting_streams::MAX_WAITING_STREAMS;
 use self::sent_body::SentBody;
@@ -40,12 +39,12 @@ use super::guards::auth::Gate;
 use super::guards::connection_limits::{ConnectionLimits, ConnectionSlot};
 use super::route::{REQUEST_TIMES, Route};
 use crate::proto::base::limits::Limit;
+use crate::proto::base::mutex::lock;
 
 /// Time that a client has to send the head of a request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size in bytes of a request's head. A token and the headers of proxies take a few
-/// thousand. A longer head gets 431, and its connection is closed. The last read may exceed the
-/// limit.
+/// thousand. A longer head gets 431, and its connection is closed.
 const MAX_HEAD: usize = 64 << 10;
 /// Maximum number of headers in a request. A browser behind proxies sends about thirty. More get
 /// 431.
@@ -185,13 +184,12 @@ async fn serve_one(
     stream_slots: Arc<Semaphore>,
     stopping: CancellationToken,
 ) {
-    // A request that is refused leaves its slot idle, so only this shows that it awaits its answer.
-    let is_answer_due = &AtomicBool::new(false);
+    let progress = &Arc::new(Mutex::new(Progress::default()));
     let service = service_fn(|mut request: Request<Incoming>| {
         let LaneChoice { lane, lookup_permit } = Lane::of(&request);
         let began = Route::of(request.method(), request.uri()).is_timed.then(Instant::now);
         let active = slot.request(lane);
-        is_answer_due.store(true, Ordering::Relaxed);
+        lock(progress).record_whole_head();
 
         // With the socket, a handler notices that its client has gone.
         request.extensions_mut().insert(socket.clone());
@@ -225,7 +223,7 @@ async fn serve_one(
                 api.now().answer(request).await
             };
             drop(lookup_permit);
-            is_answer_due.store(false, Ordering::Relaxed);
+            lock(progress).record_answer();
 
             if let Some(began) = began {
                 REQUEST_TIMES.add(began.elapsed());
@@ -237,7 +235,8 @@ async fn serve_one(
         })
     });
 
-    let stream = ClientStream::new(socket.clone(), HEAD_TIMEOUT).in_lane(Arc::clone(&wanted));
+    let stream = ClientStream::new(socket.clone(), Arc::clone(progress), HEAD_TIMEOUT)
+        .in_lane(Arc::clone(&wanted));
     let connection = hyper_server().serve_connection(TokioIo::new(stream), service);
     tokio::pin!(connection);
     tokio::select! {
@@ -253,7 +252,7 @@ async fn serve_one(
                 // know whether it took effect. The connection waits for nothing else.
                 socket.stop_waiting();
                 poll_fn(|cx| match connection.as_mut().poll(cx) {
-                    Poll::Pending if is_answer_due.load(Ordering::Relaxed) => Poll::Pending,
+                    Poll::Pending if lock(progress).is_answer_due() => Poll::Pending,
                     _ => Poll::Ready(()),
                 })
                 .await;
@@ -282,6 +281,7 @@ fn hyper_server() -> http1::Builder {
         // answer.
         .half_close(true)
         .max_buf_size(MAX_HEAD)
+        .max_header_size(MAX_HEAD)
         .max_headers(MAX_HEADERS);
     server
 }
@@ -295,6 +295,7 @@ mod tests {
     use crate::http::answer::health;
     use crate::http::routes::routing::get;
 
+    const HEALTH: &str = "GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n";
     /// The start of a request from a page of an allowed site.
     const PUT: &str = "PUT /key HTTP/1.1\r\nHost: localhost\r\nOrigin: https://one.example\r\n";
 
@@ -381,6 +382,55 @@ mod tests {
         assert_refusal(&rest_of(client).await);
     }
 
+    /// The time after which the server ends a connection on which it gets these bytes. With
+    /// `is_reused`, they follow an answer.
+    async fn lifetime_after(bytes: &str, is_reused: bool) -> Duration {
+        let (mut client, stream) = connected_pair().await;
+        let slot = ConnectionLimits::new().enter(stream.peer_addr().unwrap().ip()).unwrap();
+        let began = tokio::time::Instant::now();
+
+        // The clock stands still while a blocking task runs.
+        let (running, ended) = std::sync::mpsc::channel::<()>();
+        crate::task::spawn_blocking(move || ended.recv());
+        let asking = async {
+            if is_reused {
+                client.write_all(HEALTH.as_bytes()).await.unwrap();
+                assert!(client.read(&mut [0; 1]).await.unwrap() > 0);
+            }
+            client.write_all(bytes.as_bytes()).await.unwrap();
+            drop(running);
+
+            // The clock goes on in small steps, so that the server reads the bytes early.
+            loop {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::select! {
+            () = serve_health(stream, slot) => began.elapsed(),
+            never = asking => never,
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_connection_outlasts_a_partial_head() {
+        let many_lines = "\n".repeat(10_000);
+        for (bytes, is_reused, is_idle) in [
+            ("", true, true),
+            ("\r\n", true, true),
+            (HEALTH, true, true),
+            (&format!("\r\n{HEALTH}"), false, true),
+            ("", false, false),
+            ("\r\n", false, false),
+            ("GET / HT", true, false),
+            ("\r\n\r\nGET / HTTP/1.1\r\n", true, false),
+            (&many_lines, true, false),
+        ] {
+            let lifetime = lifetime_after(bytes, is_reused).await;
+            assert!(lifetime >= HEAD_TIMEOUT, "{bytes:.20?}: {lifetime:?}");
+            assert_eq!(lifetime >= IDLE_TIMEOUT, is_idle, "{bytes:.20?}: {lifetime:?}");
+        }
+    }
+
     #[tokio::test]
     async fn a_request_that_crosses_the_stop_is_answered_and_ends_its_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -392,7 +442,7 @@ mod tests {
 
         let client = async {
             // A first answer shows that the server has accepted the connection.
-            let request = b"GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n";
+            let request = HEALTH.as_bytes();
             let mut stream = TcpStream::connect(at).await.unwrap();
             stream.write_all(request).await.unwrap();
             assert!(stream.read(&mut [0; 1]).await.unwrap() > 0);

@@ -3,7 +3,7 @@
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use super::lanes::{Lane, WantedLane};
 use crate::http::guards::budget::{BUDGET, Charge, Overload};
+use crate::proto::base::mutex::lock;
 
 /// Maximum bytes of one read. After a read of 8 KiB, hyper would enlarge the buffer of the
 /// connection for good.
@@ -28,16 +29,37 @@ const NO_ROOM_FOR_HEAD: &str = "HTTP/1.1 503 Service Unavailable\r\nconnection: 
 /// Time for which a client may read nothing of its answer while other clients wait for memory.
 const UNREAD_WHEN_SHORT: Duration = Duration::from_secs(2);
 
-/// How much of a request's head has arrived.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum RequestHead {
-    /// Nothing since the last answer, or only some empty lines.
+/// The progress of a connection's present request. [`ClientStream`] sees its first byte, and the
+/// server records when hyper has read its head and when it is answered.
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    phase: Phase,
+    /// Bytes that were read since the last answer.
+    head_bytes: usize,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Phase {
+    /// Nothing has arrived since the last answer, or only some empty lines.
     Idle,
-    /// A part, whose last line has `line_bytes` so far. An empty line ends the head once the
-    /// request line has arrived.
-    Coming { line_bytes: usize, has_request_line: bool },
-    /// All of it. The request is being answered.
-    Read,
+    /// The head is incomplete. A new connection begins here.
+    #[default]
+    Head,
+    AnswerDue,
+}
+
+impl Progress {
+    pub(crate) fn record_whole_head(&mut self) {
+        self.phase = Phase::AnswerDue;
+    }
+
+    pub(crate) fn record_answer(&mut self) {
+        *self = Self { phase: Phase::Idle, head_bytes: 0 };
+    }
+
+    pub(crate) fn is_answer_due(&self) -> bool {
+        self.phase == Phase::AnswerDue
+    }
 }
 
 /// The memory for long heads. hyper keeps its buffer until the connection ends.
@@ -60,11 +82,9 @@ struct LongHead {
 ///   memory.
 pub(crate) struct ClientStream<S> {
     stream: S,
-    head: RequestHead,
+    progress: Arc<Mutex<Progress>>,
     head_timeout: Duration,
     deadline: Pin<Box<Sleep>>,
-    /// Bytes of the present head, with the empty lines before it.
-    head_bytes: usize,
     long_head: LongHead,
     lane: Arc<WantedLane>,
     /// The timer of the next check, while the client reads nothing.
@@ -76,13 +96,12 @@ pub(crate) struct ClientStream<S> {
 impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
     /// Wraps a connection. Each request has to arrive within `head_timeout` of its first byte, and
     /// the first one within `head_timeout` of the connection.
-    pub(crate) fn new(stream: S, head_timeout: Duration) -> Self {
+    pub(crate) fn new(stream: S, progress: Arc<Mutex<Progress>>, head_timeout: Duration) -> Self {
         Self {
             stream,
-            head: RequestHead::Coming { line_bytes: 0, has_request_line: false },
+            progress,
             head_timeout,
             deadline: Box::pin(sleep(head_timeout)),
-            head_bytes: 0,
             long_head: LongHead::default(),
             lane: Arc::default(),
             unread: None,
@@ -95,44 +114,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
         Self { lane, ..self }
     }
 
-    /// Follows the progress of a request's head through the bytes that were just read, so that the
-    /// time limit applies only while a head is incomplete.
+    /// Counts bytes that were just read. The first ones of a request start its time limit.
     fn record_read(&mut self, bytes: &[u8]) {
-        if self.head == RequestHead::Read {
+        let mut progress = lock(&self.progress);
+        if progress.is_answer_due() {
             return;
         }
-        self.head_bytes += bytes.len();
+        progress.head_bytes += bytes.len();
 
         // A client may send an empty line after a body, so that begins no request. But hyper keeps
         // such lines in its buffer, so many of them count as a long head.
-        let begins_request = self.head == RequestHead::Idle
-            && (self.head_bytes >= MAX_READ || bytes.iter().any(|byte| !b"\r\n".contains(byte)));
-        if begins_request {
-            let deadline = Instant::now() + self.head_timeout;
-            self.deadline.as_mut().reset(deadline);
-            self.head = RequestHead::Coming { line_bytes: 0, has_request_line: false };
+        let is_head = progress.head_bytes >= MAX_READ || !bytes.trim_ascii().is_empty();
+        if progress.phase == Phase::Idle && is_head {
+            progress.phase = Phase::Head;
+            self.deadline.as_mut().reset(Instant::now() + self.head_timeout);
         }
+    }
 
-        // The head ends with the first empty line after the request line. hyper skips earlier ones.
-        let RequestHead::Coming { mut line_bytes, mut has_request_line } = self.head else {
-            return;
-        };
-        for byte in bytes {
-            match byte {
-                b'\r' => {}
-                b'\n' if line_bytes > 0 => {
-                    line_bytes = 0;
-                    has_request_line = true;
-                }
-                b'\n' if has_request_line => {
-                    self.head = RequestHead::Read;
-                    return;
-                }
-                b'\n' => {}
-                _ => line_bytes += 1,
-            }
-        }
-        self.head = RequestHead::Coming { line_bytes, has_request_line };
+    /// The bytes that have arrived of an incomplete head. None if no head is awaited.
+    fn partial_head(&self) -> Option<usize> {
+        let progress = lock(&self.progress);
+        (progress.phase == Phase::Head).then_some(progress.head_bytes)
     }
 
     /// Waits until more of a request's head (its first line and headers) may be read. A short head
@@ -141,7 +143,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
     /// If the budget has no room before the head's time limit, the client gets 503, and the result
     /// is an error that ends the connection.
     fn poll_long_head(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !matches!(self.head, RequestHead::Coming { .. }) || self.head_bytes < MAX_READ {
+        let head_bytes = self.partial_head().unwrap_or(0);
+        if head_bytes < MAX_READ {
             return Poll::Ready(Ok(()));
         }
 
@@ -155,7 +158,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
 
         // The charge grows with the head.
         let LongHead { charged, awaited } = &mut self.long_head;
-        let bytes = HEAD_COPIES * self.head_bytes;
+        let bytes = HEAD_COPIES * head_bytes;
         if charged.as_ref().is_none_or(|charge| charge.bytes() < bytes) {
             let room = awaited.get_or_insert_with(|| Box::pin(BUDGET.reserve(bytes)));
             let Poll::Ready(charge) = room.as_mut().poll(cx) else {
@@ -215,23 +218,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
     /// Inspects the `bytes` that hyper is about to write. If they are an error of hyper's own,
     /// queues that error with a JSON body in their place, and returns true.
     fn replace_own_answer(&mut self, bytes: &[u8]) -> bool {
-        // Each answer but `100 Continue` ends the present request.
-        if self.head == RequestHead::Read && !bytes.starts_with(b"HTTP/1.1 100") {
-            self.head = RequestHead::Idle;
-            self.head_bytes = 0;
-        }
-
-        let is_in_first_line = self.head
-            == RequestHead::Coming { line_bytes: self.head_bytes, has_request_line: false };
-        self.answer = with_body(bytes, is_in_first_line).unwrap_or_default();
+        self.answer = with_body(bytes).unwrap_or_default();
         !self.answer.is_empty()
     }
 }
 
 /// Adds the JSON body that every error of the API has to an error that hyper has written itself.
-/// None if `bytes` are any other answer. `is_in_first_line` is set if the request has not got
-/// beyond its path.
-fn with_body(bytes: &[u8], is_in_first_line: bool) -> Option<Bytes> {
+/// None if `bytes` are any other answer.
+fn with_body(bytes: &[u8]) -> Option<Bytes> {
     const EMPTY: &str = "content-length: 0\r\n";
 
     // An error of hyper's own is a whole head with a status of 4xx, no body and no content type.
@@ -243,17 +237,8 @@ fn with_body(bytes: &[u8], is_in_first_line: bool) -> Option<Bytes> {
         return None;
     }
 
-    // If the first line alone exceeds the limit of the head, the path is too long, and not the
-    // headers.
-    let head = if is_in_first_line {
-        head.replacen("431 Request Header Fields Too Large", "414 URI Too Long", 1)
-    } else {
-        head.to_owned()
-    };
-    let status = head.get(9..12)?;
-    let what = match status {
-        "414" => "the path is too long",
-        "431" => "the headers are too many or too long",
+    let what = match head.get(9..12)? {
+        "431" => "the path or the headers are too long, or the headers too many",
         _ => "that is no request of HTTP/1.1",
     };
 
@@ -285,7 +270,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for ClientStream<S> {
                 buffer.put_slice(part.filled());
             }
             // Only an incomplete head has this time limit. An idle connection may last longer.
-            Poll::Pending if matches!(self.head, RequestHead::Coming { .. }) => {
+            Poll::Pending if self.partial_head().is_some() => {
                 ready!(self.deadline.as_mut().poll(cx));
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
@@ -351,59 +336,10 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_millis(20);
 
-    #[tokio::test]
-    async fn an_idle_connection_outlasts_a_partial_request() {
-        let (mut near, far) = duplex(1_024);
-        let mut client = ClientStream::new(far, TIMEOUT);
-        let mut bytes = [0; 64];
-        near.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
-        assert_eq!(client.read(&mut bytes).await.unwrap(), 27);
-        client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
-        let idle = tokio::time::timeout(10 * TIMEOUT, client.read(&mut bytes)).await;
-        assert!(idle.is_err(), "it was hung up on: {idle:?}");
-        near.write_all(b"GET / HT").await.unwrap();
-        let begun = Instant::now();
-        assert_eq!(client.read(&mut bytes).await.unwrap(), 8);
-        assert_eq!(client.read(&mut bytes).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
-        assert!(begun.elapsed() >= TIMEOUT);
-        let (_near, far) = duplex(1_024);
-        let never = ClientStream::new(far, TIMEOUT).read(&mut bytes).await;
-        assert!(never.is_err(), "one that never begins");
-    }
-
-    /// Whether the connection times out after these reads. With `is_reused`, they follow an answer.
-    async fn times_out_after(reads: &[&str], is_reused: bool) -> bool {
-        let (_near, far) = duplex(1_024);
-        let mut client = ClientStream::new(far, TIMEOUT);
-        if is_reused {
-            client.record_read(b"GET / HTTP/1.1\r\n\r\n");
-            client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
-        }
-
-        for read in reads {
-            client.record_read(read.as_bytes());
-        }
-        tokio::time::timeout(10 * TIMEOUT, client.read(&mut [0; 64])).await.is_ok()
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn empty_lines_before_a_request_do_not_end_its_head() {
-        let many_lines = "\n".repeat(MAX_READ / 2 + 1);
-        for is_reused in [false, true] {
-            assert!(times_out_after(&["\r\nGET / HT"], is_reused).await);
-            assert!(times_out_after(&["\n", "\r\n", "GET / HTTP/1.1\r\n"], is_reused).await);
-            assert!(times_out_after(&[&many_lines, &many_lines], is_reused).await);
-            assert!(!times_out_after(&["\r\nGET / HTTP/1.1\r\n", "\r\n"], is_reused).await);
-        }
-
-        assert!(times_out_after(&["\r\n"], false).await, "the first request has not arrived");
-        assert!(!times_out_after(&["\r\n"], true).await, "the connection is still idle");
-    }
-
     #[tokio::test(start_paused = true)]
     async fn a_client_may_pause_for_any_time_while_nobody_needs_its_memory() {
         let (mut near, far) = duplex(1_024);
-        let mut client = ClientStream::new(far, TIMEOUT);
+        let mut client = ClientStream::new(far, Arc::default(), TIMEOUT);
         let read = async {
             sleep(Duration::from_secs(3_600)).await;
             near.read_exact(&mut [0; 4_096]).await
@@ -414,7 +350,7 @@ mod tests {
     #[tokio::test]
     async fn only_protocol_errors_get_a_json_body_added() {
         let (mut near, far) = duplex(1_024);
-        let mut client = ClientStream::new(far, TIMEOUT);
+        let mut client = ClientStream::new(far, Arc::default(), TIMEOUT);
         let fine =
             "HTTP/1.1 404 Not Found\r\ncontent-type: text/plain\r\ncontent-length: 0\r\n\r\n";
         client.write_all(fine.as_bytes()).await.unwrap();
@@ -425,7 +361,10 @@ mod tests {
         near.read_to_string(&mut all).await.unwrap();
         let own = all.strip_prefix(fine).unwrap();
         let (head, body) = own.split_once("\r\n\r\n").unwrap();
-        assert_eq!(body, r#"{"error":"the headers are too many or too long"}"#);
+        assert_eq!(
+            body,
+            r#"{"error":"the path or the headers are too long, or the headers too many"}"#
+        );
         assert!(head.contains(&format!("content-length: {}", body.len())), "{head}");
     }
 }

@@ -299,7 +299,7 @@ fn a_malformed_request_gets_a_json_error() {
         (400, "GET / HTTP/9.9\r\n\r\n".to_owned()),
         (400, "this is nothing\r\n\r\n".to_owned()),
         (400, "GET / HTTP/1.1\r\nno header\r\n\r\n".to_owned()),
-        (414, format!("GET /{long} HTTP/1.1\r\nHost: localhost\r\n\r\n")),
+        (431, format!("GET /{long} HTTP/1.1\r\nHost: localhost\r\n\r\n")),
         (431, format!("GET / HTTP/1.1\r\n{many}\r\n")),
     ] {
         for node in [&network.seed, &network.peers[0]] {
