@@ -1,9 +1,12 @@
 //! The time source for state machines. It is monotonic, even if the wall clock is set back.
 
+use std::future::pending;
 use std::sync::LazyLock;
+use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use tokio::time::Instant;
+use tokio::runtime::{Builder, Handle};
+use tokio::time::{Instant, Sleep};
 
 use crate::os;
 use crate::proto::base::time::Time;
@@ -69,6 +72,24 @@ impl Clock {
 pub(crate) fn wall_clock() -> Time {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Time::from_micros(u64::try_from(now.as_micros()).unwrap_or(u64::MAX))
+}
+
+/// Sleeps on a timer with a thread of its own, which no blocked runtime holds up. The thread starts
+/// with the first call. If the system refuses it, the current runtime's timer is used.
+pub(crate) fn sleep_apart(duration: Duration) -> Sleep {
+    static TIMER: LazyLock<Option<Handle>> = LazyLock::new(|| {
+        let runtime = Builder::new_current_thread().enable_time().build().ok()?;
+        let handle = runtime.handle().clone();
+
+        // The thread runs no task. It only drives the timers of that runtime.
+        let builder = thread::Builder::new().name("lease timer".to_owned());
+        builder.spawn(move || runtime.block_on(pending::<()>())).ok()?;
+        Some(handle)
+    });
+
+    // A sleep belongs to the runtime within which it is created.
+    let _within = TIMER.as_ref().map(Handle::enter);
+    tokio::time::sleep(duration)
 }
 
 /// Returns the time since a fixed moment.

@@ -40,7 +40,6 @@ mod proto;
 mod setup;
 #[cfg(feature = "durable")]
 mod storage;
-mod task;
 
 #[doc(no_inline)]
 pub use bytes::Bytes;

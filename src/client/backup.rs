@@ -20,7 +20,6 @@ use super::connection::{ANSWER_TIMEOUT, ExchangeError, Server, connect_to_last, 
 use super::error::ClientError;
 use super::servers::{ApiRequest, error_of};
 use super::store::{Client, with_query};
-use crate::task;
 
 /// Bytes of an import that are read at a time.
 const CHUNK: usize = 64 << 10;
@@ -149,7 +148,7 @@ async fn upload(
     let stream = connect_to_last(address).await.map_err(ExchangeError::Unreachable)?;
     let (mut sender, connection) =
         handshake(TokioIo::new(stream)).await.map_err(ExchangeError::Unsent)?;
-    task::spawn(async { _ = connection.await });
+    tokio::spawn(async { _ = connection.await });
 
     let answer = sender.send_request(head.map(|_| Upload::start(input))).await;
     answer.map_err(|error| ExchangeError::Unanswered(error.to_string()))

@@ -20,7 +20,6 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use crate::net::stream::prepare_to_last;
-use crate::task;
 
 /// Connect timeout. Even an intercontinental connection opens in well under a second.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -156,7 +155,7 @@ impl HttpConnection {
             handshake(TokioIo::new(stream)).await.map_err(ExchangeError::Unsent)?;
 
         // The task ends when `sender` is dropped. Connection errors surface as failed requests.
-        task::spawn(async { _ = connection.await });
+        tokio::spawn(async { _ = connection.await });
         Ok(Self { sender, written, used: Instant::now() })
     }
 

@@ -7,11 +7,11 @@ use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
 use serde_json::Value;
+use tokio::task::JoinSet;
 
 use super::error::ClientError;
 use super::events::{Event, Events};
 use super::store::{Client, METADATA, encoded, take_list};
-use crate::task::Tasks;
 
 /// A change of a key.
 ///
@@ -45,7 +45,7 @@ pub struct Watch {
     rest: VecDeque<Change>,
     /// The reconnect in progress. It runs as a separate task, so that it survives a cancelled
     /// [`Watch::next`].
-    resuming: Tasks<Result<Resumed, ClientError>>,
+    resuming: JoinSet<Result<Resumed, ClientError>>,
 }
 
 /// The place from which a lost stream is resumed.
@@ -84,7 +84,7 @@ impl Client {
             last,
             unfinished: Vec::new(),
             rest: VecDeque::new(),
-            resuming: Tasks::new(),
+            resuming: JoinSet::new(),
         })
     }
 
@@ -165,7 +165,7 @@ impl Watch {
 
     /// Connects again. Returns false if changes may have been missed.
     fn poll_resume(&mut self, cx: &mut Context<'_>) -> Poll<Result<bool, ClientError>> {
-        if self.resuming.len() == 0 {
+        if self.resuming.is_empty() {
             self.resuming.spawn(resume(self.client.clone(), self.path.clone(), self.last.clone()));
         }
 

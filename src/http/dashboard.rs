@@ -11,10 +11,10 @@ use axum::extract::{Path, Request};
 use axum::http::{HeaderName, StatusCode, header};
 use axum::middleware::from_fn;
 use axum::response::{IntoResponse, Response};
+use axum::routing::get;
 
 use super::answer::{ApiError, Served, path_of, prefix_of};
 use super::guards::request_body::as_documented;
-use super::routes::routing::get;
 use crate::proto::base::address::Addr;
 use crate::proto::message::Role;
 

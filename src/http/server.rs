@@ -288,12 +288,12 @@ fn hyper_server() -> http1::Builder {
 
 #[cfg(test)]
 mod tests {
+    use axum::routing::get;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
     use crate::http::Origins;
     use crate::http::answer::health;
-    use crate::http::routes::routing::get;
 
     const HEALTH: &str = "GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n";
     /// The start of a request from a page of an allowed site.
@@ -391,7 +391,7 @@ mod tests {
 
         // The clock stands still while a blocking task runs.
         let (running, ended) = std::sync::mpsc::channel::<()>();
-        crate::task::spawn_blocking(move || ended.recv());
+        tokio::task::spawn_blocking(move || ended.recv());
         let asking = async {
             if is_reused {
                 client.write_all(HEALTH.as_bytes()).await.unwrap();
@@ -451,7 +451,7 @@ mod tests {
             // the last call.
             tokio::time::pause();
             let (_running, ended) = std::sync::mpsc::channel::<()>();
-            crate::task::spawn_blocking(move || ended.recv());
+            tokio::task::spawn_blocking(move || ended.recv());
 
             // The second request is sent once the listener has closed.
             stop.cancel();

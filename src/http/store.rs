@@ -23,6 +23,7 @@ use axum::extract::{Path, Request, State};
 use axum::http::{HeaderMap, HeaderName, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
+use axum::routing::{delete, get, put};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
@@ -42,7 +43,6 @@ use super::answer::{
     path_of, text_of, wrong_method,
 };
 use super::guards::request_body::{as_documented, discard, take_field};
-use super::routes::routing::{delete, get, post, put};
 use crate::http::json::{self, TTL, Taken};
 use crate::node::{PeerHandle, Store};
 use crate::proto::base::version_vector::{Seen, VersionVector};
@@ -62,13 +62,13 @@ const CONDITIONS: [HeaderName; 3] = [header::IF_MATCH, header::IF_NONE_MATCH, he
 
 /// Returns all routes of the store.
 pub(crate) fn routes() -> Router<Arc<StoreRoutes>> {
-    let key = put(write).merge(get(read)).merge(delete(delete_key)).merge(post(post_to_key));
+    let key = put(write).get(read).delete(delete_key).post(post_to_key);
     // Each answer of these routes gets causal metadata, also a refusal of the request's form.
     let keys = Router::new()
-        .route("/kvs", get(keys::read).merge(post(keys::write)))
-        .route("/kvs/sync", get(whole).merge(put(reserved)).merge(delete(delete_reserved)))
+        .route("/kvs", get(keys::read).post(keys::write))
+        .route("/kvs/sync", get(whole).put(reserved).delete(delete_reserved))
         .route("/kvs/{*key}", key)
-        .route("/replica/kvs/{*key}", put(relayed_write).merge(delete(relayed_delete)))
+        .route("/replica/kvs/{*key}", put(relayed_write).delete(relayed_delete))
         .route_layer(from_fn(move |request, next| {
             with_metadata(request, |request| check_form(request, next))
         }));

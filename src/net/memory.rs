@@ -19,7 +19,6 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::proto::base::mutex::lock;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
-use crate::task;
 
 /// Time from one host to another, unless a test sets it. It is not zero, so that the clock moves on
 /// while nodes exchange messages.
@@ -221,7 +220,7 @@ impl Switch {
         let switch = self.clone();
         let earlier_crashes = self.crashes_of(sender);
 
-        task::spawn(async move {
+        tokio::spawn(async move {
             while let Some(segment) = on_the_way.recv().await {
                 switch.travel(route, segment.sent).await;
 

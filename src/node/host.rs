@@ -30,8 +30,9 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::{sleep_until, timeout};
+use tokio_util::task::AbortOnDropHandle;
 
 use self::connection::Flushed;
 use self::connection_limits::ConnectionSlots;
@@ -55,7 +56,6 @@ use crate::proto::machine::interface::{Effect, EffectOf, Input, OpenFailure};
 use crate::proto::machine::network::Network;
 use crate::proto::machine::{Batch, Conn, DiskRoom};
 use crate::proto::message::{Envelope, Hello, Welcome};
-use crate::task::{self, Task};
 
 /// Capacity of the inbox, in batches. When it is full, the reader tasks block, and TCP backpressure
 /// slows the remote senders.
@@ -101,8 +101,8 @@ pub(super) struct Host<M: Hosted> {
     bulk_inbox: mpsc::Receiver<Inbound<M>>,
     listener: AbortHandle,
     /// The task that owns the port. `Node` takes it, to wait until the port is free.
-    pub listener_task: Option<Task<()>>,
-    _key_changes: Option<task::AbortOnDrop>,
+    pub listener_task: Option<JoinHandle<()>>,
+    _key_changes: Option<AbortOnDropHandle<()>>,
     conns: Conns<M>,
     effects: Vec<EffectOf<M>>,
     /// Inputs that result from effects. The machine handles them next.
@@ -150,7 +150,7 @@ impl<M: Hosted> Host<M> {
         let security = port.security.clone();
         let max_connections = port.most.in_all;
         let platform = port.platform.clone();
-        let listener = task::spawn(listener::run(port, me, network, sender.clone()));
+        let listener = tokio::spawn(listener::run(port, me, network, sender.clone()));
 
         let host = Self {
             machine,

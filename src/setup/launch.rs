@@ -168,6 +168,6 @@ impl Launch {
 
 /// The error for a thread that has ended before it had read the data directory.
 #[cfg(feature = "durable")]
-pub(super) fn not_read(error: crate::task::Aborted) -> StartError {
+pub(super) fn not_read(error: tokio::task::JoinError) -> StartError {
     StartError::Setup(format!("the data directory was not read: {error}"))
 }

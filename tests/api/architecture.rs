@@ -259,7 +259,7 @@ fn only_os_depends_on_the_operating_system() {
 
 /// Generic code that is compiled anew for each type, and the files that may use it
 /// (CONTRIBUTING.md, "Build times").
-const COSTLY: [(&str, &[&str]); 7] = [
+const COSTLY: [(&str, &[&str]); 1] = [
     // Released types have these maps.
     (
         "BTree",
@@ -270,12 +270,6 @@ const COSTLY: [(&str, &[&str]); 7] = [
             "proto::membership::tags",
         ],
     ),
-    ("tokio::spawn", &["task"]),
-    ("tokio::task::spawn", &["task"]),
-    ("runtime.spawn", &[]),
-    ("JoinSet", &["task"]),
-    ("axum::routing::{", &["http::routes::routing"]),
-    ("axum::routing::get", &[]),
 ];
 
 #[test]

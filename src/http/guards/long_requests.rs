@@ -15,7 +15,6 @@ use crate::http::answer::{ApiError, OverLimit, Served, bad, over_limits_of};
 use crate::http::server::client_socket::{ClientSocket, closed};
 use crate::node::{Handle, Hosted};
 use crate::proto::base::limits::Limit;
-use crate::task;
 
 /// Maximum number of long requests other than claims. Behind a proxy all clients have one address,
 /// so this stays below the requests of one address.
@@ -129,7 +128,7 @@ impl LongRequests {
             sleep(LAST_EVENTS).await;
         };
 
-        task::spawn(async move {
+        tokio::spawn(async move {
             tokio::select! {
                 () = last_events_sent => {}
                 ended = sending => if ended == Err(StreamEnd::Slow) {

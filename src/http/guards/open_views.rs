@@ -16,7 +16,6 @@ use crate::proto::base::mutex::lock;
 use crate::proto::base::version_vector::Seen;
 use crate::proto::kv::view::View;
 use crate::proto::peer::PeerMachine;
-use crate::task;
 
 /// Interval at which the replaced values are charged.
 const MEASURE_EVERY: Duration = Duration::from_millis(100);
@@ -83,7 +82,7 @@ impl OpenViews {
         // views, and ends with the last view.
         let mut views = self.lock();
         if views.is_empty() {
-            task::spawn(self.clone().charge_replaced(peer.clone()));
+            tokio::spawn(self.clone().charge_replaced(peer.clone()));
         }
         views.push_back(Arc::downgrade(&view));
         Ok(view)

@@ -18,7 +18,6 @@ use crate::http::server::client_socket::{ClientSocket, closed};
 use crate::node::{PeerHandle, Request, Requests, Stopped, random_seed};
 use crate::proto::base::mutex::lock;
 use crate::proto::base::sorted::SortedMap;
-use crate::task;
 
 /// Maximum number of queries that wait for the answers of this peer's programs.
 const MAX_OPEN_QUERIES: usize = 1_024;
@@ -187,7 +186,7 @@ impl Answerers {
     ) -> Served {
         // The first program starts the task that takes the peer's queries.
         let start = async || {
-            task::spawn(self.clone().dispatch(peer.queries().await?));
+            tokio::spawn(self.clone().dispatch(peer.queries().await?));
             Ok::<_, Stopped>(())
         };
         self.dispatcher.get_or_try_init(start).await?;
@@ -280,7 +279,7 @@ impl Drop for Registration {
 
         // A drop cannot await, so a task sends the replies.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            task::spawn_on(&runtime, async move {
+            runtime.spawn(async move {
                 for open in lost.into_values() {
                     reply(open.request, &Answer::Error("its program has ended".to_owned())).await;
                 }

@@ -10,12 +10,13 @@ use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::middleware::from_fn;
 use axum::response::{AppendHeaders, IntoResponse, Response};
+use axum::routing::get;
 use axum::{Extension, Router};
 use serde_json::{Value, json};
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::routing::{delete, get, post, put};
 use crate::http::answer::sse::{Event, EventSender, Form, open_stream};
 use crate::http::answer::{
     ApiError, Served, bad, flag_of, ok, ordered_as_asked, parameters_of, path_of, time_of,
@@ -32,7 +33,6 @@ use crate::proto::machine::claims::{
     ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, DataWait, LastHolder, MissingWrites, Work,
 };
 use crate::proto::message::claims::{LONGEST_LEASE, NamedClaim, SHORTEST_LEASE};
-use crate::task::{self, Tasks};
 
 /// Time for which a claim that does not wait ignores that its client has closed the connection. A
 /// client such as `nc -N` closes its sending side at once, and still reads the answer.
@@ -65,8 +65,8 @@ pub(crate) fn routes(long_requests: LongRequests, long_claims: LongRequests) -> 
     };
 
     Router::new()
-        .route("/claims", get(claims).merge(post(renew_all)))
-        .route("/claims/{*name}", get(holder).merge(put(claim)).merge(delete(release)))
+        .route("/claims", get(claims).post(renew_all))
+        .route("/claims/{*name}", get(holder).put(claim).delete(release))
         .route_layer(from_fn(as_documented))
 }
 
@@ -408,7 +408,7 @@ fn stream_grant(
     outlasts_connection: bool,
 ) -> Response {
     let (events, answer) = open_stream(Form::BareIds);
-    task::spawn(async move {
+    tokio::spawn(async move {
         let promised = hold(&claim, events, client.as_ref()).await;
         drop(slot);
 
@@ -528,7 +528,7 @@ async fn renew_all(State(peer): State<PeerHandle>, body: Bytes) -> Served {
     let body = body_in(Lane::Claims, &body, &["renewals"])?;
 
     // A renewal may need a round trip to the seeds, so all run side by side.
-    let mut renewals = Tasks::new();
+    let mut renewals = JoinSet::new();
     for renewal in Renewal::list_of(&body.json["renewals"])? {
         renewals.spawn(renewal.run(peer.for_urgent_work()));
     }

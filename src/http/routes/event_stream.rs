@@ -9,10 +9,10 @@
 use axum::Router;
 use axum::http::{HeaderMap, Uri};
 use axum::middleware::from_fn;
+use axum::routing::get;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 
-use super::routing::get;
 use crate::http::answer::sse::{Ended, Event, EventSender, Form, KEEP_ALIVE, WRITE_BYTES};
 use crate::http::answer::text::Text;
 use crate::http::answer::{Served, bad, flag_of, number_of, ok, parameters_of};

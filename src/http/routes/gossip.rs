@@ -9,12 +9,12 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::middleware::from_fn;
+use axum::routing::get;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::event_stream::{last_id_of, missed_event_of};
-use super::routing::{get, post};
 use crate::http::answer::sse::{Event, EventSender, Form, KEEP_ALIVE};
 use crate::http::answer::text::Text;
 use crate::http::answer::{
@@ -59,7 +59,7 @@ const SHORT_WRITES_FROM: usize = MAX_CLIENT_BYTES / 8;
 pub(crate) fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
     let messages = move |peer, uri, headers| messages(peer, long_requests, uri, headers);
     Router::new()
-        .route("/gossip", get(messages).merge(post(publish)))
+        .route("/gossip", get(messages).post(publish))
         .route("/gossip/{id}", get(message))
         .route_layer(from_fn(as_documented))
 }

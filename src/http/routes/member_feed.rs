@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep_until};
 
+use crate::http::json;
 use crate::http::views::{self, MemberView};
 use crate::node::{MemberDiffs, PeerHandle, Recent, Stopped};
 use crate::proto::base::address::Addr;
@@ -14,7 +15,6 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::members::MemberDiff;
 use crate::proto::membership::registry::Status;
 use crate::proto::membership::tags::size_of;
-use crate::{http::json, task};
 
 /// Maximum number of changes that are kept for clients that are slow or resume.
 const MAX_MEMBER_CHANGES: usize = 4_096;
@@ -96,7 +96,7 @@ impl MemberFeed {
         self.0
             .get_or_try_init(async || {
                 let changes = Recent::new(MAX_MEMBER_CHANGES, MAX_MEMBER_CHANGE_BYTES);
-                task::spawn(record(peer.member_diffs().await?, changes.clone()));
+                tokio::spawn(record(peer.member_diffs().await?, changes.clone()));
                 Ok(changes)
             })
             .await

@@ -6,11 +6,11 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::middleware::from_fn;
+use axum::routing::get;
 use serde_json::{Map, Value, json};
 
 use super::event_stream::{last_of, missed_event_of, numbered};
 use super::member_feed::MemberFeed;
-use super::routing::get;
 use super::tags::TagFilter;
 use crate::http::answer::sse::Form;
 use crate::http::answer::{ApiError, Served, bad, flag_of, ok, parameters_of, reserve};

@@ -10,7 +10,6 @@ pub(super) mod members;
 pub(super) mod metrics;
 pub(super) mod peer;
 pub(super) mod queries;
-pub(super) mod routing;
 pub(super) mod seed;
 pub(super) mod spread;
 pub(super) mod tags;

@@ -8,6 +8,7 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::middleware::from_fn;
+use axum::routing::{get, post};
 use serde_json::{Value, json};
 
 use super::claims;
@@ -17,7 +18,6 @@ use super::members;
 use super::members::require_members;
 use super::metrics;
 use super::queries;
-use super::routing::{delete, get, post, put};
 use super::spread;
 use super::tags;
 use crate::http::answer::text::Text;
@@ -58,7 +58,7 @@ pub fn routes(peer: PeerHandle, log: EventLog) -> Router {
     let peer = peer.for_bulk_work();
     let store = StoreRoutes::new(peer.clone(), long_requests.clone());
     let page = dashboard::routes(Role::Peer, &peer.address());
-    let view = get(view).merge(put(admit)).merge(delete(remove));
+    let view = get(view).put(admit).delete(remove);
 
     // A `route_layer` applies to the routes above it. The first five routes question other members,
     // so few of them run at a time. `/health` is not checked against the description of the API,

@@ -8,13 +8,14 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::middleware::from_fn;
+use axum::routing::{get, put};
 use axum::{Extension, Router};
 use serde_json::{Value, json};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::answerers::{Answer, Answerers, Query, not_served};
 use super::members::{Selection, require_members, reserve_list};
-use super::routing::{get, post, put};
 use super::tags::TagFilter;
 use crate::http::answer::{ApiError, Served, bad, ok, ordered_as_asked, parameters_of, path_of};
 use crate::http::guards::budget::{BUDGET, Charge};
@@ -29,7 +30,6 @@ use crate::proto::base::address::Addr;
 use crate::proto::gossip::MAX_PAYLOAD;
 use crate::proto::machine::calls::CallError;
 use crate::proto::message::call::{CallKind, MAX_QUERY, Undelivered};
-use crate::task::Tasks;
 
 /// Maximum length of a query's name in bytes.
 const MAX_QUERY_NAME: usize = 128;
@@ -82,7 +82,7 @@ pub(crate) fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
 
     // The layer refuses parameters and bodies that the OpenAPI description does not list.
     Router::new()
-        .route("/queries/{query}", get(serve).merge(post(ask)))
+        .route("/queries/{query}", get(serve).post(ask))
         .route("/answers/{id}", put(answer))
         .route_layer(from_fn(as_documented))
 }
@@ -160,7 +160,7 @@ async fn ask_all(
 ) -> Vec<Outcome> {
     let mut outcomes = vec![Err(String::new()); members.len()];
     let mut unasked = members.iter().enumerate();
-    let mut asking = Tasks::new();
+    let mut asking = JoinSet::new();
     let mut answer_bytes = 0;
 
     loop {

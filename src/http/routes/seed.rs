@@ -7,11 +7,11 @@ use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri, header};
 use axum::middleware::from_fn;
 use axum::response::{IntoResponse, Response};
+use axum::routing::get;
 use serde_json::{Value, json};
 
 use super::event_stream;
 use super::metrics;
-use super::routing::get;
 use crate::http::answer::text::Text;
 use crate::http::answer::{
     ApiError, Served, bad, describe, fingerprints, health, ok, parameters_of, path_of, readiness,

@@ -6,6 +6,7 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::Uri;
 use serde_json::{Value, json};
+use tokio::task::JoinSet;
 
 use super::gossip::{id_of, no_such_message};
 use crate::clock::wall_clock;
@@ -19,7 +20,6 @@ use crate::proto::base::time::Time;
 use crate::proto::machine::operator::{Arrival, Holding, OperatorCommand, OperatorReply, Topic};
 use crate::proto::membership::registry::Record;
 use crate::proto::message::id::MessageId;
-use crate::task::Tasks;
 
 /// Maximum number of members that are asked, in the order of their addresses. They show how a
 /// message spreads. Asking a thousand would cost more than the message did.
@@ -115,7 +115,7 @@ async fn ask_all(
     published: Time,
 ) -> Vec<Report> {
     let mut reports = Vec::with_capacity(members.len());
-    let mut asking = Tasks::new();
+    let mut asking = JoinSet::new();
     for member in members {
         if asking.len() >= AT_ONCE
             && let Some(Ok(report)) = asking.join_next().await

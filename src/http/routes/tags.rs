@@ -8,9 +8,9 @@ use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::middleware::from_fn;
+use axum::routing::get;
 use serde_json::{Map, Value, json};
 
-use super::routing::{get, patch, put};
 use crate::http::answer::{
     ApiError, Served, TAG, bad, ok, ordered_as_asked, pairs_of, parameters_of,
 };
@@ -61,7 +61,7 @@ impl TagFilter {
 
 pub(crate) fn routes() -> Router<PeerHandle> {
     Router::new()
-        .route("/tags", get(show).merge(put(replace)).merge(patch(merge)))
+        .route("/tags", get(show).put(replace).patch(merge))
         .route_layer(from_fn(as_documented))
 }
 

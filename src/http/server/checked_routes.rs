@@ -25,9 +25,7 @@ use crate::http::guards::request_body::{
 };
 use crate::http::openapi;
 use crate::http::route::Route;
-use crate::http::routes::routing::fallback;
 use crate::proto::base::limits::Limit;
-use crate::task;
 
 /// Size in bytes of the buffer for connections within this process.
 const PIPE: usize = 64 << 10;
@@ -50,9 +48,7 @@ pub(crate) struct CheckedRoutes {
 
 impl CheckedRoutes {
     pub(crate) fn new(routes: Router, gate: Option<Gate>, over_limit: OverLimit) -> Arc<Self> {
-        let routes = routes
-            .fallback(fallback(no_such_path))
-            .method_not_allowed_fallback(fallback(wrong_method));
+        let routes = routes.fallback(no_such_path).method_not_allowed_fallback(wrong_method);
         Arc::new(Self { routes: TowerToHyperService::new(routes), gate, over_limit })
     }
 
@@ -141,7 +137,7 @@ pub(super) fn within_changing(
 
         let connection = http1::Builder::new().serve_connection(TokioIo::new(server), routes);
         // The task ends when the client drops its side.
-        task::spawn_on(&runtime, async { _ = connection.await });
+        runtime.spawn(async { _ = connection.await });
         client
     }
 }

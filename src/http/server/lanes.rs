@@ -18,7 +18,6 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 pub(crate) use crate::http::route::Lane;
 use crate::http::route::Route;
-use crate::task;
 
 /// Maximum bytes of a body in the front lane, such as `{}`.
 const MAX_FRONT_BODY: u64 = 64;
@@ -116,7 +115,7 @@ impl Lanes {
     /// runtime. So to move, the task ends and passes the connection on to a new one.
     pub(crate) fn run(self, mut connection: Connection) {
         let lane = connection.wanted.get();
-        task::spawn_on(&self.0[lane as usize].clone(), async move {
+        self.0[lane as usize].clone().spawn(async move {
             (connection.arrive)();
 
             let has_to_move = poll_fn(|cx| match connection.future.as_mut().poll(cx) {

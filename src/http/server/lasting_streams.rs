@@ -24,7 +24,6 @@ use super::stages::CurrentRoutes;
 use crate::http::answer::is_overloaded;
 use crate::http::answer::sse::{EVENTS_IN_UTF8, Form, HEADERS, STILL_HERE, STILL_HERE_LINE};
 use crate::http::route::Route;
-use crate::task;
 
 /// Maximum number of streams that wait for their route. Further ones get its 503.
 pub(crate) const MAX_WAITING_STREAMS: usize = 64;
@@ -63,7 +62,7 @@ pub(crate) async fn answer(
         && let Ok(slot) = stream_slots.try_acquire_owned()
     {
         let (client, chunks) = mpsc::channel(1);
-        task::spawn(async move {
+        tokio::spawn(async move {
             tokio::select! {
                 _ = wait_and_serve(&api, &request, &client, slot) => {}
                 () = client.closed() => {}

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::http::{StatusCode, header};
-use axum::routing::any;
+use axum::routing::{any, get};
 use tokio::io::DuplexStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -17,7 +17,6 @@ use super::checked_routes::{CheckedRoutes, within_changing};
 use crate::http::answer::{ApiError, OverLimit, health, readiness};
 use crate::http::guards::auth::Gate;
 use crate::http::route::Route;
-use crate::http::routes::routing::{fallback, get};
 use crate::proto::peer::Readiness;
 
 /// The routes for one part of a process's life: while it waits, loads its data, runs or stops.
@@ -120,7 +119,7 @@ fn starting(gate: &Gate, seeds: usize, why: &str) -> Arc<CheckedRoutes> {
 fn refusing(seeds: usize, state: &str, why: &str) -> Router {
     let what = format!("this process is {state}: {why}");
     let error = ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what);
-    let refuse = any(fallback(move || async move { ([(header::RETRY_AFTER, "1")], error) }));
+    let refuse = any(move || async move { ([(header::RETRY_AFTER, "1")], error) });
 
     let reason = why.to_owned();
     let not_ready = move || async move {

@@ -25,7 +25,6 @@ use crate::proto::kv::request::KeyChange;
 use crate::proto::kv::store::Listing;
 use crate::proto::kv::write::Version;
 use crate::proto::peer::PeerMachine;
-use crate::task;
 
 /// The kind of the event that follows the initial keys of a watch.
 const SYNCED: &str = "synced";
@@ -154,7 +153,8 @@ impl Watch {
                 }
                 known
             };
-            filter.known = Some(task::spawn_blocking(hash_all).await.map_err(|_| out_of_memory())?);
+            filter.known =
+                Some(tokio::task::spawn_blocking(hash_all).await.map_err(|_| out_of_memory())?);
         }
         Ok(BegunWatch { watch: Self { follower, wakeup, filter }, view: Some(open) })
     }

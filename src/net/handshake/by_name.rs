@@ -7,6 +7,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{Established, Terms, dial_until_answered};
@@ -15,7 +16,6 @@ use crate::proto::base::address::Addr;
 use crate::proto::machine::OpenError;
 use crate::proto::machine::interface::OpenFailure;
 use crate::proto::message::{Hello, Purpose, Welcome};
-use crate::task::Tasks;
 
 /// Interval at which a dial looks its name up again while it waits for a busy process. That process
 /// may have a successor at another address.
@@ -136,7 +136,7 @@ pub(super) async fn open_first(
 
     let mut untried = addresses.into_iter();
     // Dropping this ends all dials that are still in progress.
-    let mut dials = Tasks::new();
+    let mut dials = JoinSet::new();
     let mut best_failure = OpenFailure::Base(OpenError::Local);
     let mut link_to_other_process = None;
 

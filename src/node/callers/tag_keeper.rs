@@ -7,7 +7,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::node::host::DISK_STALL;
 use crate::node::library::handle::{Handle, Stopped};
@@ -16,7 +18,6 @@ use crate::proto::machine::commands::PeerCommand;
 use crate::proto::machine::config::{InvalidConfig, check_tags};
 use crate::proto::membership::tags::TagMap;
 use crate::proto::peer::PeerMachine;
-use crate::task::{AbortOnDrop, Task};
 
 /// The time to live of a tag.
 #[derive(Clone, Debug, PartialEq)]
@@ -51,10 +52,10 @@ pub(crate) struct TagKeeper {
     file: Option<crate::storage::TagsFile>,
     /// The write of that file, until the disk has answered.
     #[cfg(feature = "durable")]
-    writing: Option<Task<std::io::Result<crate::storage::TagsFile>>>,
+    writing: Option<JoinHandle<std::io::Result<crate::storage::TagsFile>>>,
     ends: Ends,
     /// The task that waits for the first of those ends.
-    expiry: Option<AbortOnDrop>,
+    expiry: Option<AbortOnDropHandle<()>>,
 }
 
 impl TagKeeper {
@@ -87,7 +88,7 @@ impl TagKeeper {
         let _ = self.written().await;
 
         if let Some(file) = self.file.clone() {
-            self.writing = Some(crate::task::spawn_blocking(|| file.replaced(lasting, covers)));
+            self.writing = Some(tokio::task::spawn_blocking(|| file.replaced(lasting, covers)));
         }
         self.written().await
     }
@@ -188,7 +189,7 @@ impl Handle<PeerMachine> {
     }
 
     /// A caller that gives up must not leave the tags on disk and unpublished, so this is a task.
-    fn spawn_edit(&self, edit: TagEdit, lasting: Lasting) -> Task<Result<TagMap, TagError>> {
+    fn spawn_edit(&self, edit: TagEdit, lasting: Lasting) -> JoinHandle<Result<TagMap, TagError>> {
         let peer = self.clone();
         self.spawn(async move { peer.apply_edit(edit, lasting).await })
     }
@@ -248,7 +249,7 @@ impl Handle<PeerMachine> {
 
     /// Starts a task that makes an empty edit at the first end, which removes the tags that have
     /// expired.
-    fn expire_first_of(&self, ends: &Ends) -> Option<AbortOnDrop> {
+    fn expire_first_of(&self, ends: &Ends) -> Option<AbortOnDropHandle<()>> {
         let end = ends.values().map(|lifetime| lifetime.end).min()?;
         let peer = self.clone();
         let expire = async move {
@@ -257,7 +258,7 @@ impl Handle<PeerMachine> {
             let nothing = TagEdit::Patch { patch: SortedMap::new(), ttl: None };
             drop(peer.spawn_edit(nothing, Lasting::ThisRun));
         };
-        Some(self.spawn(expire).abort_on_drop())
+        Some(AbortOnDropHandle::new(self.spawn(expire)))
     }
 
     /// The tags of this peer. A peer that is leaving counts as stopped.

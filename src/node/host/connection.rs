@@ -12,6 +12,7 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 use tokio_util::codec::LengthDelimitedCodec;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::connection_limits::ConnectionSlots;
 use super::inbox::{Hosted, Inbound};
@@ -23,7 +24,6 @@ use crate::net::stream::{ReadHalf, Stream, WriteHalf};
 use crate::proto::base::address::Addr;
 use crate::proto::machine::Conn;
 use crate::proto::message::Envelope;
-use crate::task;
 
 /// Queued bytes above which the connection is congested. Gossip is then announced over it instead
 /// of pushed.
@@ -93,7 +93,7 @@ pub(super) struct Connection<M: Hosted> {
     congested: bool,
     /// Set while the socket is blocked. This task notifies the host when the socket accepts bytes
     /// again.
-    blocked: Option<task::AbortOnDrop>,
+    blocked: Option<AbortOnDropHandle<()>>,
     /// Set when a frame was dropped because the queue was full. The next flush reports the
     /// connection as broken.
     overfull: bool,
@@ -164,7 +164,7 @@ impl<M: Hosted> Connection<M> {
     pub(crate) fn listen(&mut self) {
         let Some(Unread { source, buffer }) = self.unread.take() else { return };
         let (reader, closed) = oneshot::channel();
-        task::spawn(run_reader(self.conn, source, buffer, self.inbox.clone(), closed));
+        tokio::spawn(run_reader(self.conn, source, buffer, self.inbox.clone(), closed));
         self.reader = Some(reader);
     }
 
@@ -264,7 +264,7 @@ impl<M: Hosted> Connection<M> {
             drop(write);
             let _ = inbox.send(Inbound::Writable { conn }).await;
         };
-        self.blocked = Some(task::spawn(waiting).abort_on_drop());
+        self.blocked = Some(AbortOnDropHandle::new(tokio::spawn(waiting)));
     }
 
     /// Records that the connection accepts bytes again.

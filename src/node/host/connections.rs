@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use tokio::sync::mpsc;
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, JoinSet};
 
 use super::connection::{Connection, Flushed};
 use super::connection_limits::ConnectionSlots;
@@ -21,7 +21,6 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::Conn;
 use crate::proto::machine::interface::{DialLimits, Input, OpenFailure};
 use crate::proto::message::{Envelope, Hello, Purpose, Response, Role, Welcome};
-use crate::task::{self, Tasks};
 
 /// An incoming connection that the machine has not answered yet.
 struct Unanswered {
@@ -52,7 +51,7 @@ pub(super) struct Conns<M: Hosted> {
     dirty: Vec<Conn>,
     encoder: Encoder,
     /// Tasks that send the remaining messages of closed connections.
-    closing_tasks: Tasks<()>,
+    closing_tasks: JoinSet<()>,
 }
 
 impl<M: Hosted> Conns<M> {
@@ -77,7 +76,7 @@ impl<M: Hosted> Conns<M> {
             last_incoming_number: 1,
             dirty: Vec::new(),
             encoder: Encoder::default(),
-            closing_tasks: Tasks::new(),
+            closing_tasks: JoinSet::new(),
         }
     }
 
@@ -180,7 +179,7 @@ impl<M: Hosted> Conns<M> {
         let inbox = self.inbox.clone();
         let security = self.security.clone();
         let transport = self.transport.clone();
-        let task = task::spawn(async move {
+        let task = tokio::spawn(async move {
             let security = security.as_ref();
             let result = handshake::greet(&transport, to, hints, &hello, limits, security).await;
             let _ = inbox.send(Inbound::Dialled { conn, result }).await;
@@ -376,7 +375,7 @@ impl<M: Hosted> Conns<M> {
 
     /// Reaps the finished tasks of closed connections.
     pub(crate) fn reap_closing_tasks(&mut self) {
-        self.closing_tasks.forget_ended();
+        while self.closing_tasks.try_join_next().is_some() {}
     }
 
     /// Closes all open connections, and gives up those that are being opened.

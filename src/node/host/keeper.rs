@@ -9,13 +9,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
 use super::inbox::{Hosted, Inbound};
 use super::platform::Platform;
 use crate::proto::base::mutex::lock;
 use crate::proto::base::time::Time;
-use crate::task::{self, Task};
 
 /// Time after which a failed write is repeated.
 const RETRY_TIME: Duration = Duration::from_secs(1);
@@ -84,7 +84,7 @@ struct Progress<M: Hosted> {
     /// The end of the pause after the last write.
     not_before: Time,
     /// The write under way. Its result is whether it has succeeded.
-    writing: Option<Task<bool>>,
+    writing: Option<JoinHandle<bool>>,
     has_failed: bool,
 }
 
@@ -150,7 +150,7 @@ impl<M: Hosted> Keeper<M> {
 
             let platform = self.platform.clone();
             let inbox = self.inbox.clone();
-            kept.writing = Some(task::spawn(async move {
+            kept.writing = Some(tokio::spawn(async move {
                 let is_written = run(&platform, write).await;
                 let _ = inbox.send(Inbound::FileWritten { index, is_written }).await;
                 is_written

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use tokio::sync::mpsc;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::Host;
 use crate::net::secure::Security;
@@ -13,7 +14,6 @@ use crate::node::host::inbox::{Hosted, Inbound};
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::message::Envelope;
-use crate::task;
 
 /// Time that the other side of a link has to prove another key. Its proof is usually here long
 /// before, unless both sides got the new key at the same moment.
@@ -23,7 +23,7 @@ const PROOF_TIME: Duration = Duration::from_secs(1);
 pub(super) fn follow<M: Hosted>(
     security: &Security,
     inbox: mpsc::Sender<Inbound<M>>,
-) -> task::AbortOnDrop {
+) -> AbortOnDropHandle<()> {
     let mut changes = security.key_changes();
     let following = async move {
         while changes.changed().await.is_ok() {
@@ -32,7 +32,7 @@ pub(super) fn follow<M: Hosted>(
             }
         }
     };
-    task::spawn(following).abort_on_drop()
+    AbortOnDropHandle::new(tokio::spawn(following))
 }
 
 impl<M: Hosted> Host<M> {
@@ -50,7 +50,7 @@ impl<M: Hosted> Host<M> {
         conns.retain(|conn| self.lacks_key(*conn));
         if !conns.is_empty() {
             let inbox = self.conns.inbox.clone();
-            task::spawn(async move {
+            tokio::spawn(async move {
                 tokio::time::sleep(PROOF_TIME).await;
                 let _ = inbox.send(Inbound::ProofsDue(conns)).await;
             });

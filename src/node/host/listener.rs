@@ -37,7 +37,6 @@ use crate::proto::machine::network::Network;
 use crate::proto::message::{Hello, Purpose, Role};
 #[cfg(feature = "durable")]
 use crate::storage::GivenSeedsFile;
-use crate::task;
 
 /// Maximum number of connections whose hello has not arrived. It is low, because such a connection
 /// costs an attacker nothing. An honest caller sends its hello within a round trip.
@@ -194,7 +193,7 @@ impl Port {
                     continue;
                 };
 
-                task::spawn(async move {
+                tokio::spawn(async move {
                     if !handshake::is_link(&stream).await {
                         let _ = other.send(stream).await;
                     }
@@ -371,7 +370,7 @@ pub(in crate::node) async fn run<M: Hosted>(
         // the insert and leave a stale entry.
         let mut half_open = lock(&acceptor.half_open);
         let opening = Arc::clone(&acceptor).open(number, stream);
-        half_open.insert(number, task::spawn(opening).abort_handle());
+        half_open.insert(number, tokio::spawn(opening).abort_handle());
     }
 }
 

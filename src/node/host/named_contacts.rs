@@ -9,7 +9,6 @@ use crate::proto::base::time::Backoff;
 use crate::proto::machine::commands::PeerCommand;
 use crate::proto::machine::config::Membership;
 use crate::proto::peer::PeerMachine;
-use crate::task;
 
 /// Initial and maximum pause between two lookups. Peers that start together appear in DNS one by
 /// one.
@@ -20,7 +19,7 @@ const LOOK_AGAIN: Backoff =
 pub(in crate::node) fn follow_names(peer: &Handle<PeerMachine>, membership: &Membership) {
     let Membership::Open(contacts) = membership else { return };
     for name in contacts.iter().filter(|contact| contact.is_of_name()) {
-        task::spawn(follow(peer.clone(), *name));
+        tokio::spawn(follow(peer.clone(), *name));
     }
 }
 

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, JoinError};
 
 use super::place::Place;
 use crate::clock::Clock;
@@ -18,7 +18,6 @@ use crate::net::memory::Switch;
 use crate::net::transport::{InMemory, Listener, Transport};
 use crate::node::timings::Timings;
 use crate::proto::base::mutex::lock;
-use crate::task::{self, Aborted};
 
 /// The default is the real machine. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -93,8 +92,8 @@ impl Platform {
     pub(crate) async fn unblock<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Aborted> {
-        if self.simulated.is_some() { Ok(work()) } else { task::spawn_blocking(work).await }
+    ) -> Result<T, JoinError> {
+        if self.simulated.is_some() { Ok(work()) } else { tokio::task::spawn_blocking(work).await }
     }
 
     /// Notes the task that a [`crash`](Self::crash) ends.

@@ -10,6 +10,7 @@ use super::handle::Stopped;
 use super::handle::also_on_node;
 use super::peer::{Peer, PeerHandle};
 use super::store::Store;
+use crate::clock::sleep_apart;
 use crate::node::callers::claim_waiters::{Claimant, Grant, Inherited, Lookup, Validity};
 use crate::node::callers::latest;
 use crate::node::callers::waiters::PeerWaiters;
@@ -21,7 +22,6 @@ use crate::proto::machine::claims::{
     LastHolder, MissingWrites, WaitingLines, Work,
 };
 use crate::proto::message::claims::{FencingToken, NamedClaim};
-use crate::task;
 
 /// The wait of [`Peer::claim`]: longer than any process runs.
 const FOR_EVER: Duration = Duration::from_secs(u32::MAX as u64);
@@ -229,8 +229,7 @@ impl Claim {
             // virtual clock needs tokio's timer.
             let pause = self.time_left().min(CLOCK_CHECK);
             let is_virtual = validity.get().clock().is_virtual();
-            let paused =
-                if is_virtual { tokio::time::sleep(pause) } else { task::sleep_apart(pause) };
+            let paused = if is_virtual { tokio::time::sleep(pause) } else { sleep_apart(pause) };
 
             tokio::select! {
                 biased;

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::runtime;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::task::JoinHandle;
 
 use crate::net::secure::Security;
 use crate::node::host::Host;
@@ -35,7 +36,6 @@ use crate::proto::machine::config::InvalidConfig;
 use crate::proto::machine::network::Network;
 #[cfg(feature = "durable")]
 use crate::storage::{GivenSeedsFile, SeedNotesFile, StorageError};
-use crate::task::{self, Task};
 
 /// Fallback error message for when the node's task panicked or was aborted.
 const ENDED: &str = "the node has stopped by itself; the end of the log says why";
@@ -184,8 +184,8 @@ impl<M: Hosted> Handle<M> {
     pub(in crate::node) fn spawn<T: Send + 'static>(
         &self,
         task: impl Future<Output = T> + Send + 'static,
-    ) -> Task<T> {
-        task::spawn_on(&self.shared.runtime, task)
+    ) -> JoinHandle<T> {
+        self.shared.runtime.spawn(task)
     }
 
     /// Does work that may block or take long, on a thread that runs no task.
@@ -355,11 +355,11 @@ impl<M: Hosted> Handle<M> {
 /// If this value is dropped, the node continues until its runtime ends.
 pub struct Node<M: Hosted> {
     pub(in crate::node) handle: Handle<M>,
-    task: Task<Result<(), String>>,
+    task: JoinHandle<Result<(), String>>,
     /// The result of `task`, once it has been awaited.
     outcome: Option<Result<(), String>>,
     /// The task that owns the port, until it has been awaited. The host aborts it when it ends.
-    listener: Option<Task<()>>,
+    listener: Option<JoinHandle<()>>,
     heir: Heir,
 }
 
@@ -380,7 +380,7 @@ impl<M: Hosted> Node<M> {
     fn spawn(mut host: Host<M>, handle: Handle<M>) -> Self {
         let listener = host.listener_task.take();
         let heir = host.heir.clone();
-        let task = task::spawn(host.run());
+        let task = tokio::spawn(host.run());
         handle.platform().set_running(task.abort_handle());
         Self { handle, task, outcome: None, listener, heir }
     }

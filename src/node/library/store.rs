@@ -462,7 +462,7 @@ impl Store {
     ) -> Result<Seen, StoreError> {
         let view = view.clone();
         let listing = listing.clone();
-        let seen = crate::task::spawn_blocking(move || view.seen_with(&listing, seen.as_ref()));
+        let seen = tokio::task::spawn_blocking(move || view.seen_with(&listing, seen.as_ref()));
         seen.await.map_err(|_| StoreError::Stopped)
     }
 

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 use tokio::sync::{Notify, Semaphore};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::backup;
@@ -25,7 +26,6 @@ use crate::programs::config::fleet_args::{
 };
 use crate::programs::console::{AnyCommand, Style};
 use crate::proto::gossip::{AGE_ERROR, MAX_AGE, MAX_PAYLOAD};
-use crate::task::Tasks;
 
 /// Maximum number of commands that answer queries at the same time. Further queries wait.
 const MAX_ANSWERING: usize = 32;
@@ -200,7 +200,7 @@ fn incomplete(event: &Value) -> (&'static str, &'static str) {
 async fn answer(client: Client, name: &str, program: &Program) -> Result<(), ExitReason> {
     let path = format!("/queries/{}", encoded(name));
     let mut feed = Feed::new(client.clone(), path, format!("answering the query {name}"));
-    let mut running = Tasks::new();
+    let mut running = JoinSet::new();
     let permits = Arc::new(Semaphore::new(MAX_ANSWERING));
     let peer_changed = Arc::new(Notify::new());
     loop {
@@ -225,7 +225,7 @@ async fn answer(client: Client, name: &str, program: &Program) -> Result<(), Exi
             query_name: name.to_owned(),
             permits: Arc::clone(&permits),
         };
-        running.forget_ended();
+        while running.try_join_next().is_some() {}
         running.spawn(answer_one(client.clone(), query, Arc::clone(&peer_changed), answerer));
     }
 }

@@ -4,6 +4,7 @@ use std::io::{self, Read, Write};
 use std::time::Duration;
 
 use serde_json::Value;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::exit_reason::warn;
@@ -12,7 +13,6 @@ use crate::programs::config::fleet_args::{ConsoleArgs, Copies, FleetCommand};
 use crate::programs::console::fleet::failure_of;
 use crate::programs::console::{self, AnyCommand, Command, Failure, Style};
 use crate::proto::kv::value::{MAX_VALUE, ValueError};
-use crate::task::Tasks;
 
 /// Pause between two rounds of requests to the neighbours.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -222,7 +222,7 @@ async fn neighbours(client: &mut Client) -> Option<Vec<String>> {
 /// Whether a neighbour reports that it has the message. Only a request that the peer
 /// refuses as a mistake is an error.
 async fn is_elsewhere(client: &mut Client, id: &str) -> Result<bool, Failure> {
-    let mut requests = Tasks::new();
+    let mut requests = JoinSet::new();
     for neighbour in neighbours(client).await.unwrap_or_default().into_iter().take(MAX_ASKED) {
         requests.spawn(neighbour_has(client.clone(), neighbour, id.to_owned()));
     }

@@ -13,7 +13,6 @@ use crate::programs::config::fleet_args::Order;
 use crate::programs::console::fleet::{check_topic, failure_of, in_order};
 use crate::programs::console::{Failure, Style};
 use crate::proto::gossip::MAX_PAYLOAD;
-use crate::task;
 
 /// Bytes of stdin that are read at once. Their lines fit into one request, even if JSON escapes
 /// each byte.
@@ -144,7 +143,7 @@ pub(super) async fn run(
     loop {
         // This thread also drives the HTTP connection, and has to notice if the peer closes it
         // while stdin is quiet. So another thread takes the reader, and returns it with the batch.
-        let read = task::spawn_blocking(move || {
+        let read = tokio::task::spawn_blocking(move || {
             let mut batch = Vec::new();
             let has_more = lines.fill(&mut batch);
             (lines, batch, has_more)

@@ -17,7 +17,6 @@ use crate::programs::shared_log::LogHandle;
 use crate::proto::base::address::Addr;
 use crate::proto::machine::commands::{AboutSeeds, ConfiguredSeeds};
 use crate::proto::machine::event::Severity;
-use crate::task;
 
 /// Window in which a second stop signal is ignored as a duplicate. `timeout` and terminals signal
 /// both a process and its group, and the duplicate would abort the graceful leave.
@@ -144,7 +143,7 @@ impl Signals {
         let node = node.clone();
         let pass_to_node = Box::new(move |seeds| {
             let node = node.clone();
-            task::spawn(async move { node.command_about_seeds(seeds).await });
+            tokio::spawn(async move { node.command_about_seeds(seeds).await });
         });
         self.config = Some(ConfigReload { file: config.to_owned(), pass_to_node });
     }

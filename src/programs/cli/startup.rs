@@ -11,6 +11,7 @@ use std::sync::Arc;
 use axum::Router;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
+use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use super::exit_reason::ExitReason;
@@ -24,7 +25,6 @@ use crate::programs::shared_log::LogHandle;
 use crate::proto::base::address::Addr;
 use crate::proto::machine::event::{MessageLines, Severity};
 use crate::proto::message::Role;
-use crate::task::{self, Task, Tasks};
 
 /// Number of threads that serve HTTP clients. A read costs these threads five times what it costs
 /// the node, so a single thread would limit the reads. More threads would only wait for the thread
@@ -57,7 +57,7 @@ pub(super) struct Startup {
     /// The status for systemd.
     status: watch::Sender<String>,
     /// Tasks that do the node's work while no node runs. They end when this is dropped.
-    tasks: Tasks<()>,
+    tasks: JoinSet<()>,
     /// Keeps the port bound for the next node.
     spare_port: Option<Port>,
 }
@@ -87,7 +87,7 @@ impl Startup {
             ..Log::default()
         };
 
-        let mut tasks = Tasks::new();
+        let mut tasks = JoinSet::new();
         let (mut port, http, source) = match common.http {
             None => (Port::from(listener), None, None),
             Some(at) if common.shares_port() => {
@@ -165,12 +165,12 @@ impl Startup {
         readiness: fn(&M) -> Readiness,
     ) {
         // This ends the tasks that have stood in for the node.
-        self.tasks = Tasks::new();
+        self.tasks = JoinSet::new();
 
         if let Some(routes) = routes {
             self.stages.serve_node(routes, http::over_limits_of(&node));
         }
-        task::spawn(service_status::report(move || {
+        tokio::spawn(service_status::report(move || {
             let node = node.clone();
             async move { node.look(readiness).await.ok() }
         }));
@@ -220,7 +220,7 @@ struct Server {
     stopped: oneshot::Receiver<()>,
     /// Ends the refusals with 503 at a shared port.
     close: CancellationToken,
-    task: Task<()>,
+    task: JoinHandle<()>,
     _threads: [Threads; 3],
 }
 
@@ -247,7 +247,7 @@ impl Api {
         let close_requested = close.clone().cancelled_owned();
         let (report_stopped, stopped) = oneshot::channel();
 
-        let task = task::spawn_on(threads[0].handle(), async move {
+        let task = threads[0].handle().spawn(async move {
             let shared_port =
                 http::serve_stages(source, current_routes, lanes.clone(), stop_requested).await;
             let _ = report_stopped.send(());

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::answer::{Failure, Output};
 use super::fleet::{self, claim, claimed, release};
@@ -13,7 +14,6 @@ use crate::http::json::printable;
 use crate::programs::config::fleet_args::FleetCommand;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::claims::DEFAULT_LEASE;
-use crate::task::{self, AbortOnDrop};
 
 /// Time between two renewals. Several may fail before the lock is lost.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ const LAST_RELEASES: Duration = Duration::from_secs(1);
 struct Grant {
     token: u64,
     /// The task that renews it. None if the user has chosen its time to live.
-    renewals: Option<AbortOnDrop>,
+    renewals: Option<AbortOnDropHandle<()>>,
 }
 
 /// The locks that a prompt has claimed, by their names.
@@ -46,8 +46,8 @@ impl PromptClaims {
                 let grant = grant.map_err(|error| fleet::failure_of(&error))?;
                 let token = grant["token"].as_u64().unwrap_or_default();
 
-                let renew = || task::spawn(renew(client.clone(), name.clone(), token));
-                let renewals = ttl.is_none().then(|| renew().abort_on_drop());
+                let renew = || tokio::spawn(renew(client.clone(), name.clone(), token));
+                let renewals = ttl.is_none().then(|| AbortOnDropHandle::new(renew()));
                 self.0.insert(name.clone(), Grant { token, renewals });
                 show(claimed(grant));
                 Ok(())

@@ -352,7 +352,7 @@ mod tests {
         let ask = async |pause_before_head: Duration| {
             let mut client = Client::within(move || {
                 let (near, mut far) = duplex(1_024);
-                crate::task::spawn(async move {
+                tokio::spawn(async move {
                     assert!(far.read(&mut [0; 1_024]).await? > 0);
                     sleep(pause_before_head).await;
                     far.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\n").await?;

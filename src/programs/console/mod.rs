@@ -43,7 +43,6 @@ use crate::node::PeerHandle;
 use crate::os::{self, Signal, SignalListener, TerminalModes, is_at_terminal};
 use crate::programs::config::fleet_args::FleetCommand;
 use crate::programs::shared_log::Screen;
-use crate::task;
 
 /// The prompt on a terminal.
 const PROMPT: &str = "> ";
@@ -230,7 +229,7 @@ pub(crate) fn attached(runtime: Handle, client: Client, style: Style) -> io::Res
         SignalListener::new(Signal::Interrupt)?
     };
     let running_command = foreground.clone();
-    task::spawn_on(&runtime, async move {
+    runtime.spawn(async move {
         // While a line is being edited, Ctrl-C arrives as a key press, not as SIGINT.
         while interrupts.recv().await.is_some() {
             running_command.end();

@@ -7,11 +7,11 @@
 use std::time::Duration;
 
 use serde_json::Value;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::Failure;
 use crate::client::{Client, ClientError};
-use crate::task::Tasks;
 
 /// Pause before each probe. Most commands have ended before the first one.
 const PAUSE: Duration = Duration::from_secs(2);
@@ -31,7 +31,7 @@ pub(crate) async fn unless_silent<T>(
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
     let address = client.address();
-    let mut probes = Tasks::new();
+    let mut probes = JoinSet::new();
     probes.spawn(until_silent(client));
 
     tokio::select! {
@@ -76,7 +76,6 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::task;
 
     /// A probe that a print has held up would time out at a healthy peer.
     #[tokio::test(start_paused = true)]
@@ -84,7 +83,7 @@ mod tests {
         let (probed, probes) = mpsc::channel();
         let client = Client::within(move || {
             let ((near, mut far), probed) = (duplex(1_024), probed.clone());
-            task::spawn(async move {
+            tokio::spawn(async move {
                 while far.read(&mut [0; 1_024]).await? > 0 && probed.send(()).is_ok() {
                     far.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await?;
                 }

@@ -93,10 +93,10 @@ async fn a_seed_accepts_further_callers_only_when_its_host_has_caught_up() {
     let network = Network::new("test", [me]);
     for _ in 0..CALLERS {
         let hello = network.hello(Role::Peer, me, 7, Purpose::Membership);
-        task::spawn(async move { drop(open(me, &hello, TIMEOUT, None).await) });
+        tokio::spawn(async move { drop(open(me, &hello, TIMEOUT, None).await) });
     }
     let (sender, mut inbox) = mpsc::channel::<Inbound<SeedMachine>>(1_024);
-    task::spawn(run(listener.into(), me, network, sender));
+    tokio::spawn(run(listener.into(), me, network, sender));
     let (mut callers, mut unhandled) = (Vec::new(), Vec::new());
     while let Ok(Some(input)) = tokio::time::timeout(TRY, inbox.recv()).await {
         match input {
