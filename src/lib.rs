@@ -29,6 +29,8 @@ pub mod internals;
 
 // The private modules (docs/architecture.md).
 mod clock;
+#[cfg(feature = "durable")]
+mod encoding;
 mod logging;
 mod net;
 mod node;

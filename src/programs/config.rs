@@ -30,6 +30,7 @@ pub(crate) use lock_args::{
 pub(crate) use secret_files::read_token;
 pub(crate) use secret_files::{KeyFileError, Token, read_keys};
 
+use crate::encoding::decoded;
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::text::lines;
@@ -121,12 +122,13 @@ pub(crate) fn read_seeds(path: &Path) -> Result<Vec<ListedSeed>, ConfigError> {
     // One byte beyond the limit shows that the file is too long.
     let mut bytes = Vec::new();
     let file = File::open(path).map_err(unreadable)?;
-    file.take(MAX_CONFIG + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+    decoded(file).take(MAX_CONFIG + 1).read_to_end(&mut bytes).map_err(unreadable)?;
     if u64::try_from(bytes.len()).is_ok_and(|length| length > MAX_CONFIG) {
         return Err(ConfigError::TooLong { path: path.to_owned() });
     }
 
-    parse_seeds(path, &secret_files::text_of(&bytes).map_err(unreadable)?)
+    // Invalid bytes do no harm in a comment, and no address accepts their replacement.
+    parse_seeds(path, &String::from_utf8_lossy(&bytes))
 }
 
 /// Parses the seeds in `text`, in order. Each line has one seed, and `#` starts a comment. Errors
@@ -141,7 +143,7 @@ pub fn parse_seeds(path: &Path, text: &str) -> Result<Vec<ListedSeed>, ConfigErr
     let mut first_lines = HashMap::new();
     let mut last_line = 1;
 
-    for (line, text) in (1..).zip(lines(text.trim_start_matches('\u{feff}'))) {
+    for (line, text) in (1..).zip(lines(text)) {
         last_line = line;
         let entry = text.split('#').next().unwrap_or_default().trim();
         if entry.is_empty() {
@@ -204,8 +206,7 @@ mod tests {
 
     #[test]
     fn comments_blank_lines_and_foreign_line_ends_are_skipped() {
-        let text =
-            "\u{feff}# seeds\r\n\r\n127.0.0.1:5000 # first\r\n  [::1]:5000  \n\t\n10.0.0.1:1#x";
+        let text = "# seeds\r\n\r\n127.0.0.1:5000 # first\r\n  [::1]:5000  \n\t\n10.0.0.1:1#x";
         let seeds = ["127.0.0.1:5000", "[::1]:5000", "10.0.0.1:1"];
         let parsed: Vec<_> = parse(text).unwrap().iter().map(|seed| seed.address).collect();
         assert_eq!(parsed, seeds.map(|seed| seed.parse::<Addr>().unwrap()));

@@ -14,6 +14,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use crate::clock::Clock;
+use crate::encoding::decoded;
 use crate::proto::base::time::Time;
 use crate::proto::machine::event::Severity;
 
@@ -129,7 +130,7 @@ fn time_until_wake(node: &Node, now: Time) -> Duration {
 fn read_lines() -> io::Result<mpsc::Receiver<io::Result<String>>> {
     let (sender, lines) = mpsc::sync_channel(WAITING);
     std::thread::Builder::new().name("stdin".to_owned()).spawn(move || {
-        let mut stdin = io::stdin().lock();
+        let mut stdin = decoded(io::stdin());
         loop {
             let mut line = Vec::new();
             let read = io::Read::take(&mut stdin, MAX_LINE).read_until(b'\n', &mut line);

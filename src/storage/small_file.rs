@@ -8,13 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::memory::MemoryDisk;
 use super::{StorageError, UNFINISHED};
+use crate::encoding::decoded;
 use crate::os;
 
 /// Maximum bytes of a file: room for ten thousand addresses with their identities.
 pub(super) const MAX_BYTES: usize = 1 << 20;
-
-/// Some editors begin a file with this.
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// A data directory.
 #[derive(Clone, Debug)]
@@ -65,7 +63,8 @@ impl SmallFile {
         }
 
         let mut bytes = Vec::new();
-        File::open(self.path())?.take((limit as u64).saturating_add(1)).read_to_end(&mut bytes)?;
+        let file = decoded(File::open(self.path())?);
+        file.take((limit as u64).saturating_add(1)).read_to_end(&mut bytes)?;
         Ok(bytes)
     }
 
@@ -168,7 +167,6 @@ fn text_of(bytes: &[u8]) -> Result<&str, String> {
         return Err("it is too long".to_owned());
     }
 
-    let bytes = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes);
     str::from_utf8(bytes).map_err(|_| "it is no text".to_owned())
 }
 

@@ -175,7 +175,7 @@ fn a_mistake_in_the_key_file_is_one_line_that_shows_no_key() {
 }
 
 #[test]
-fn files_with_a_byte_order_mark_are_read_and_utf_16_is_named() {
+fn files_with_a_byte_order_mark_are_read_also_in_utf_16() {
     let sandbox = Sandbox::new();
     let key = String::from_utf8(sandbox.run(PEER, &["--generate-key"]).stdout).unwrap();
     let config = fs::read_to_string(sandbox.path("c")).unwrap();
@@ -185,23 +185,13 @@ fn files_with_a_byte_order_mark_are_read_and_utf_16_is_named() {
     }
     let options = ["--key-file", "key", "--http", "127.0.0.1:0", "--http-token-file", "token"];
     drop(start_seed(&sandbox, &options, &[]));
-    let args = seed_args(&sandbox);
-    let args: Vec<&str> = args.iter().map(String::as_str).chain(options).collect();
-    for (name, text) in texts {
-        let wide = |mark: u16, bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
-            [mark].into_iter().chain(text.encode_utf16()).flat_map(bytes).collect()
-        };
-        let without_mark = wide(0xfeff, u16::to_le_bytes).split_off(2);
-        let saved = [wide(0xfeff, u16::to_le_bytes), wide(0xfeff, u16::to_be_bytes), without_mark];
-        for bytes in saved {
-            fs::write(sandbox.path(name), bytes).unwrap();
-            assert_refused(
-                &sandbox.run(SEED, &args),
-                2,
-                &[&format!("{name}: "), "UTF-16", "UTF-8"],
-            );
+
+    for bytes_of in [u16::to_le_bytes, u16::to_be_bytes] {
+        for (name, text) in texts {
+            let units = [0xfeff].into_iter().chain(text.encode_utf16());
+            fs::write(sandbox.path(name), units.flat_map(bytes_of).collect::<Vec<_>>()).unwrap();
         }
-        sandbox.write(name, text);
+        drop(start_seed(&sandbox, &options, &[]));
     }
 }
 

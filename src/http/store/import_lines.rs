@@ -262,14 +262,11 @@ impl Lines {
         };
         self.searched = 0;
 
-        // A byte order mark of UTF-8 is ignored. After one of UTF-16 no line would be readable.
         let line = without_mark(&line);
-        if line.starts_with(b"\xff\xfe") || line.starts_with(b"\xfe\xff") {
-            return Err(Unreadable::Body("it is UTF-16; save the file as UTF-8"));
-        }
-
         let parsed = if is_too_long {
             Err(format!("it has more than {MAX_LINE} bytes; put one key on each line"))
+        } else if str::from_utf8(line).is_err() {
+            Err("it is not UTF-8; save the file as UTF-8".to_owned())
         } else if line.trim_ascii().is_empty() {
             Ok(ImportLine::Blank)
         } else {

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::exit_reason::warn;
 use crate::client::Client;
+use crate::encoding::decoded;
 use crate::http::json::printable;
 use crate::programs::console::fleet::failure_of;
 use crate::programs::console::{Failure, Style, about_one_copy, unless_silent};
@@ -43,7 +44,7 @@ pub(super) async fn import(
     style: Style,
 ) -> Result<(), Failure> {
     let has_object = Arc::new(AtomicBool::new(false));
-    let input = Input { file: open(file)?, has_object: Arc::clone(&has_object) };
+    let input = Input { file: Box::new(decoded(open(file)?)), has_object: Arc::clone(&has_object) };
 
     // An import may take long, so it fails only if the peer stops answering probes.
     let probed = client.clone();

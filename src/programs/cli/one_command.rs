@@ -9,6 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use super::exit_reason::warn;
 use crate::client::{Client, ClientError, path_of};
+use crate::encoding::decoded;
 use crate::programs::config::fleet_args::{ConsoleArgs, Copies, FleetCommand};
 use crate::programs::console::fleet::failure_of;
 use crate::programs::console::{self, AnyCommand, Command, Failure, Style};
@@ -24,33 +25,22 @@ const MAX_ASKED: usize = 16;
 /// Time for which a write with `--copies` waits for them, unless it has `--wait`.
 const COPIES_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Reads the value for `put KEY -` from stdin. A text keeps each byte. From JSON a byte order mark
-/// is removed.
+/// Reads the value for `put KEY -` from stdin. A text keeps each byte, so only JSON is decoded.
 fn input(is_text: bool) -> Result<String, Failure> {
-    const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+    let stdin: &mut dyn Read = if is_text { &mut io::stdin() } else { &mut decoded(io::stdin()) };
 
-    // One byte beyond the longest input shows that the value is too long.
-    let limit = BYTE_ORDER_MARK.len() + MAX_VALUE + 1;
+    // One byte beyond the limit shows that the value is too long.
     let mut bytes = Vec::new();
-    let read = io::stdin().take(limit as u64).read_to_end(&mut bytes);
+    let read = stdin.take(MAX_VALUE as u64 + 1).read_to_end(&mut bytes);
     read.map_err(|error| Failure::mistake(format!("cannot read the value: {error}")))?;
-
-    let bytes = match bytes.strip_prefix(BYTE_ORDER_MARK) {
-        Some(json) if !is_text => json,
-        _ => &bytes,
-    };
 
     // The length comes first, because the limit may have cut a character in two.
     if bytes.len() > MAX_VALUE {
         return Err(Failure::mistake(ValueError::TooLong.to_string()));
     }
-    let text = str::from_utf8(bytes).map_err(|_| {
-        Failure::mistake(
-            "cannot read the value: it is not valid UTF-8; save UTF-16 text as UTF-8, and encode binary data, as with base64"
-                .to_owned(),
-        )
-    })?;
-    Ok(text.to_owned())
+    String::from_utf8(bytes).map_err(|_| {
+        Failure::mistake("cannot read the value: it is not valid UTF-8; save text as UTF-8, and encode binary data, as with base64")
+    })
 }
 
 /// Parses the command in the arguments of `peer --attach`, and refuses options that do not go with

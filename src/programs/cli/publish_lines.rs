@@ -9,14 +9,15 @@ use tokio::time::{Instant, sleep};
 
 use super::exit_reason::warn;
 use crate::client::{Client, ClientError, Unpublished};
+use crate::encoding::decoded;
 use crate::programs::config::fleet_args::Order;
 use crate::programs::console::fleet::{check_topic, failure_of, in_order};
 use crate::programs::console::{Failure, Style};
 use crate::proto::gossip::MAX_PAYLOAD;
 
-/// Bytes of stdin that are read at once. Their lines fit into one request, even if JSON escapes
-/// each byte.
-const BUFFER: usize = 128 << 10;
+/// Bytes of a line that ends its request. So the lines of one read fit into a request, even if JSON
+/// escapes each byte.
+const LONG_LINE: usize = 16 << 10;
 /// Maximum number of lines in one request.
 const MAX_LINES: usize = 1_000;
 /// Time for which lines are sent again while the peer accepts none. It outlasts a restart of the
@@ -51,13 +52,9 @@ impl<R: Read> Lines<R> {
             return Err(format!("is too long: a message has at most {MAX_PAYLOAD} bytes"));
         }
 
-        let mut line = String::from_utf8(line)
-            .map_err(|_| "is not valid UTF-8: save UTF-16 text as UTF-8, and encode binary data, as with base64")?;
-
-        // A byte order mark at the start of the input is no part of the first message.
-        if self.number == 1 && line.starts_with('\u{feff}') {
-            line.remove(0);
-        }
+        let line = String::from_utf8(line).map_err(
+            |_| "is not valid UTF-8: save text as UTF-8, and encode binary data, as with base64",
+        )?;
         Ok(Some(line))
     }
 
@@ -66,7 +63,7 @@ impl<R: Read> Lines<R> {
     fn fill(&mut self, batch: &mut Vec<String>) -> Result<bool, String> {
         loop {
             let Some(line) = self.next()? else { return Ok(false) };
-            let is_long = line.len() > BUFFER / 8;
+            let is_long = line.len() > LONG_LINE;
             if !line.is_empty() {
                 batch.push(line);
             }
@@ -137,7 +134,7 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     check_topic(topic)?;
     let path = in_order("/gossip", order);
-    let mut lines = Lines { input: BufReader::with_capacity(BUFFER, io::stdin()), number: 0 };
+    let mut lines = Lines { input: decoded(io::stdin()), number: 0 };
 
     let mut published = 0;
     loop {

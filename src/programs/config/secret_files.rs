@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use crate::encoding::decoded;
 use crate::net::secure::{BadKeys, NetworkKeys};
 use crate::os::{access_advice, exposes_given, mode_of};
 use crate::proto::base::text::lines;
@@ -54,7 +55,7 @@ pub(crate) fn read_keys(path: &Path) -> Result<NetworkKeys, KeyFileError> {
 
     // One byte beyond the limit shows that the file is too long.
     let mut bytes = Vec::new();
-    file.take(LONGEST + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+    decoded(file).take(LONGEST + 1).read_to_end(&mut bytes).map_err(unreadable)?;
 
     // Each process with a key belongs to the network, so other users must not read the file.
     if exposes_given(&metadata) {
@@ -66,7 +67,7 @@ pub(crate) fn read_keys(path: &Path) -> Result<NetworkKeys, KeyFileError> {
         return Err(unreadable(io::Error::new(io::ErrorKind::FileTooLarge, reason)));
     }
 
-    NetworkKeys::parse(&text_of(&bytes).map_err(unreadable)?)
+    NetworkKeys::parse(&String::from_utf8_lossy(&bytes))
         .map_err(|wrong| KeyFileError::Bad { path: path.to_owned(), wrong })
 }
 
@@ -123,14 +124,14 @@ pub(crate) fn read_token(path: &Path) -> Result<Token, TokenError> {
 
     // One byte beyond the limit shows that the file is too long.
     let mut bytes = Vec::new();
-    file.take(MAX_FILE + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+    decoded(file).take(MAX_FILE + 1).read_to_end(&mut bytes).map_err(unreadable)?;
 
     if exposes_given(&metadata) {
         let mode = mode_of(&metadata);
         return Err(TokenError::Exposed { path: path.to_owned(), mode });
     }
 
-    let text = text_of(&bytes).map_err(unreadable)?;
+    let text = String::from_utf8_lossy(&bytes);
     token_of(&text).map_err(|why| TokenError::Bad { path: path.to_owned(), why })
 }
 
@@ -140,7 +141,7 @@ fn token_of(text: &str) -> Result<Token, &'static str> {
     if u64::try_from(text.len()).is_ok_and(|length| length > MAX_FILE) {
         return Err("it is too long for an HTTP token");
     }
-    // `text_of` has put this character in place of bytes that are not UTF-8.
+    // This character stands for bytes that are no text.
     if text.contains(char::REPLACEMENT_CHARACTER) {
         return Err("it is not text");
     }
@@ -161,27 +162,6 @@ fn token_of(text: &str) -> Result<Token, &'static str> {
         MIN_TOKEN..=MAX_TOKEN => Ok(Token(text.to_owned())),
         _ => Err("the HTTP token is too long"),
     }
-}
-
-/// The UTF-16 byte order marks.
-const UTF_16_MARKS: [[u8; 2]; 2] = [[0xff, 0xfe], [0xfe, 0xff]];
-
-/// Decodes a file as UTF-8 and strips any byte order mark. Invalid bytes become U+FFFD, which no
-/// setting accepts, so the parser can report the offending line.
-///
-/// # Errors
-///
-/// If the text is UTF-16.
-pub(super) fn text_of(bytes: &[u8]) -> io::Result<String> {
-    // ASCII in UTF-16 has a zero in every second byte. Text in UTF-8 has none.
-    let has_one_zero = matches!(bytes, [0, 1..=255, ..] | [1..=255, 0, ..]);
-    let has_mark = UTF_16_MARKS.iter().any(|mark| bytes.starts_with(mark));
-    if has_one_zero || has_mark {
-        return Err(io::Error::other("it is UTF-16 text; save it as UTF-8"));
-    }
-
-    let text = String::from_utf8_lossy(bytes);
-    Ok(text.strip_prefix('\u{feff}').unwrap_or(&text).to_owned())
 }
 
 #[cfg(test)]
@@ -270,22 +250,6 @@ mod tests {
             let error = read_token(&path).unwrap_err().to_string();
             assert!(error.starts_with(path.to_str().unwrap()), "{error}");
             assert!(error.contains("cannot read"), "{error}");
-        }
-    }
-
-    #[test]
-    fn a_byte_order_mark_is_skipped_and_utf_16_is_reported() {
-        for (bytes, text) in [
-            (&b"\xef\xbb\xbfa"[..], "a"),
-            (b"a\r\n", "a\r\n"),
-            (b"", ""),
-            (b"\0\0", "\0\0"),
-            (b"caf\xe9", "caf\u{fffd}"),
-        ] {
-            assert_eq!(text_of(bytes).unwrap(), text, "{bytes:?}");
-        }
-        for wide in [&b"\xff\xfea\0"[..], b"\xfe\xff\0a", b"a\0b\0", b"\0a\0b"] {
-            assert!(text_of(wide).unwrap_err().to_string().contains("UTF-16"), "{wide:?}");
         }
     }
 }

@@ -38,6 +38,7 @@ pub(crate) use self::command::respelling;
 use self::prompt::{Completion, Prompt, prompt};
 pub(crate) use self::silence::unless_silent;
 use crate::client::Client;
+use crate::encoding::decoded;
 use crate::http::json::printable;
 use crate::node::PeerHandle;
 use crate::os::{self, Signal, SignalListener, TerminalModes, is_at_terminal};
@@ -475,7 +476,7 @@ impl CommandLoop {
 /// Passes each line of stdin to `serve_line`, until that returns false or the input ends. A line
 /// that is too long or not UTF-8 gets an error as its answer.
 fn serve_plain_lines(mut serve_line: impl FnMut(&str) -> io::Result<bool>) -> io::Result<()> {
-    let mut stdin = io::stdin().lock();
+    let mut stdin = decoded(io::stdin());
     let mut bytes = Vec::new();
     loop {
         bytes.clear();

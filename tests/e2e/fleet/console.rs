@@ -32,6 +32,27 @@ fn put_takes_a_ttl_and_members_takes_tags_on_the_command_line_and_at_the_prompt(
 }
 
 #[test]
+fn each_input_may_be_utf_16_as_powershell_writes_it() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    for (words, text) in [
+        ("", "put script \"ü\""),
+        ("put value -", "\"ü\""),
+        ("import", r#"{"key": "import", "value": "ü"}"#),
+        ("publish --lines", "ü"),
+    ] {
+        let file = format!("\u{feff}{text}\r\n");
+        let bytes: Vec<u8> = file.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        std::fs::write(fleet.sandbox.path("input"), bytes).unwrap();
+        assert_eq!(fleet.attach(&peer, &format!("{words} < input")).0, 0, "{words}");
+    }
+    for key in ["script", "value", "import"] {
+        assert_eq!(peer.get(&format!("/kvs/{key}"))["value"], "ü", "{key}");
+    }
+    assert_eq!(peer.get("/gossip?last=1")["messages"][0]["message"], "ü");
+}
+
+#[test]
 fn siblings_are_named_on_stderr_and_in_a_list() {
     let fleet = Fleet::new();
     let peer = fleet.start("");

@@ -638,7 +638,7 @@ fn an_import_keeps_each_time_to_live_and_names_the_line_of_an_error() {
     let long_sibling =
         format!("{line}\n{}", json!({"key": "b", "siblings": ["v".repeat(200_000), 1]}));
     for (body, status, words) in [
-        (&b"\xff\xfe{\0"[..], 400, "line 1: it is UTF-16"),
+        (&b"\xff\xfe{\0"[..], 400, "line 1: it is not UTF-8"),
         (br#"{"key":"b","value":1,"tll":"1s"}"#, 400, "line 1: unknown field"),
         (long_key.as_bytes(), 400, "line 2: Key is too long"),
         (long_value.as_bytes(), 507, "line 1: Store is full"),
