@@ -18,6 +18,7 @@ mod lock_args;
 mod maelstrom_args;
 mod secret_files;
 mod values;
+pub(crate) mod words;
 
 pub use args::{AttachArgs, PeerArgs, SeedArgs};
 pub(crate) use args::{Common, LogLevel};

@@ -66,7 +66,7 @@ impl Streamed {
         let is_listed = match text_of(&member, "status") {
             "" => false,
             "left" | "dead" => filter.tags.is_empty(),
-            _ => filter.tags.iter().all(|(name, value)| member["tags"][name] == *value),
+            _ => filter.tags.iter().flatten().all(|(name, value)| member["tags"][name] == *value),
         };
         if !is_listed {
             self.members.remove(&address.into());

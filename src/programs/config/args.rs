@@ -10,6 +10,7 @@ use clap::{Arg, ArgAction, Args, Parser, ValueEnum};
 
 use super::advertise::Advertise;
 use super::secret_files::{Token, TokenError, read_token};
+use super::words::{self, Tags};
 use super::{ConfigError, KeyFileError, read_keys, read_network, values, written};
 use crate::http::Origin;
 use crate::logging::level_of;
@@ -381,9 +382,9 @@ pub struct PeerArgs {
     #[arg(long, env = "RUMORMILL_PEERS", value_name = "IP:PORT,...", value_delimiter = ',', value_parser = values::peer)]
     pub peers: Option<Vec<Addr>>,
 
-    /// What this member is for, shown to all members; several are possible
-    #[arg(long = "tag", env = "RUMORMILL_TAG", value_name = "NAME=VALUE", value_delimiter = ',', value_parser = values::tag)]
-    pub tags: Vec<(String, String)>,
+    /// What this member is for, shown to all members; repeat it, or put a comma between several
+    #[arg(long = "tag", env = "RUMORMILL_TAG", value_name = "NAME=VALUE", value_parser = words::tags)]
+    pub tags: Vec<Tags>,
 
     /// Interval of the sample messages that this peer publishes by itself
     #[arg(long, env = "RUMORMILL_GOSSIP_INTERVAL", value_name = "DUR", default_value = "5s", allow_hyphen_values = true, value_parser = values::duration)]
@@ -536,7 +537,7 @@ impl PeerArgs {
         };
 
         let mut config = PeerConfig::new(me, network);
-        for (name, value) in &self.tags {
+        for (name, value) in self.tags.iter().flatten() {
             config = config.tag(name.as_str(), value.as_str());
         }
 

@@ -11,6 +11,7 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use super::args::AttachArgs;
 use super::lock_args::LockArgs;
 use super::values;
+use super::words::{self, Tags, unquoted};
 use crate::proto::kv::request::{StoreError, check_new_key};
 use crate::proto::kv::store::MAX_KEY;
 
@@ -140,17 +141,9 @@ pub(crate) struct StateRun {
     pub program: Program,
 }
 
-/// The key that one argument names: the content of a JSON string, or else the argument itself.
-pub(crate) fn key_of_word(word: &str) -> String {
-    match serde_json::from_str(word) {
-        Ok(text) if word.starts_with('"') => text,
-        _ => word.to_owned(),
-    }
-}
-
 /// Parses the key of `on key`, and refuses one that no store can have.
 fn key(word: &str) -> Result<String, StoreError> {
-    let key = key_of_word(word);
+    let key = unquoted(word);
     check_new_key(&key, MAX_KEY)?;
     Ok(key)
 }
@@ -195,8 +188,8 @@ pub(crate) struct Program {
 #[derive(Args, Clone, Debug, PartialEq)]
 pub(crate) struct Filter {
     /// Only members with this tag; several must all match
-    #[arg(long = "tag", value_name = "NAME=VALUE", value_parser = values::tag)]
-    pub tags: Vec<(String, String)>,
+    #[arg(long = "tag", value_name = "NAME=VALUE", value_parser = words::tags)]
+    pub tags: Vec<Tags>,
 }
 
 #[derive(Args, Clone, Copy, Debug, Default, PartialEq)]
@@ -289,8 +282,8 @@ pub(crate) enum FleetCommand {
 pub(crate) enum TagChange {
     /// Sets these tags, and leaves the others
     Set {
-        #[arg(value_name = "NAME=VALUE", required = true, value_parser = values::tag)]
-        tags: Vec<(String, String)>,
+        #[arg(value_name = "NAME=VALUE", required = true, value_parser = words::tags)]
+        tags: Vec<Tags>,
         /// Remove them after this time, unless they are set again; a lasting tag of that name then
         /// returns
         #[arg(long, value_name = "DUR", value_parser = values::duration)]

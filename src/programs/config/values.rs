@@ -46,15 +46,6 @@ pub(super) fn network(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// Parses a tag such as `role=web`.
-pub(super) fn tag(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or("no tag; write NAME=VALUE, such as role=web")?;
-    if name.is_empty() || text.chars().any(char::is_control) {
-        return Err("no tag; its name is missing, or it cannot be printed".into());
-    }
-    Ok((name.to_owned(), value.to_owned()))
-}
-
 /// Parses the address of another process, or its host name and port.
 pub(super) fn peer(text: &str) -> Result<Addr, String> {
     Addr::listed(text.trim()).map_err(|why| format!("it {why}"))

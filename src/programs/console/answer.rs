@@ -11,6 +11,7 @@ use super::command::{Command, HELP};
 use super::fence;
 use crate::client::{Client, ClientError, TIMED_OUT, Written, encoded, path_of};
 use crate::http::json::{MEMBER_FIELDS, printable};
+use crate::programs::config::words::as_word;
 
 /// Pause before a lost stream is followed again.
 const RESUME_PAUSE: Duration = Duration::from_millis(500);
@@ -256,7 +257,7 @@ fn optional_column(rows: &Value, field: &'static str) -> Option<&'static str> {
 }
 
 fn keys(keys: Value) -> Output {
-    let text = all(&keys).iter().map(plain).collect::<Vec<_>>().join("\n");
+    let text = all(&keys).iter().map(word).collect::<Vec<_>>().join("\n");
     Output::data(keys, text)
 }
 
@@ -409,12 +410,21 @@ pub(crate) fn plain(value: &Value) -> String {
     }
 }
 
+/// Formats a key or a name as a command takes it.
+fn word(value: &Value) -> String {
+    as_word(value.as_str().unwrap_or_default())
+}
+
+fn cell(row: &Value, field: &str) -> String {
+    if matches!(field, "name" | "topic") { word(&row[field]) } else { plain(&row[field]) }
+}
+
 /// Formats rows as a table with these fields.
 pub(crate) fn table(rows: &[Value], fields: &[&str]) -> String {
     let head = fields.iter().map(|field| field.to_uppercase()).collect();
     let mut lines: Vec<Vec<String>> = vec![head];
     for row in rows {
-        lines.push(fields.iter().map(|field| plain(&row[*field])).collect());
+        lines.push(fields.iter().map(|field| cell(row, field)).collect());
     }
     aligned(&lines)
 }
@@ -575,7 +585,7 @@ pub(crate) fn change(change: Value) -> Output {
         return Output::data(change, text);
     }
 
-    let key = plain(&change["key"]);
+    let key = word(&change["key"]);
     let text = match (&change["value"], all(&change["siblings"])) {
         (Value::Null, _) => format!("{key} deleted"),
         (value, []) => format!("{key} {}", json_line(value)),

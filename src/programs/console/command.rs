@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::http::json::{self, NotExactly};
-use crate::programs::config::fleet_args::key_of_word;
+use crate::programs::config::words::unquoted;
 use crate::proto::base::address::Addr;
 use crate::proto::kv::store::MAX_KEY;
 
@@ -161,7 +161,7 @@ impl Command {
         // word belong to the key.
         let line = words.iter().enumerate().map(|(index, word)| {
             let is_key = Some(index) == key_index && !word.is_empty();
-            if is_key { Value::from(key_of_word(word)).to_string() } else { word.clone() }
+            if is_key { Value::from(unquoted(word)).to_string() } else { word.clone() }
         });
         Self::parse(&line.collect::<Vec<_>>().join(" "))
     }

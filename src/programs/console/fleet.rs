@@ -10,6 +10,7 @@ use super::command::word;
 use crate::client::{Client, ClientError, TIMED_OUT, encoded, with_query};
 use crate::http::json::printable;
 use crate::programs::config::fleet_args::{FLEET_WORDS, Filter, FleetCommand, Order, TagChange};
+use crate::programs::config::words::as_tag;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::commands::TopicError;
 
@@ -90,7 +91,7 @@ fn word_or_tag(text: &str) -> Result<(String, &str), String> {
 
 /// The query parameters that select members, each with a leading `&`.
 pub(crate) fn parameters_of(filter: &Filter) -> String {
-    let tags = filter.tags.iter();
+    let tags = filter.tags.iter().flatten();
     tags.map(|(name, value)| format!("&tag={}", encoded(&format!("{name}={value}")))).collect()
 }
 
@@ -190,7 +191,7 @@ async fn request(client: &mut Client, command: &FleetCommand) -> Result<Value, C
         FleetCommand::Tag { change: None } => get(client, "/tags").await,
         FleetCommand::Tag { change: Some(TagChange::Set { tags, ttl, order }) } => {
             let patch: Map<_, _> =
-                tags.iter().map(|(name, value)| (name.clone(), json!(value))).collect();
+                tags.iter().flatten().map(|(name, value)| (name.clone(), json!(value))).collect();
             let ttl = ttl.map(|ttl| format!("?ttl={}ms", ttl.as_millis())).unwrap_or_default();
             client.ask("PATCH", &in_order(&format!("/tags{ttl}"), *order), &patch.into()).await
         }
@@ -264,7 +265,7 @@ pub(crate) fn in_order(path: &str, order: Order) -> String {
 
 fn tags(tags: &Value) -> Output {
     let pairs = tags.as_object().into_iter().flatten();
-    let lines = pairs.map(|(name, value)| format!("{}={}", printable(name), plain(value)));
+    let lines = pairs.map(|(name, value)| as_tag(name, value.as_str().unwrap_or_default()));
     Output::text(tags.clone(), lines.collect::<Vec<_>>().join("\n"))
 }
 

@@ -19,6 +19,7 @@ use super::command::WORDS;
 use crate::client::{Client, encoded};
 use crate::os::{TerminalModes, terminal_modes};
 use crate::programs::config::fleet_args::FLEET_WORDS;
+use crate::programs::config::words::{as_word, quoted};
 
 /// Number of commands in the history.
 const REMEMBERED: usize = 1_000;
@@ -77,8 +78,7 @@ impl Completion {
 
         let words = keys.iter().filter_map(|key| {
             let text = key.as_str()?;
-            let needs_quotes = begun.starts_with('"') || text.contains(char::is_whitespace);
-            Some(if needs_quotes { key.to_string() } else { text.to_owned() })
+            Some(if begun.starts_with('"') { quoted(text) } else { as_word(text) })
         });
         words.collect()
     }

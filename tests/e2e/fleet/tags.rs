@@ -31,6 +31,17 @@ fn changed_tags_outlast_a_kill_until_their_option_changes() {
 }
 
 #[test]
+fn the_option_and_the_commands_read_tags_alike() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("--tag 'role=web, state=up'");
+    assert_eq!(fleet.attach(&peer, "tag set 'a=1, b=2' zones=x,y").0, 0);
+    assert_eq!(fleet.attach(&peer, "tag").1, "a=1\nb=2\nrole=web\nstate=up\nzones=\"x,y\"\n");
+
+    let (code, _, error) = fleet.attach(&peer, "members --tag 'role=web state=up'");
+    assert!(code == 2 && error.contains("no comma"), "{error}");
+}
+
+#[test]
 fn a_tag_with_a_ttl_covers_a_lasting_one_also_across_a_restart() {
     let fleet = Fleet::new();
     let peer = fleet.start("--tag state=up");

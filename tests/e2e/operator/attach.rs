@@ -73,7 +73,7 @@ fn each_command_has_text_and_json_output() {
     let told = |command: &str| sandbox.told(&peer, command);
     assert_eq!(told("put colour '\"blue\"'"), "created\n");
     assert_eq!(sandbox.told_json(&peer, "put 'two words' -5"), json!({"result": "created"}));
-    assert_eq!(told("keys"), "colour\ntwo words\n");
+    assert_eq!(told("keys"), "colour\n\"two words\"\n");
     assert_eq!(sandbox.told_json(&peer, "keys c"), json!(["colour"]));
     let versions = sandbox.told_json(&peer, "get colour");
     assert_eq!(versions[0]["value"], "blue");
