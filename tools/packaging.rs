@@ -24,7 +24,9 @@ fn write(dir: &Path) -> io::Result<()> {
         }
         man_page(command, name, dir)?;
     }
-    man_page(AttachArgs::command(), "peer-attach", dir)
+
+    // The page of `peer --attach` refers to one for each command.
+    clap_mangen::generate_to(AttachArgs::command().name("peer-attach"), dir)
 }
 
 fn main() -> ExitCode {

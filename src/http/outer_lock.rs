@@ -36,5 +36,9 @@ pub(crate) fn text_of(locks: &[OuterLock]) -> String {
 /// The command that gives up the lost writes of a lock, at the peer with this HTTP address.
 pub(crate) fn give_up_line(address: &str, name: &str) -> String {
     let end_of_options = if name.starts_with('-') { "-- " } else { "" };
-    format!("peer --attach {address} give-up {end_of_options}{}", shell_word(name))
+
+    // `give-up` would take quotes around a name for those of JSON.
+    let word =
+        if name.starts_with('"') { &serde_json::Value::from(name).to_string() } else { name };
+    format!("peer --attach {address} give-up {end_of_options}{}", shell_word(word))
 }

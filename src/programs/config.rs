@@ -12,16 +12,18 @@ use std::time::SystemTime;
 
 pub(crate) mod advertise;
 mod args;
+pub(crate) mod attach_args;
 mod environment;
-pub(crate) mod fleet_args;
 mod lock_args;
 mod maelstrom_args;
 mod secret_files;
+pub(crate) mod syntax;
 mod values;
 pub(crate) mod words;
 
-pub use args::{AttachArgs, PeerArgs, SeedArgs};
 pub(crate) use args::{Common, LogLevel};
+pub use args::{PeerArgs, SeedArgs};
+pub use attach_args::AttachArgs;
 pub use environment::command;
 pub(crate) use environment::unknown_variables;
 pub(crate) use lock_args::{

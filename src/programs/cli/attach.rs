@@ -1,43 +1,85 @@
 //! `peer --attach`: the commands that use another process through its HTTP API.
 
 use std::ffi::OsString;
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use clap::CommandFactory;
+use tokio::runtime::Builder;
+
 use super::exit_reason::{ExitReason, parse};
-use super::{handlers, lock, one_command};
+use super::{backup, give_up, handlers, lock, one_command, spellings};
 use crate::client::Client;
 use crate::http::outer_lock::text_of;
-use crate::programs::config::fleet_args::{AttachSyntax, ConsoleArgs, FleetArgs};
+use crate::programs::config::attach_args::{AttachArgs, Command, ShellCommand};
 use crate::programs::config::{
-    CLAIM_FENCE, CLAIM_KEEPS_CHILDREN, CLAIM_OUTER, CLAIM_TOKEN, LockArgs, read_token, variable,
+    CLAIM_FENCE, CLAIM_KEEPS_CHILDREN, CLAIM_OUTER, CLAIM_TOKEN, read_token, variable,
 };
-use crate::programs::console::{self, AnyCommand, Command, Failure, Style};
+use crate::programs::console::{self, Failure, Style};
 
 /// How long `peer --attach` retries a failed request. Zero, because a user is waiting.
 const ATTACH_RETRY_TIME: Duration = Duration::ZERO;
 
-/// Runs `peer --attach`. The command in `args` decides which of three syntaxes parses them.
-pub(super) fn run(args: Vec<OsString>) -> Result<(), ExitReason> {
-    match AttachSyntax::of(&args) {
-        AttachSyntax::Console => run_console(&parse(args)?).map_err(ExitReason::of_failure),
-        AttachSyntax::Lock => {
-            let lock: LockArgs = parse(args.clone())?;
-            lock::run(&lock, &args, || client_of(&lock.attach, lock.http_token_file.as_deref()))
+/// Runs the one command of `peer --attach`, or else its prompt (docs/reference/console.md). This
+/// starts no part of a node, so a single command takes a few milliseconds.
+pub(super) fn run(words: Vec<OsString>) -> Result<(), ExitReason> {
+    let AttachArgs { attach, http_token_file, json, command } = parse_attach(words.clone())?;
+    let style = if json { Style::Json } else { Style::People };
+    let plain_client =
+        || client_of(attach.as_deref().unwrap_or_default(), http_token_file.as_deref());
+    let client = || plain_client().map(with_fence).map_err(ExitReason::of_failure);
+
+    let Some(Command::Shell(command)) = &command else {
+        return run_console(command, client()?, style);
+    };
+    let done = match command {
+        ShellCommand::Lock(lock) => return lock::run(lock, &words, plain_client),
+        ShellCommand::On(trigger) => return block_on(handlers::on(client()?, trigger))?,
+        ShellCommand::Answer { query, program } => {
+            let answer = handlers::answer(client()?, query, program);
+            return block_on(handlers::until_stopped(program, answer))?;
         }
-        AttachSyntax::Fleet => {
-            let fleet = parse_fleet(args)?;
-            let address = fleet.attach.as_deref().unwrap_or_default();
-            let client = client_of(address, fleet.http_token_file.as_deref()).map(with_fence);
-            handlers::run(&fleet, client.map_err(ExitReason::of_failure)?)
+        ShellCommand::Export => block_on(backup::export(client()?))?,
+        ShellCommand::Import { file, confirmation } => {
+            let client = client()?;
+            let client = console::confirming(&client, *confirmation).unwrap_or(client);
+            block_on(backup::import(client, file.as_deref(), style))?
         }
-    }
+        ShellCommand::GiveUp { name, all } => {
+            block_on(give_up::run(client()?, name.as_deref(), *all, style))?
+        }
+    };
+    done.map_err(ExitReason::of_failure)
 }
 
-/// Parses a command with options of its own. If `on` or `answer` lacks its `--`, the error points
-/// that out.
-fn parse_fleet(args: Vec<OsString>) -> Result<FleetArgs, ExitReason> {
-    let needs_command = args.iter().any(|arg| arg == "on" || arg == "answer");
+/// Runs one command of the console, or those of stdin.
+fn run_console(
+    command: Option<Command>,
+    mut client: Client,
+    style: Style,
+) -> Result<(), ExitReason> {
+    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let done = match command {
+        Some(command) => runtime.block_on(one_command::run(client, command, style)),
+        // `/health` comes first, so that an unreachable process is reported before the prompt.
+        None => match runtime.block_on(client.ask("GET", "/health", &serde_json::Value::Null)) {
+            Ok(_) => console::attached(runtime.handle().clone(), client, style),
+            Err(error) => Err(error.into()),
+        },
+    };
+    done.map_err(ExitReason::of_failure)
+}
+
+/// Runs the work of a command on this thread alone.
+fn block_on<T>(work: impl Future<Output = T>) -> io::Result<T> {
+    Ok(Builder::new_current_thread().enable_all().build()?.block_on(work))
+}
+
+/// Parses the arguments. If `on` or `answer` lacks its `--`, the error points that out.
+fn parse_attach(mut args: Vec<OsString>) -> Result<AttachArgs, ExitReason> {
+    spellings::command_first(&mut args, &AttachArgs::command());
+    let needs_command = args.get(1).is_some_and(|name| name == "on" || name == "answer");
     let lacks_command = needs_command && !args.iter().any(|arg| arg == "--");
 
     parse(args).map_err(|error| match error {
@@ -72,41 +114,4 @@ fn with_fence(client: Client) -> Client {
         _ => variable(CLAIM_OUTER),
     };
     client.fenced(&name, &variable(CLAIM_TOKEN), &outer)
-}
-
-/// Runs the one command of `peer --attach`, or starts its prompt (docs/reference/console.md). This
-/// starts no part of a node, so a single command takes a few milliseconds.
-fn run_console(console: &ConsoleArgs) -> Result<(), Failure> {
-    let args = &console.args;
-    let command = one_command::command_of(console)?;
-    let client = client_of(&args.attach, args.http_token_file.as_deref())?;
-    // Inside `lock`, requests to the store work only while that lock is held.
-    let mut client = with_fence(client);
-    let style = if args.json { Style::Json } else { Style::People };
-
-    let io_failure = |error: std::io::Error| Failure { text: error.to_string(), is_mistake: false };
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    let runtime = builder.worker_threads(1).enable_all().build().map_err(io_failure)?;
-
-    // A command in the arguments runs once. Without one, there is a prompt.
-    if let Command::Get(key) = &command
-        && console.raw
-    {
-        return runtime.block_on(one_command::print_raw(client, key));
-    }
-    if command != Command::Nothing {
-        let command = match (command, console.ttl) {
-            (Command::Put(key, value), Some(ttl)) => AnyCommand::PutFor(key, value, ttl),
-            (command, _) => AnyCommand::Basic(command),
-        };
-        let client = one_command::with_copies(client, console.copies, console.wait);
-        return runtime.block_on(one_command::run(client, &command, style, console.wait));
-    }
-
-    // Check `/health` first, so that an unreachable process is reported before the prompt appears.
-    let health = runtime.block_on(client.ask("GET", "/health", &serde_json::Value::Null));
-    match health {
-        Ok(_) => console::attached(runtime.handle().clone(), client, style).map_err(io_failure),
-        Err(error) => Err(Failure::from(&error)),
-    }
 }

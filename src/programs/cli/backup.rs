@@ -10,8 +10,7 @@ use super::exit_reason::warn;
 use crate::client::Client;
 use crate::encoding::decoded;
 use crate::http::json::printable;
-use crate::programs::console::fleet::failure_of;
-use crate::programs::console::{Failure, Style, about_one_copy, unless_silent};
+use crate::programs::console::{Failure, Style, about_one_copy, failure_of, unless_silent};
 
 const EMPTY: &str = "the export is empty, as after an export that has failed; use a whole copy, which has a first and a last line even for an empty store";
 

@@ -13,6 +13,7 @@ use clap::{Command, Parser};
 
 use crate::net::codec::VersionRange;
 use crate::programs::config::command;
+use crate::programs::config::syntax::condensed;
 use crate::programs::console::Failure;
 use crate::storage;
 
@@ -142,32 +143,4 @@ pub(super) fn of_clap_error<A: Parser>(error: clap::Error) -> ExitReason {
     }
 
     ExitReason::Usage(format!("{text}; see {program} -h (all options: --help)"))
-}
-
-/// Shortens clap's message to one line: what is wrong, and the tips.
-fn condensed(message: &str) -> String {
-    let mut line = String::new();
-    for part in message.lines().map(str::trim) {
-        // clap's tip about values that look like options does not apply, because no program here
-        // takes such a value.
-        if part.starts_with("tip: to pass ") {
-            continue;
-        }
-
-        // The rest of the message is the usage and a pointer to the help.
-        if part.starts_with("Usage:") || part.starts_with("For more information") {
-            break;
-        }
-
-        let part = part.strip_prefix("error: ").unwrap_or(part);
-        let (separator, part) = match part.strip_prefix("tip: ") {
-            Some(tip) => ("; ", tip),
-            None => (" ", part),
-        };
-        if !line.is_empty() && !part.is_empty() {
-            line.push_str(separator);
-        }
-        line.push_str(part);
-    }
-    line
 }

@@ -7,8 +7,7 @@ use tokio::time::sleep;
 
 use super::exit_reason::{ExitReason, warn};
 use crate::client::{Client, ClientError, Events};
-use crate::programs::console::Failure;
-use crate::programs::console::fleet::failure_of;
+use crate::programs::console::failure_of;
 
 /// Pause before a request to a peer that is not running or not ready is repeated.
 pub(super) const RETRY: Duration = Duration::from_millis(100);
@@ -93,7 +92,7 @@ impl Feed {
 
             if !has_warned {
                 has_warned = true;
-                warn("peer", &format!("waiting for the peer: {}", Failure::from(&error).text));
+                warn("peer", &format!("waiting for the peer: {}", failure_of(&error).text));
             }
             sleep(RETRY).await;
         }

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use super::exit_reason::ExitReason;
 use super::feed::{Feed, FeedEvent, text_of};
 use crate::client::{Client, ClientError, encoded};
-use crate::programs::config::fleet_args::Filter;
+use crate::programs::config::attach_args::Filter;
 use crate::programs::console::fleet::parameters_of;
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedMap;

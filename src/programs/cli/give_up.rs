@@ -7,8 +7,7 @@ use serde_json::{Value, json};
 
 use crate::client::{Client, ClientError, encoded};
 use crate::programs::config::{CLAIM_FENCE, variable};
-use crate::programs::console::fleet::failure_of;
-use crate::programs::console::{Failure, Style};
+use crate::programs::console::{Failure, Style, failure_of};
 
 /// Longest wait for the lock, which a job may hold at that moment.
 const WAIT: Duration = Duration::from_secs(60);

@@ -11,75 +11,39 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::backup;
 use super::exit_reason::{ExitReason, warn};
 use super::feed::{Feed, FeedEvent, text_of};
 use super::followed_state::Subject;
 use super::job::{self, Event, Job};
-use super::one_command;
-use super::publish_lines;
-use super::{give_up, state_handlers};
+use super::state_handlers;
 use crate::client::{Client, encoded};
 use crate::os::{Signal, SignalListener, collect_children};
-use crate::programs::config::fleet_args::{
-    FleetArgs, FleetCommand, Program, ShellCommand, Trigger,
-};
-use crate::programs::console::{AnyCommand, Style};
+use crate::programs::config::attach_args::{Program, Trigger};
 use crate::proto::gossip::{AGE_ERROR, MAX_AGE, MAX_PAYLOAD};
 
 /// Maximum number of commands that answer queries at the same time. Further queries wait.
 const MAX_ANSWERING: usize = 32;
 
-/// Runs the command in the arguments of `peer --attach`. Handlers (`on`, `answer`) run until a
-/// signal stops them, and all other commands run once.
-pub(super) fn run(args: &FleetArgs, client: Client) -> Result<(), ExitReason> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let style = if args.json { Style::Json } else { Style::People };
-
-    runtime.block_on(async {
-        match &args.command {
-            ShellCommand::On(Trigger::Members { filter, run }) => {
-                let subject = Subject::Members(filter);
-                until_stopped(&run.program, state_handlers::follow(client, &subject, run)).await
-            }
-            ShellCommand::On(Trigger::Key { key, run }) => {
-                let subject = Subject::Key(key);
-                until_stopped(&run.program, state_handlers::follow(client, &subject, run)).await
-            }
-            ShellCommand::On(Trigger::Topic { topic, program }) => {
-                until_stopped(program, on_topic(client, topic, program)).await
-            }
-            ShellCommand::Answer { query, program } => {
-                until_stopped(program, answer(client, query, program)).await
-            }
-            ShellCommand::Export => backup::export(client).await.map_err(ExitReason::of_failure),
-            ShellCommand::Import { file, copies } => {
-                let client = one_command::with_copies(client, *copies, None);
-                backup::import(client, file.as_deref(), style).await.map_err(ExitReason::of_failure)
-            }
-            ShellCommand::GiveUp { name, all } => {
-                give_up::run(client, name.as_deref(), *all, style)
-                    .await
-                    .map_err(ExitReason::of_failure)
-            }
-            ShellCommand::Once(FleetCommand::Publish { lines: true, topic, order, .. }) => {
-                let done = publish_lines::run(client, topic.as_deref(), *order, style).await;
-                done.map_err(ExitReason::of_failure)
-            }
-            ShellCommand::Once(command) => {
-                let wait = command.wait();
-                let command = AnyCommand::Fleet(command.clone());
-                one_command::run(client, &command, style, wait)
-                    .await
-                    .map_err(ExitReason::of_failure)
-            }
+/// Runs `on` until a signal stops it.
+pub(super) async fn on(client: Client, trigger: &Trigger) -> Result<(), ExitReason> {
+    match trigger {
+        Trigger::Members { filter, run } => {
+            let subject = Subject::Members(filter);
+            until_stopped(&run.program, state_handlers::follow(client, &subject, run)).await
         }
-    })
+        Trigger::Key { key, run } => {
+            let subject = Subject::Key(key);
+            until_stopped(&run.program, state_handlers::follow(client, &subject, run)).await
+        }
+        Trigger::Topic { topic, program } => {
+            until_stopped(program, on_topic(client, topic, program)).await
+        }
+    }
 }
 
 /// Runs a handler until SIGINT or SIGTERM. The handler is then dropped, which ends its running
 /// commands. Fails at once if its `program` does not exist.
-async fn until_stopped(
+pub(super) async fn until_stopped(
     program: &Program,
     handler: impl Future<Output = Result<(), ExitReason>>,
 ) -> Result<(), ExitReason> {
@@ -197,7 +161,11 @@ fn incomplete(event: &Value) -> (&'static str, &'static str) {
 
 /// `answer`: answers each query of this name with the output of the command. Each query has a task
 /// of its own, and up to [`MAX_ANSWERING`] commands run at the same time.
-async fn answer(client: Client, name: &str, program: &Program) -> Result<(), ExitReason> {
+pub(super) async fn answer(
+    client: Client,
+    name: &str,
+    program: &Program,
+) -> Result<(), ExitReason> {
     let path = format!("/queries/{}", encoded(name));
     let mut feed = Feed::new(client.clone(), path, format!("answering the query {name}"));
     let mut running = JoinSet::new();

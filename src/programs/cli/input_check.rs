@@ -11,7 +11,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::programs::config::fleet_args::EVENT_VARIABLE;
+use crate::programs::config::attach_args::EVENT_VARIABLE;
 
 /// The end of the name of the variable with the handler's address.
 pub(super) const DETAIL: &str = "CHECK";

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::exit_reason::ExitReason;
 use super::supervisor::{CHECK, Guard, RARE_CHECK, Rules, exit_with, guard_command};
 use crate::os::{Descendants, Signal, SignalListener, is_runnable, start_guard};
-use crate::programs::config::fleet_args::{EVENT_VARIABLE, Program};
+use crate::programs::config::attach_args::{EVENT_VARIABLE, Program};
 
 /// The first argument of a job's guard. Its parent, its grace in seconds and the command follow.
 pub(super) const GUARD_FLAG: &str = "--guard-job";

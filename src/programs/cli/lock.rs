@@ -27,8 +27,7 @@ use crate::programs::config::{
     CLAIM_FENCE, CLAIM_INCOMPLETE, CLAIM_KEEPS_CHILDREN, CLAIM_LAST_HOLDER, CLAIM_OUTER,
     CLAIM_TOKEN, LockArgs, variable,
 };
-use crate::programs::console::fleet::failure_of;
-use crate::programs::console::{Failure, fence};
+use crate::programs::console::{Failure, failure_of, fence};
 use crate::proto::base::time::Time;
 use crate::proto::machine::claims::{MissingWrites, Work};
 use crate::proto::message::claims::{LONGEST_LEASE, SHORTEST_LEASE};

@@ -10,9 +10,9 @@ use tokio::time::{Instant, sleep};
 use super::exit_reason::warn;
 use crate::client::{Client, ClientError, Unpublished};
 use crate::encoding::decoded;
-use crate::programs::config::fleet_args::Order;
-use crate::programs::console::fleet::{check_topic, failure_of, in_order};
-use crate::programs::console::{Failure, Style};
+use crate::programs::config::attach_args::Order;
+use crate::programs::console::fleet::in_order;
+use crate::programs::console::{Failure, Style, failure_of};
 use crate::proto::gossip::MAX_PAYLOAD;
 
 /// Bytes of a line that ends its request. So the lines of one read fit into a request, even if JSON
@@ -132,7 +132,6 @@ pub(super) async fn run(
     order: Order,
     style: Style,
 ) -> Result<(), Failure> {
-    check_topic(topic)?;
     let path = in_order("/gossip", order);
     let mut lines = Lines { input: decoded(io::stdin()), number: 0 };
 

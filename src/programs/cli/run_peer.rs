@@ -21,7 +21,7 @@ use crate::net::secure::NetworkKeys;
 use crate::node::{self, CarriedState, Port, StartError};
 use crate::programs::config::advertise::Advertise;
 use crate::programs::config::{Common, PeerArgs};
-use crate::programs::console::{Commands, Console};
+use crate::programs::console::{Commands, Console, Failure};
 use crate::programs::shared_log::LogHandle;
 use crate::proto::base::address::Addr;
 use crate::proto::machine::config::{InvalidConfig, PeerConfig};
@@ -60,7 +60,12 @@ pub(super) async fn run(
         process.attach(&peer, &mut console)?;
 
         let Move { to, cause } = match process.wait_while_running(&mut peer, &mut console).await {
+            Outcome::ConsoleEnded(script) => {
+                leave(peer, true, process.startup, &mut process.signals, &process.log).await?;
+                return script.map_err(ExitReason::of_failure);
+            }
             Outcome::StopRequested { by_user } => {
+                process.signals.foreground.skip_input();
                 return leave(peer, by_user, process.startup, &mut process.signals, &process.log)
                     .await;
             }
@@ -96,8 +101,10 @@ struct PeerProcess<'a> {
 
 /// The event that ends the ordinary work of a peer.
 enum Outcome {
-    /// The process has to stop. `by_user` is true after Ctrl-C, and after the end of the console.
+    /// The process has to stop. `by_user` is true after Ctrl-C.
     StopRequested { by_user: bool },
+    /// The input of the console has ended, with this result of its script.
+    ConsoleEnded(Result<(), Failure>),
     /// The peer has ended by itself.
     Ended(Result<(), String>),
     /// The peer needs another address of this machine.
@@ -273,7 +280,7 @@ impl<'a> PeerProcess<'a> {
             () = self.signals.stop_requested(&self.log, &self.startup.log) => {
                 Outcome::StopRequested { by_user: self.signals.was_interrupted }
             }
-            () = console_ended => Outcome::StopRequested { by_user: true },
+            script = console_ended => Outcome::ConsoleEnded(script),
             result = peer.ended() => Outcome::Ended(result),
             change = next_move, if self.may_move => Outcome::AddressChanged(change),
         }

@@ -1,4 +1,4 @@
-//! Rewrites other spellings of a node's arguments to those that the parser takes.
+//! Rewrites other spellings of the arguments to those that the parser takes.
 
 use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use clap::Command;
 
 use super::exit_reason::ExitReason;
+use crate::programs::config::syntax::takes_next_word;
 use crate::proto::base::address::Addr;
 
 /// Whether the first argument is the address of a node, with or without its port.
@@ -37,11 +38,12 @@ fn first_positional(args: &[OsString], command: &Command) -> usize {
     at
 }
 
-/// Whether the option with this long name has its value in the next argument.
-fn takes_next_word(command: &Command, name: &str) -> bool {
-    let option = command.get_arguments().find(|option| option.get_long() == Some(name));
-    option
-        .is_some_and(|option| option.get_action().takes_values() && !option.is_require_equals_set())
+/// Moves the command of `peer --attach` to the front, because its options may stand before it.
+pub(super) fn command_first(args: &mut [OsString], command: &Command) {
+    let at = first_positional(args, command);
+    if let Some(up_to_command) = args.get_mut(1..=at) {
+        up_to_command.rotate_right(1);
+    }
 }
 
 /// Replaces `IP:PORT` by `IP PORT`, if it is the first argument that belongs to no option of
@@ -115,10 +117,31 @@ fn joined_port(arg: &OsString) -> Option<OsString> {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
+    use clap::{CommandFactory, Parser};
 
     use super::*;
-    use crate::programs::config::PeerArgs;
+    use crate::programs::config::{AttachArgs, PeerArgs};
+
+    #[test]
+    fn the_options_of_a_command_may_stand_before_it() {
+        let parse = |line: &str| {
+            let mut args: Vec<_> = format!("peer {line}").split(' ').map(OsString::from).collect();
+            command_first(&mut args, &AttachArgs::command());
+            format!("{:?}", AttachArgs::try_parse_from(args).unwrap())
+        };
+        for (options, command, arguments) in [
+            ("--fenced --wait 1s", "lock", "name -- true"),
+            ("--versions --json", "get", "links"),
+            ("--text --ttl 1h --copies=1", "put", "k -5"),
+            ("--topic put", "publish", "-- --json"),
+            ("--http-token-file set", "tag", "set a=b"),
+        ] {
+            assert_eq!(
+                parse(&format!("--attach a:1 {options} {command} {arguments}")),
+                parse(&format!("{command} {options} --attach=a:1 {arguments}"))
+            );
+        }
+    }
 
     #[test]
     fn ordinary_spellings_become_the_usual_ones() {

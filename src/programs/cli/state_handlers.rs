@@ -15,7 +15,7 @@ use super::followed_state::{State, Streamed, Subject};
 use super::input_check::{self, InputCheck};
 use super::job::{self, Event};
 use crate::client::Client;
-use crate::programs::config::fleet_args::StateRun;
+use crate::programs::config::attach_args::StateRun;
 use crate::proto::base::time::Backoff;
 
 /// First and longest pause before a failed run is repeated.

@@ -646,61 +646,6 @@ Examples:
   seed 127.0.0.1 5000 config.txt    the only seed, or one of some; config.txt lists 127.0.0.1:5000
   seed 10.0.0.7 5000 config.txt --key-file key    for others who have the key";
 
-const ATTACH_AFTER_HELP: &str = "\
-Without COMMAND it reads commands from a prompt, where Tab completes them, members and keys. `help` lists them.
-Exit codes: 0 if it was done, 1 if not (a missing key too), 2 for a mistake.
-
-Examples:
-  peer --attach 127.0.0.1:8000
-  peer --attach 127.0.0.1:8000 put colour '\"blue\"'
-  peer --attach 127.0.0.1:8000 get colour --json
-  peer --attach 127.0.0.1:8000 members --tag role=web
-  peer --attach 127.0.0.1:8000 export > store.jsonl           import store.jsonl writes it back
-  peer --attach 127.0.0.1:8000 give-up --all                  after a restore, so that no lock waits for lost writes
-  peer --attach 127.0.0.1:8000 publish --topic purge /index.html
-  peer --attach 127.0.0.1:8000 publish -- --this begins like an option
-  peer --attach 127.0.0.1:8000 lock backup -- ./backup.sh     see lock --help
-  peer --attach 127.0.0.1:8000 on members -- ./reload.sh      see on, answer, query and tag with --help";
-
-/// Opens the console of a peer or a seed that runs elsewhere or in the background.
-#[derive(Parser, Clone, Debug)]
-#[command(name = "peer", bin_name = "peer", version, args_override_self = true,
-          override_usage = "peer --attach <HTTP-ADDR> [--json] [--http-token-file <FILE>] [COMMAND ...]",
-          after_help = ATTACH_AFTER_HELP, mut_args = switch)]
-pub struct AttachArgs {
-    /// HOST:PORT at which the process serves HTTP, as in its --http
-    #[arg(long, env = "RUMORMILL_ATTACH", value_name = "HTTP-ADDR", value_parser = address)]
-    pub attach: String,
-
-    /// One command to run; without it, there is a prompt
-    #[arg(value_name = "COMMAND", allow_negative_numbers = true)]
-    pub command: Vec<String>,
-
-    /// Answer in JSON, one line for each answer or event
-    #[arg(long, env = "RUMORMILL_JSON")]
-    pub json: bool,
-
-    /// With the command get: print each version of the key and its metadata
-    #[arg(long, requires = "command")]
-    pub versions: bool,
-
-    /// File with the token that the process requires
-    #[arg(long, env = "RUMORMILL_HTTP_TOKEN_FILE", hide_env_values = true, value_name = "FILE")]
-    pub http_token_file: Option<PathBuf>,
-}
-
-impl AttachArgs {
-    /// Reads the token, if there is one.
-    ///
-    /// # Errors
-    ///
-    /// If its file is faulty.
-    #[cfg(feature = "planted")]
-    pub fn token(&self) -> Result<Option<Token>, TokenError> {
-        self.http_token_file.as_deref().map(read_token).transpose()
-    }
-}
-
 /// Parses `HOST:PORT`, or a URL of the form `http://HOST:PORT/`.
 pub(super) fn address(text: &str) -> Result<String, String> {
     const HOW: &str = "write HOST:PORT, such as 127.0.0.1:8000";
@@ -803,11 +748,6 @@ mod tests {
     }
 
     #[test]
-    fn attach_arguments_pass_the_checks_of_clap() {
-        AttachArgs::command().debug_assert();
-    }
-
-    #[test]
     fn an_address_is_a_host_and_a_port() {
         for (text, expected) in [
             ("127.0.0.1:8000", "127.0.0.1:8000"),
@@ -821,19 +761,5 @@ mod tests {
         {
             assert!(address(wrong).is_err(), "{wrong}");
         }
-    }
-
-    #[test]
-    fn options_may_come_before_or_after_the_command() {
-        for args in [
-            &["peer", "--attach", "a:1", "--json", "put", "k", "-5"][..],
-            &["peer", "--attach=a:1", "put", "k", "-5", "--json"],
-        ] {
-            let args = AttachArgs::try_parse_from(args).unwrap();
-            assert!(args.json && args.attach == "a:1");
-            assert_eq!(args.command, ["put", "k", "-5"]);
-        }
-        let args = ["peer", "--attach", "a:1", "publish", "--", "--json"];
-        assert_eq!(AttachArgs::try_parse_from(args).unwrap().command, ["publish", "--json"]);
     }
 }

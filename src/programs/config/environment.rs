@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use clap::builder::Resettable;
 use clap::{Command, CommandFactory};
 
-use super::fleet_args::EVENT_VARIABLE;
+use super::attach_args::EVENT_VARIABLE;
 use super::lock_args::{
     CLAIM_FENCE, CLAIM_INCOMPLETE, CLAIM_KEEPS_CHILDREN, CLAIM_LAST_HOLDER, CLAIM_OUTER,
     CLAIM_TOKEN,

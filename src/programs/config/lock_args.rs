@@ -3,9 +3,9 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use clap::Parser;
+use clap::Args;
 
-use super::values;
+use super::{values, words};
 use crate::proto::message::claims::{LONGEST_LEASE, SHORTEST_LEASE};
 
 /// The variable in which the command gets the fencing token.
@@ -39,24 +39,14 @@ Examples:
   peer --attach 127.0.0.1:8000 lock migration --wait 10m -- ./migrate.sh
   peer --attach 127.0.0.1:8000 lock backup --at-least 1m -- ./backup.sh     from cron on several machines";
 
-/// Runs a command while the peer holds a name that no other member holds at the same time.
-#[derive(Parser, Clone, Debug)]
-#[command(name = "peer", bin_name = "peer", args_override_self = true, after_help = AFTER_HELP,
-          override_usage = "peer --attach <HTTP-ADDR> lock <NAME> [OPTIONS] -- <COMMAND>...")]
+#[derive(Args, Clone, Debug)]
+#[command(after_help = AFTER_HELP)]
 pub(crate) struct LockArgs {
-    /// HOST:PORT at which the peer serves HTTP, as in its --http
-    #[arg(long, env = "RUMORMILL_ATTACH", value_name = "HTTP-ADDR", value_parser = super::args::address)]
+    #[arg(from_global)]
     pub attach: String,
 
-    /// File with the token that the peer demands
-    #[arg(long, env = "RUMORMILL_HTTP_TOKEN_FILE", hide_env_values = true, value_name = "FILE")]
-    pub http_token_file: Option<std::path::PathBuf>,
-
-    #[arg(value_parser = ["lock"], hide = true)]
-    word: String,
-
     /// The name to hold
-    #[arg(value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(value_name = "NAME", value_parser = words::name)]
     pub name: String,
 
     /// How long to wait while another claim holds the name

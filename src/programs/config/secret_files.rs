@@ -82,11 +82,11 @@ const MAX_FILE: u64 = 4_096;
 
 /// A token for HTTP.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Token(String);
+pub(crate) struct Token(String);
 
 impl Token {
     /// Returns the token, which is visible ASCII.
-    pub fn text(&self) -> &str {
+    pub(crate) fn text(&self) -> &str {
         &self.0
     }
 }

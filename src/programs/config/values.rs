@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use bytesize::{ByteSize, ParseOptions};
 
+use super::words::unquoted;
 use crate::http::json::parse_duration;
 use crate::proto::base::address::Addr;
 use crate::proto::gossip::MAX_AGE;
+use crate::proto::kv::value::MAX_TTL;
 use crate::proto::machine::config;
 
 /// Shortest interval or timeout. With a shorter one, a process would only handle timers.
@@ -62,12 +64,17 @@ pub(super) fn http(text: &str) -> Result<SocketAddr, String> {
 
 /// Parses an interval or timeout above zero.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    at_least(SHORTEST, text)
+    between(SHORTEST, LONGEST, text)
+}
+
+/// Parses the time to live of a value.
+pub(super) fn ttl(text: &str) -> Result<Duration, String> {
+    between(SHORTEST, MAX_TTL, text)
 }
 
 /// Parses the interval of pings.
 pub(super) fn ping(text: &str) -> Result<Duration, String> {
-    at_least(SHORTEST_PING, text)
+    between(SHORTEST_PING, LONGEST, text)
 }
 
 /// The default suspect timeout, as it is written on the command line.
@@ -76,15 +83,19 @@ pub(super) static SUSPECT_TIMEOUT: LazyLock<String> =
 
 /// Parses the suspect timeout.
 pub(super) fn silence(text: &str) -> Result<Duration, String> {
-    at_least(SHORTEST_SILENCE, text)
+    between(SHORTEST_SILENCE, LONGEST, text)
 }
 
-/// Parses a duration with a unit, from `shortest` to [`LONGEST`].
-fn at_least(shortest: Duration, text: &str) -> Result<Duration, String> {
+/// Parses a duration with a unit, from `shortest` to `longest`.
+fn between(shortest: Duration, longest: Duration, text: &str) -> Result<Duration, String> {
+    let text = unquoted(text);
     let trimmed = text.trim();
     let lacks_unit = trimmed.chars().all(|c| c.is_ascii_digit() || c == '.');
     if trimmed.is_empty() || lacks_unit {
         return Err("a duration needs a unit; write 500ms, 5s or 1m".into());
+    }
+    if trimmed.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
+        return Err("M may mean minutes or months; write 5m or 5months".into());
     }
 
     let parsed = parse_duration(trimmed);
@@ -92,8 +103,8 @@ fn at_least(shortest: Duration, text: &str) -> Result<Duration, String> {
     if duration < shortest {
         return Err(format!("too short; write {}ms or more", shortest.as_millis()));
     }
-    if duration > LONGEST {
-        return Err("too long; write 30d or less".into());
+    if duration > longest {
+        return Err(format!("too long; write {}d or less", longest.as_secs() / (24 * 60 * 60)));
     }
     Ok(duration)
 }
@@ -161,6 +172,7 @@ mod tests {
             ("0s", "too short"),
             ("1us", "too short"),
             ("31d", "too long"),
+            ("5M", "minutes or months"),
             ("99999999999999999999s", "not a duration"),
             ("-5s", "not a duration"),
             ("5 apples", "not a duration"),

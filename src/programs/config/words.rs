@@ -30,6 +30,13 @@ pub(crate) fn unquoted(word: &str) -> String {
     }
 }
 
+/// Parses the name of a lock, a query, a topic or a tag. An empty one may be an unset variable of a
+/// script.
+pub(super) fn name(word: &str) -> Result<String, &'static str> {
+    let name = unquoted(word);
+    if name.is_empty() { Err("it is empty") } else { Ok(name) }
+}
+
 pub(crate) fn quoted(text: &str) -> String {
     printable(&Value::from(text).to_string())
 }

@@ -1,202 +1,26 @@
-//! Runs commands over HTTP, and formats the answers for people and for programs.
+//! Formats the answers of commands for people and for programs.
 //!
 //! For programs an answer is JSON on one line. Control characters in an answer are escaped, so that
 //! no text of another user can control the terminal.
 
-use std::time::{Duration, Instant};
+use std::io::{self, Write};
 
 use serde_json::{Value, json};
 
-use super::command::{Command, HELP};
-use super::fence;
-use crate::client::{Client, ClientError, TIMED_OUT, Written, encoded, path_of};
+use crate::client::{Client, Written};
 use crate::http::json::{MEMBER_FIELDS, printable};
 use crate::programs::config::words::as_word;
-
-/// Pause before a lost stream is followed again.
-const RESUME_PAUSE: Duration = Duration::from_millis(500);
-/// Longest time that `ready` waits for a process that has just started.
-const STARTING: Duration = Duration::from_secs(2);
-/// Pause between two requests during that wait.
-const READY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Characters of the longest cell to which others are aligned. A longer one shifts only its own
 /// row.
 const MAX_COLUMN: usize = 200;
 
-/// Why a command failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Failure {
-    pub text: String,
-    /// Whether the command itself is wrong.
-    pub is_mistake: bool,
-}
-
-impl Failure {
-    pub(crate) fn mistake(text: impl Into<String>) -> Self {
-        Self { text: text.into(), is_mistake: true }
-    }
-
-    /// Converts the error of a command. A seed lacks the paths of a peer and the reverse, so an
-    /// unknown path means the wrong kind of process.
-    fn of(command: &Command, error: &ClientError) -> Self {
-        match (error, command.asks_only()) {
-            (ClientError::Refused { status: 404, reason }, Some(kind))
-                if reason == "no such path" =>
-            {
-                let text =
-                    format!("this needs a {kind}; connect to one with peer --attach HTTP-ADDR");
-                Self { text, is_mistake: false }
-            }
-            _ => error.into(),
-        }
-    }
-}
-
-impl From<&ClientError> for Failure {
-    /// Adds advice for the user to the errors whose usual cause is known. Status 400 means that the
-    /// command itself is wrong.
-    fn from(error: &ClientError) -> Self {
-        let text = match error {
-            // A frozen or overloaded process accepts the connection, so its address may be right.
-            ClientError::Unreachable { reason, .. } if reason == TIMED_OUT => {
-                format!("{error}; the process may be frozen, overloaded or out of reach")
-            }
-            ClientError::Unreachable { address, .. } => {
-                format!("{error}; does a peer or seed run there with --http {address}?")
-            }
-            ClientError::Refused { status: 401, .. } => {
-                format!("{error}; name the file with its token: --http-token-file FILE")
-            }
-            _ => match fence::advice(error) {
-                Some(advice) => format!("{error}; {advice}"),
-                None => error.to_string(),
-            },
-        };
-        Self { text, is_mistake: error.status() == Some(400) }
-    }
-}
-
-/// Runs a console command over HTTP, and passes each result to `show`. `watch` and `events` are
-/// streams without an end of their own, so `show` returns whether to continue.
-///
-/// # Errors
-///
-/// If the command fails.
-pub(crate) async fn execute(
-    client: &mut Client,
-    command: &Command,
-    show: &mut (dyn FnMut(Output) -> bool + Send),
-) -> Result<(), Failure> {
-    // A write replaces only the values that its client has seen. A client that has forgotten its
-    // history counts as having seen all at the replica, so `put` replaces every value of its key.
-    client.forget();
-
-    let done = match command {
-        Command::Watch(prefix) => {
-            let path = format!("/kvs?watch=true&prefix={}", encoded(prefix));
-            follow(client, &path, &mut |data| show(change(data))).await
-        }
-        Command::Events => follow(client, "/events", &mut |data| show(event(data))).await,
-        command => answer(client, command).await.map(|output| {
-            if let Some(output) = output {
-                show(output);
-            }
-        }),
-    };
-    done.map_err(|error| Failure::of(command, &error))
-}
-
-/// Sends a GET, and returns the JSON of its answer.
-pub(super) async fn get(client: &mut Client, path: &str) -> Result<Value, ClientError> {
-    client.ask("GET", path, &Value::Null).await
-}
-
-/// Requests the versions of a key, the one to show first.
-async fn versions_of(client: &mut Client, key: &str) -> Result<Value, ClientError> {
-    let path = format!("{}?versions=true", path_of(key));
-    Ok(get(client, &path).await?["versions"].take())
-}
-
-/// Sends the HTTP request of a command, and formats its answer. None for a command that has no
-/// single answer: an empty line, `quit` or a stream.
-async fn answer(client: &mut Client, command: &Command) -> Result<Option<Output>, ClientError> {
-    let answer = match command {
-        Command::Put(key, value) => {
-            let result = client.put(key, value.clone()).await?;
-            written(client, &result)
-        }
-        Command::Get(key) => values(versions_of(client, key).await?),
-        Command::Versions(key) => versions(versions_of(client, key).await?),
-        Command::Delete(key) => {
-            let result = client.remove(key).await?.ok_or_else(no_key)?;
-            confirmed(client, "deleted", &result)
-        }
-        Command::Keys(prefix) => keys(client.keys(prefix).await?.into()),
-        Command::GetPeer(peer, None) => {
-            let path = format!("/view/{peer}/kvs");
-            keys(get(client, &path).await?["keys"].take())
-        }
-        Command::GetPeer(peer, Some(key)) => {
-            let path = format!("/view/{peer}/kvs/{}", encoded(key));
-            versions(get(client, &path).await?["versions"].take())
-        }
-        Command::Members => members(get(client, "/members").await?),
-        Command::Member(address) => member(get(client, &format!("/members/{address}")).await?),
-        Command::Seeds => seeds(get(client, "/seeds").await?),
-        Command::Ready => ready(wait_until_ready(client).await?),
-        Command::Topology => topology(get(client, "/topology").await?),
-        Command::Publish(text) => {
-            published(client.ask("POST", "/gossip", &json!({ "payload": text })).await?)
-        }
-        Command::Messages(last) => {
-            let last = last.map(|last| format!("?last={last}")).unwrap_or_default();
-            messages(get(client, &format!("/gossip{last}")).await?)
-        }
-        Command::Claims => claims(get(client, "/claims").await?),
-        Command::Accuse(member) => {
-            let path = format!("/members/{member}/accuse");
-            let accused = client.ask("POST", &path, &Value::Null).await?;
-            Output::words(format!("accused peer={member}"), accused)
-        }
-        Command::Sync => {
-            let synced = client.ask("POST", "/sync", &Value::Null).await?;
-            Output::words(format!("synced peers={}", synced["peers"]), synced)
-        }
-        Command::Help => Output::words(HELP, HELP.into()),
-        Command::Nothing | Command::Quit | Command::Watch(_) | Command::Events => return Ok(None),
-    };
-    Ok(Some(answer))
-}
-
-/// Whether the process may have just started: it is not ready, or does not listen yet.
-fn may_be_starting(error: &ClientError) -> bool {
-    error.status() == Some(503) || matches!(error, ClientError::Unreachable { .. })
-}
-
-/// Requests whether the process is ready, and waits for a moment if it has just started.
-async fn wait_until_ready(client: &mut Client) -> Result<Value, ClientError> {
-    let begun = Instant::now();
-    loop {
-        match get(client, "/ready").await {
-            Err(error) if may_be_starting(&error) && begun.elapsed() < STARTING => {
-                tokio::time::sleep(READY_PAUSE).await;
-            }
-            state => return state,
-        }
-    }
-}
-
-pub(crate) fn written(client: &Client, written: &Written) -> Output {
-    confirmed(client, if written.created { "created" } else { "replaced" }, written)
-}
-
 /// Formats the answer to a write or a delete, with a warning if it lacks the default second copy.
-fn confirmed(client: &Client, result: &str, written: &Written) -> Output {
+pub(super) fn confirmed(client: &Client, result: &str, written: &Written) -> Output {
     let mut output = Output::words(result, json!({ "result": result }));
     if written.has_one_copy {
         output.data["copies"] = 1.into();
-        output.warning = about_one_copy(client);
+        output.warnings.extend(about_one_copy(client));
     }
     output
 }
@@ -218,11 +42,11 @@ pub(crate) fn published(answer: Value) -> Output {
     Output::words(format!("published id={}", plain(&answer["id"])), answer)
 }
 
-fn ready(state: Value) -> Output {
+pub(super) fn ready(state: Value) -> Output {
     Output::words(plain(&state["reason"]), state)
 }
 
-fn claims(mut answer: Value) -> Output {
+pub(super) fn claims(mut answer: Value) -> Output {
     let claims = answer["claims"].take();
     let mut fields = vec!["name", "holder", "token"];
     fields.extend(optional_column(&claims, "waiting"));
@@ -231,17 +55,13 @@ fn claims(mut answer: Value) -> Output {
     Output::data(claims, text)
 }
 
-fn no_key() -> ClientError {
-    ClientError::Refused { status: 404, reason: "Key does not exist".to_owned() }
-}
-
-fn seeds(list: Value) -> Output {
+pub(super) fn seeds(list: Value) -> Output {
     let rows = table(all(&list["seeds"]), &["address", "reachable", "number", "identity"]);
     let text = format!("seed list {}\n{rows}", list["number"]);
     Output::data(list, text)
 }
 
-fn messages(mut held: Value) -> Output {
+pub(super) fn messages(mut held: Value) -> Output {
     let messages = held["messages"].take();
     let mut fields = vec!["received", "origin", "message"];
     fields.extend(optional_column(&messages, "topic"));
@@ -256,7 +76,7 @@ fn optional_column(rows: &Value, field: &'static str) -> Option<&'static str> {
     all(rows).iter().any(|row| row.get(field).is_some()).then_some(field)
 }
 
-fn keys(keys: Value) -> Output {
+pub(super) fn keys(keys: Value) -> Output {
     let text = all(&keys).iter().map(word).collect::<Vec<_>>().join("\n");
     Output::data(keys, text)
 }
@@ -291,37 +111,6 @@ pub(crate) fn members(mut answer: Value) -> Output {
     Output::text(members, text)
 }
 
-/// Passes the JSON data of each event at `path` to `show`, until that returns false. If the
-/// connection is lost, the stream is resumed after its last event.
-async fn follow(
-    client: &mut Client,
-    path: &str,
-    show: &mut (dyn FnMut(Value) -> bool + Send),
-) -> Result<(), ClientError> {
-    let mut last = None;
-    let mut step: Vec<Value> = Vec::new();
-    loop {
-        let mut events = client.follow(path, last.as_deref()).await?;
-        while let Ok(Some(event)) = events.next().await {
-            let Ok(data) = serde_json::from_str::<Value>(&event.data) else { continue };
-
-            // The changes of a batch are shown once all have arrived. A gap takes the place of a
-            // step that it has cut.
-            if event.kind == "missed" {
-                step.clear();
-            }
-            let ends_step = data["more"] != true;
-            step.push(data);
-            if ends_step && !step.drain(..).all(&mut *show) {
-                return Ok(());
-            }
-        }
-
-        last = Some(events.resume_id());
-        tokio::time::sleep(RESUME_PAUSE).await;
-    }
-}
-
 /// The format of answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Style {
@@ -347,8 +136,8 @@ pub(crate) struct Output {
     text: String,
     /// Whether a peer's own terminal also shows that text instead of the data.
     is_text_on_screen: bool,
-    /// A line for stderr.
-    pub(super) warning: Option<String>,
+    /// Lines for stderr.
+    pub(super) warnings: Vec<String>,
 }
 
 impl Output {
@@ -360,13 +149,13 @@ impl Output {
             text: words.clone(),
             words: Some(words),
             is_text_on_screen: false,
-            warning: None,
+            warnings: Vec::new(),
         }
     }
 
     /// Creates an answer with data, and its text for people.
     pub(crate) fn data(data: Value, text: String) -> Self {
-        Self { data, words: None, text, is_text_on_screen: false, warning: None }
+        Self { data, words: None, text, is_text_on_screen: false, warnings: Vec::new() }
     }
 
     /// As [`Output::data`], but a peer's own terminal shows the text too.
@@ -374,8 +163,13 @@ impl Output {
         Self { is_text_on_screen: true, ..Self::data(data, text) }
     }
 
-    pub(super) fn into_data(self) -> Value {
-        self.data
+    /// Prints the answer to stdout, and each warning behind `label` to stderr.
+    pub(crate) fn print(&self, style: Style, label: &str) -> io::Result<()> {
+        let printed = self.shown(style).map_or(Ok(()), |shown| writeln!(io::stdout(), "{shown}"));
+        for warning in &self.warnings {
+            let _ = writeln!(io::stderr(), "{label}: {warning}");
+        }
+        printed
     }
 
     /// Formats the answer. `None` if there is nothing to print.
@@ -438,7 +232,7 @@ pub(crate) fn record(record: &Value, fields: &[&str]) -> String {
 }
 
 /// Aligns the cells of a table, with two spaces between its columns.
-fn aligned(lines: &[Vec<String>]) -> String {
+pub(super) fn aligned(lines: &[Vec<String>]) -> String {
     let columns = lines.iter().map(Vec::len).max().unwrap_or(0);
     let widths: Vec<usize> = (0..columns).map(|column| column_width(lines, column)).collect();
 
@@ -460,7 +254,7 @@ fn column_width(lines: &[Vec<String>], column: usize) -> usize {
 /// first, which is the same at each peer. JSON has all versions with their metadata.
 pub(crate) fn values(versions: Value) -> Output {
     let text = json_line(&versions[0]["value"]);
-    Output { warning: about_siblings(&versions), ..Output::text(versions, text) }
+    Output { warnings: Vec::from_iter(about_siblings(&versions)), ..Output::text(versions, text) }
 }
 
 /// Formats the versions of a key, with an empty line between them.

@@ -7,11 +7,13 @@ use serde_json::Value;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::answer::{Failure, Output};
-use super::fleet::{self, claim, claimed, release};
+use super::answer::Output;
+use super::execute::execute;
+use super::failure::Failure;
+use super::fleet::{claim, claimed, release};
 use crate::client::{Client, encoded};
 use crate::http::json::printable;
-use crate::programs::config::fleet_args::FleetCommand;
+use crate::programs::config::attach_args::Command;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::claims::DEFAULT_LEASE;
 
@@ -33,17 +35,16 @@ struct Grant {
 pub(crate) struct PromptClaims(SortedMap<String, Grant>);
 
 impl PromptClaims {
-    /// As [`fleet::execute`]. But a claim needs no time to live here, and a release no token.
+    /// As [`execute()`]. But a claim needs no time to live here, and a release no token.
     pub(crate) async fn execute(
         &mut self,
         client: &mut Client,
-        command: &FleetCommand,
+        command: &Command,
         show: &mut (dyn FnMut(Output) -> bool + Send),
     ) -> Result<(), Failure> {
         match command {
-            FleetCommand::Claim { name, ttl } => {
-                let grant = claim(client, name, ttl.unwrap_or(DEFAULT_LEASE)).await;
-                let grant = grant.map_err(|error| fleet::failure_of(&error))?;
+            Command::Claim { name, ttl } => {
+                let grant = claim(client, name, ttl.unwrap_or(DEFAULT_LEASE)).await?;
                 let token = grant["token"].as_u64().unwrap_or_default();
 
                 let renew = || tokio::spawn(renew(client.clone(), name.clone(), token));
@@ -52,16 +53,16 @@ impl PromptClaims {
                 show(claimed(grant));
                 Ok(())
             }
-            FleetCommand::Release { name, token, force } => {
+            Command::Release { name, token, force } => {
                 let is_own = |grant: &Grant| token.is_none_or(|token| token == grant.token);
                 let own =
                     if self.0.get(name).is_some_and(is_own) { self.0.remove(name) } else { None };
 
                 let token = if *force { None } else { token.or(own.map(|grant| grant.token)) };
-                let release = FleetCommand::Release { name: name.clone(), token, force: *force };
-                fleet::execute(client, &release, show).await
+                let release = Command::Release { name: name.clone(), token, force: *force };
+                execute(client, &release, show).await
             }
-            _ => fleet::execute(client, command, show).await,
+            _ => execute(client, command, show).await,
         }
     }
 

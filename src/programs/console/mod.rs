@@ -1,21 +1,26 @@
 //! The console (docs/reference/console.md): one command a line, and its answer.
 //!
-//! `command` parses a line, `answer` runs it over HTTP and formats the result, and `prompt` is the
-//! line editor. A peer's own console uses in-process connections. `peer --attach` connects to any
-//! node over TCP.
+//! `command` parses a line, `execute` runs it over HTTP, `answer` formats the result, and `prompt`
+//! is the line editor. A peer's own console uses in-process connections. `peer --attach` connects
+//! to any node over TCP.
 //!
 //! On a terminal, lines can be edited and recalled, and the log of a peer appears above the prompt.
 //! Through a pipe, commands and answers are plain lines, and the log goes elsewhere. Each command
-//! gets exactly one answer, except for streams, which run until Ctrl-C.
+//! gets one answer on stdout or one error on stderr, except for streams, which run until Ctrl-C.
+//!
+//! Input that is no terminal is a *script*. It goes on after a failed line, and fails at its end.
 
 mod above_prompt;
 mod answer;
 mod claims;
 mod command;
+mod execute;
+mod failure;
 pub(crate) mod fence;
 pub(crate) mod fleet;
 mod prompt;
 mod silence;
+mod spread;
 
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -29,21 +34,22 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
 use self::above_prompt::AbovePrompt;
-pub(crate) use self::answer::Failure;
-pub(crate) use self::answer::Style;
-pub(crate) use self::answer::{about_one_copy, about_siblings};
+pub(crate) use self::answer::{Output, Style, about_one_copy, about_siblings};
 use self::claims::PromptClaims;
-pub(crate) use self::command::Command;
-pub(crate) use self::command::respelling;
+use self::command::Line;
+pub(crate) use self::execute::{confirming, execute};
+pub(crate) use self::failure::{Failure, failure_of};
 use self::prompt::{Completion, Prompt, prompt};
 pub(crate) use self::silence::unless_silent;
+pub(crate) use self::spread::is_alone;
 use crate::client::Client;
 use crate::encoding::decoded;
 use crate::http::json::printable;
 use crate::node::PeerHandle;
 use crate::os::{self, Signal, SignalListener, TerminalModes, is_at_terminal};
-use crate::programs::config::fleet_args::FleetCommand;
+use crate::programs::config::attach_args::Command;
 use crate::programs::shared_log::Screen;
+use crate::proto::base::text::lines;
 
 /// The prompt on a terminal.
 const PROMPT: &str = "> ";
@@ -98,12 +104,14 @@ struct ForegroundState {
     is_running: AtomicBool,
     /// Notified when Ctrl-C ends that command.
     ended: Notify,
+    /// Whether the rest of a script, or of pasted lines, must not run.
+    skips_input: AtomicBool,
 }
 
 impl Foreground {
     /// Ends the running command. Returns false if there is none.
     pub(crate) fn end(&self) -> bool {
-        let ForegroundState { is_running, ended } = &*self.0;
+        let ForegroundState { is_running, ended, .. } = &*self.0;
         let was_running = is_running.swap(false, Ordering::Relaxed);
         if was_running {
             ended.notify_one();
@@ -111,9 +119,14 @@ impl Foreground {
         was_running
     }
 
+    /// Lets the console skip the rest of its script, or of the lines that were pasted.
+    pub(crate) fn skip_input(&self) {
+        self.0.skips_input.store(true, Ordering::Relaxed);
+    }
+
     /// Runs a command that Ctrl-C ends. Returns `None` if it was ended.
     async fn run<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        let ForegroundState { is_running, ended } = &*self.0;
+        let ForegroundState { is_running, ended, .. } = &*self.0;
         is_running.store(true, Ordering::Relaxed);
         let done = tokio::select! {
             done = work => Some(done),
@@ -132,7 +145,7 @@ impl Foreground {
 
 /// The console of a peer.
 pub(crate) struct Console {
-    ended: oneshot::Receiver<()>,
+    ended: oneshot::Receiver<Result<(), Failure>>,
     modes: Option<TerminalModes>,
     foreground: Foreground,
 }
@@ -170,36 +183,27 @@ impl Console {
             os::receive_interrupts(move || foreground.end())?;
         }
 
-        let command_loop = CommandLoop {
-            runtime,
-            client,
-            style,
-            foreground: foreground.clone(),
-            peer_to_await: Some(peer),
-            is_attached: false,
-            claims: PromptClaims::default(),
-        };
+        let command_loop = CommandLoop::new(runtime, client, style, foreground.clone(), Some(peer));
         std::thread::Builder::new().name("commands".to_owned()).spawn(move || {
             // The editor notices a new size of the window only if the signal interrupts its own
             // thread.
             os::receive_resizes();
-            // If stdin or stdout fails, the console ends, as at the end of its input.
-            let _ = command_loop.serve(commands);
-            let _ = end.send(());
+            let _ = end.send(command_loop.serve(commands));
         })?;
         Ok(Self { ended, modes, foreground })
     }
 
-    /// Waits for `quit` or the end of the input. A console that has panicked leaves its peer
-    /// running.
-    pub(crate) async fn ended(&mut self) {
-        let has_panicked = (&mut self.ended).await.is_err();
-        if has_panicked {
-            if let Some(modes) = &self.modes {
-                os::restore_terminal(modes);
-            }
-            std::future::pending().await
+    /// Waits for `quit` or the end of the input. Fails if a script has failed. A console that has
+    /// panicked leaves its peer running.
+    pub(crate) async fn ended(&mut self) -> Result<(), Failure> {
+        if let Ok(result) = (&mut self.ended).await {
+            return result;
         }
+
+        if let Some(modes) = &self.modes {
+            os::restore_terminal(modes);
+        }
+        std::future::pending().await
     }
 }
 
@@ -219,130 +223,33 @@ impl Drop for Console {
 ///
 /// # Errors
 ///
-/// If stdin or stdout fails.
-pub(crate) fn attached(runtime: Handle, client: Client, style: Style) -> io::Result<()> {
+/// If a script has failed.
+pub(crate) fn attached(runtime: Handle, client: Client, style: Style) -> Result<(), Failure> {
     let foreground = Foreground::default();
 
-    // Ctrl-C cancels the running command, and does not end this process. After each line the editor
-    // restores the handler that it has found, so this one has to be installed before it starts.
-    let mut interrupts = {
+    // At a terminal Ctrl-C cancels the running command, and does not end this process. After each
+    // line the editor restores the handler that it has found, so this one has to be installed
+    // before it starts. A script gets no handler, so Ctrl-C ends it as it ends any program.
+    if io::stdin().is_terminal() {
         let _within = runtime.enter();
-        SignalListener::new(Signal::Interrupt)?
-    };
-    let running_command = foreground.clone();
-    runtime.spawn(async move {
-        // While a line is being edited, Ctrl-C arrives as a key press, not as SIGINT.
-        while interrupts.recv().await.is_some() {
-            running_command.end();
-        }
-    });
+        let mut interrupts = SignalListener::new(Signal::Interrupt)
+            .map_err(|error| Failure::running(error.to_string()))?;
+        let foreground = foreground.clone();
+        runtime.spawn(async move {
+            // While a line is being edited, Ctrl-C arrives as a key press, not as SIGINT.
+            while interrupts.recv().await.is_some() {
+                foreground.skip_input();
+                foreground.end();
+            }
+        });
+    }
 
     let at_terminal = is_at_terminal() && io::stdout().is_terminal();
     let commands = match prompt() {
         Ok((editor, modes)) if at_terminal => Commands::Terminal(Box::new(editor), modes),
         _ => Commands::Lines,
     };
-    CommandLoop {
-        runtime,
-        client,
-        style,
-        foreground,
-        peer_to_await: None,
-        is_attached: true,
-        claims: PromptClaims::default(),
-    }
-    .serve(commands)
-}
-
-/// Any command of the console. It wraps [`Command`], which cannot gain variants, because programs
-/// may match on it.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum AnyCommand {
-    Basic(Command),
-    /// A command for tags, queries, topics, links or network keys.
-    Fleet(FleetCommand),
-    /// `put --ttl`, with the key, the value and its time to live.
-    PutFor(String, serde_json::Value, Duration),
-}
-
-impl AnyCommand {
-    fn parse(line: &str) -> Result<Self, String> {
-        if let Some(put) = command::split_off_ttl(line)?
-            && let Command::Put(key, value) = Command::parse(&put.plain_line)?
-        {
-            return Ok(Self::PutFor(key, value, put.ttl));
-        }
-
-        match fleet::parse(line) {
-            Some(command) => command.map(Self::Fleet),
-            None => Command::parse(line).map(Self::Basic),
-        }
-    }
-
-    fn is_stream(&self) -> bool {
-        matches!(self, Self::Basic(command) if command.is_stream())
-    }
-
-    /// Runs the command, and passes each answer to `show`, which returns whether a stream
-    /// continues.
-    async fn execute(
-        &self,
-        client: &mut Client,
-        show: &mut (dyn FnMut(answer::Output) -> bool + Send),
-    ) -> Result<(), Failure> {
-        match self {
-            Self::Basic(command) => answer::execute(client, command, show).await,
-            Self::Fleet(command) => fleet::execute(client, command, show).await,
-            Self::PutFor(key, value, ttl) => {
-                // Without causal metadata, the write replaces all values of its key.
-                client.forget();
-                let written = client.put_for(key, value.clone(), *ttl).await;
-                let written = written.map_err(|error| Failure::from(&error))?;
-                show(answer::written(client, &written));
-                Ok(())
-            }
-        }
-    }
-}
-
-/// Runs one command at another process, and prints its answers to stdout and its warnings to
-/// stderr. Returns the JSON of the last answer, from which `--wait` takes the ID of a published
-/// message.
-pub(crate) async fn run_any(
-    client: &mut Client,
-    command: &AnyCommand,
-    style: Style,
-) -> Result<serde_json::Value, Failure> {
-    let mut data = serde_json::Value::Null;
-    let mut written = Ok(());
-    // A stream continues only while its answers can be printed.
-    let mut show = |answer: answer::Output| {
-        let shown = answer.shown(style);
-        if let Some(warning) = &answer.warning {
-            let _ = writeln!(io::stderr(), "peer: {warning}");
-        }
-        data = answer.into_data();
-        written = match shown {
-            Some(shown) => writeln!(io::stdout(), "{shown}"),
-            None => Ok(()),
-        };
-        written.is_ok()
-    };
-
-    // A stream has no end of its own, so Ctrl-C ends it with success.
-    let done = command.execute(client, &mut show);
-    tokio::select! {
-        done = done => done?,
-        _ = tokio::signal::ctrl_c(), if command.is_stream() => {}
-    }
-
-    match written {
-        // A closed pipe is no failure, because a reader such as `head` closes it on purpose.
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(Failure { text: format!("cannot write the answer: {error}"), is_mistake: false })
-        }
-        _ => Ok(data),
-    }
+    CommandLoop::new(runtime, client, style, foreground, None).serve(commands)
 }
 
 /// Runs the commands of a console.
@@ -357,23 +264,57 @@ struct CommandLoop {
     /// cancels a streaming command, and otherwise stops the peer.
     is_attached: bool,
     claims: PromptClaims,
+    grammar: clap::Command,
+    is_script: bool,
+    /// The number of the last line that was read, from 1.
+    line_number: usize,
+    failed_lines: usize,
 }
 
 impl CommandLoop {
-    /// Serves the commands, and then releases the locks that they have claimed.
-    fn serve(mut self, commands: Commands) -> io::Result<()> {
-        let result = self.serve_all(commands);
-        self.runtime.block_on(self.claims.close(&mut self.client));
-        result
+    /// `own_peer` is the peer whose console this is. None with `peer --attach`.
+    fn new(
+        runtime: Handle,
+        client: Client,
+        style: Style,
+        foreground: Foreground,
+        own_peer: Option<PeerHandle>,
+    ) -> Self {
+        Self {
+            runtime,
+            client,
+            style,
+            foreground,
+            is_attached: own_peer.is_none(),
+            peer_to_await: own_peer,
+            claims: PromptClaims::default(),
+            grammar: command::grammar(),
+            is_script: !io::stdin().is_terminal(),
+            line_number: 0,
+            failed_lines: 0,
+        }
     }
 
-    /// Reads and runs commands until `quit` or the end of the input. Fails if stdout does. A
-    /// failure of stdin ends it only without the line editor.
-    fn serve_all(&mut self, commands: Commands) -> io::Result<()> {
-        let mut editor = match commands {
-            Commands::Terminal(editor, _) => editor,
-            Commands::Lines => return serve_plain_lines(|line| self.serve_line(line)),
+    /// Serves the commands until `quit` or the end of the input, and then releases the locks that
+    /// they have claimed. Only a script can fail: a terminal that fails has been closed.
+    fn serve(mut self, commands: Commands) -> Result<(), Failure> {
+        let served = match commands {
+            Commands::Terminal(mut editor, _) => self.serve_editor(&mut editor),
+            Commands::Lines => self.serve_stdin(),
         };
+        self.runtime.block_on(self.claims.close(&mut self.client));
+
+        let text = match served {
+            _ if !self.is_script => return Ok(()),
+            Ok(()) if self.failed_lines == 0 => return Ok(()),
+            Ok(()) => format!("{} of {} lines failed", self.failed_lines, self.line_number),
+            Err(error) => format!("the input was given up at line {}: {error}", self.line_number),
+        };
+        Err(Failure::running(text))
+    }
+
+    /// Serves the lines of the editor. Fails if stdout or stderr does.
+    fn serve_editor(&mut self, editor: &mut Prompt) -> io::Result<()> {
         editor.set_helper(Some(Completion::new(self.client.clone(), self.runtime.clone())));
 
         loop {
@@ -381,83 +322,125 @@ impl CommandLoop {
             above_prompt::end_line();
 
             match read {
-                Ok(lines) => {
-                    // Pasted text may have several lines.
-                    for line in lines.lines() {
-                        if !self.serve_line(line)? {
-                            return Ok(());
-                        }
+                Ok(text) => {
+                    if !self.serve_text(&text)? {
+                        return Ok(());
                     }
                 }
                 // Ctrl-D or Ctrl-C at the prompt.
                 Err(ReadlineError::Eof | ReadlineError::Interrupted) => return Ok(()),
                 // An invalid byte affects only its line, so the editor goes on. It does so after
                 // any other error of a read too.
-                Err(error) => writeln!(io::stdout(), "error: {error}")?,
+                Err(error) => writeln!(io::stderr(), "error: {error}")?,
             }
         }
+    }
+
+    /// Serves the plain lines of stdin. Fails if stdin or stdout does.
+    fn serve_stdin(&mut self) -> io::Result<()> {
+        let mut stdin = decoded(io::stdin());
+        let mut bytes = Vec::new();
+        loop {
+            bytes.clear();
+            let length = io::Read::take(&mut stdin, MAX_LINE).read_until(b'\n', &mut bytes)?;
+            if length == 0 {
+                return Ok(());
+            }
+
+            let is_too_long = bytes.len() as u64 == MAX_LINE && !bytes.ends_with(b"\n");
+            let mistake = match str::from_utf8(&bytes) {
+                _ if is_too_long => {
+                    // The rest of the line must not run as a command of its own.
+                    stdin.skip_until(b'\n')?;
+                    format!("a command has at most {MAX_LINE} bytes")
+                }
+                Err(_) => "a command is UTF-8 text".to_owned(),
+                Ok(text) if self.serve_text(text)? => continue,
+                Ok(_) => return Ok(()),
+            };
+            self.line_number += 1;
+            self.report(&mistake);
+        }
+    }
+
+    /// Serves the lines of one read. They are several if they were pasted, or if they end with a
+    /// bare carriage return. Returns false if the console ends.
+    fn serve_text(&mut self, text: &str) -> io::Result<bool> {
+        // At a terminal, an earlier Ctrl-C does not concern what the user has typed after it.
+        if !self.is_script {
+            self.foreground.0.skips_input.store(false, Ordering::Relaxed);
+        }
+
+        for line in lines(text) {
+            if self.foreground.0.skips_input.load(Ordering::Relaxed) {
+                return Ok(!self.is_script);
+            }
+            self.line_number += 1;
+
+            // A panic fails only its own line, and the console continues.
+            match catch_unwind(AssertUnwindSafe(|| self.serve_line(line))) {
+                Ok(Ok(true)) => {}
+                Ok(ended) => return ended,
+                Err(_) => self.report("internal error in this command"),
+            }
+        }
+        Ok(true)
     }
 
     /// Runs the command in one line, and prints its answer or its error. Returns false if the
     /// console ends.
     fn serve_line(&mut self, line: &str) -> io::Result<bool> {
-        let done = match AnyCommand::parse(line) {
-            Ok(AnyCommand::Basic(Command::Quit)) => return Ok(false),
-            Ok(AnyCommand::Basic(Command::Nothing)) => return Ok(true),
-            // A panic fails only its own command, and the console continues.
-            Ok(command) => match catch_unwind(AssertUnwindSafe(|| self.execute(&command))) {
-                Ok(done) => done?,
-                Err(_) => Err(Failure {
-                    text: "internal error in this command".to_owned(),
-                    is_mistake: false,
-                }),
-            },
-            Err(mistake) => Err(Failure::mistake(mistake)),
-        };
-
-        let mut stdout = io::stdout();
-        if let Err(Failure { text, .. }) = done {
-            // Escape control characters, because the error may quote arbitrary input.
-            writeln!(stdout, "error: {}", printable(&text))?;
-        } else if let Some(warning) = respelling(line) {
-            // A `put` has stored a number in another spelling, such as 1.10 as 1.1.
-            writeln!(io::stderr(), "warning: {warning}")?;
+        match command::parse(&mut self.grammar, line) {
+            Ok(Line::Empty) => {}
+            Ok(Line::Help(help)) => {
+                Output::words(help.trim_end(), help.as_str().into())
+                    .print(self.style, "warning")?;
+            }
+            Ok(Line::Command(Command::Quit)) => return Ok(false),
+            Ok(Line::Command(command)) => {
+                if let Err(failure) = self.execute(&command)? {
+                    self.report(&failure.text);
+                }
+            }
+            Err(mistake) => self.report(&mistake),
         }
-        stdout.flush()?;
         Ok(true)
+    }
+
+    /// Prints the error of the last line, and counts it.
+    fn report(&mut self, error: &str) {
+        self.failed_lines += 1;
+        let place =
+            if self.is_script { format!("line {}: ", self.line_number) } else { String::new() };
+
+        // Escape control characters, because the error may quote arbitrary input. One write keeps
+        // the line whole beside those of the log.
+        let line = format!("error: {place}{}\n", printable(error));
+        let _ = io::stderr().write_all(line.as_bytes());
     }
 
     /// Runs a command on the console's thread, and prints its answers. The outer error is a failure
     /// of stdout, which ends the console. The inner one is the failure of the command.
-    fn execute(&mut self, command: &AnyCommand) -> io::Result<Result<(), Failure>> {
-        let Self { runtime, client, style, foreground, peer_to_await, is_attached, claims } = self;
+    fn execute(&mut self, command: &Command) -> io::Result<Result<(), Failure>> {
+        let Self { runtime, client, style, foreground, peer_to_await, is_attached, claims, .. } =
+            self;
 
         // The first command that needs the peer waits for the initial sync, so that a command right
         // after startup does not see an empty replica.
-        let needs_peer = *command != AnyCommand::Basic(Command::Help);
+        let needs_peer = !matches!(command, Command::Help);
         if needs_peer && let Some(peer) = peer_to_await.take() {
             let _ = runtime.block_on(async { timeout(JOINING, peer.ready()).await });
         }
 
         // A stream (`watch`, `events`) continues only while its answers can be printed.
         let mut printed = Ok(());
-        let mut show = |answer: answer::Output| {
-            if let Some(shown) = answer.shown(*style) {
-                printed = writeln!(io::stdout(), "{shown}").and_then(|()| io::stdout().flush());
-            }
-            if let Some(warning) = &answer.warning {
-                let _ = writeln!(io::stderr(), "warning: {warning}");
-            }
+        let mut show = |answer: Output| {
+            printed = answer.print(*style, "warning");
             printed.is_ok()
         };
 
         // The command fails if its peer stops answering health probes meanwhile.
-        let work = unless_silent(client.clone(), async {
-            match command {
-                AnyCommand::Fleet(command) => claims.execute(client, command, &mut show).await,
-                _ => command.execute(client, &mut show).await,
-            }
-        });
+        let work = unless_silent(client.clone(), claims.execute(client, command, &mut show));
 
         // With `peer --attach`, Ctrl-C cancels any command, which counts as a success. In a peer's
         // own console it cancels only a stream, and otherwise stops the peer.
@@ -470,35 +453,5 @@ impl CommandLoop {
 
         printed?;
         Ok(done)
-    }
-}
-
-/// Passes each line of stdin to `serve_line`, until that returns false or the input ends. A line
-/// that is too long or not UTF-8 gets an error as its answer.
-fn serve_plain_lines(mut serve_line: impl FnMut(&str) -> io::Result<bool>) -> io::Result<()> {
-    let mut stdin = decoded(io::stdin());
-    let mut bytes = Vec::new();
-    loop {
-        bytes.clear();
-        let length = io::Read::take(&mut stdin, MAX_LINE).read_until(b'\n', &mut bytes)?;
-        if length == 0 {
-            return Ok(());
-        }
-
-        let is_too_long = bytes.len() as u64 == MAX_LINE && !bytes.ends_with(b"\n");
-        if is_too_long {
-            // The rest of the line must not run as a command of its own.
-            stdin.skip_until(b'\n')?;
-            writeln!(io::stdout(), "error: a command has at most {MAX_LINE} bytes")?;
-            continue;
-        }
-
-        let Ok(line) = std::str::from_utf8(&bytes) else {
-            writeln!(io::stdout(), "error: a command is UTF-8 text")?;
-            continue;
-        };
-        if !serve_line(line)? {
-            return Ok(());
-        }
     }
 }

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use clap::Subcommand;
 use rustyline::completion::Completer;
 use rustyline::highlight::{CmdKind, Highlighter};
 use rustyline::hint::Hinter;
@@ -15,10 +16,10 @@ use tokio::time::timeout;
 
 use super::above_prompt;
 use super::answer::all;
-use super::command::WORDS;
+use super::command::grammar;
 use crate::client::{Client, encoded};
 use crate::os::{TerminalModes, terminal_modes};
-use crate::programs::config::fleet_args::FLEET_WORDS;
+use crate::programs::config::attach_args::ShellCommand;
 use crate::programs::config::words::{as_word, quoted};
 
 /// Number of commands in the history.
@@ -84,6 +85,13 @@ impl Completion {
     }
 }
 
+/// The names of the commands that work at a prompt.
+fn commands() -> Vec<String> {
+    let grammar = grammar();
+    let names = grammar.get_subcommands().flat_map(clap::Command::get_name_and_visible_aliases);
+    names.filter(|name| !ShellCommand::has_subcommand(name)).map(str::to_owned).collect()
+}
+
 /// The place of the last word of a line.
 struct LastWord {
     /// The byte offset at which it begins.
@@ -134,7 +142,7 @@ impl Completer for Completion {
         // The first word is a command. It determines which of the later words are keys or members.
         let command = line.split_whitespace().next().unwrap_or_default();
         let mut words = match (index, command) {
-            (0, _) => WORDS.iter().chain(&FLEET_WORDS).map(|word| (*word).to_owned()).collect(),
+            (0, _) => commands(),
             (1, "get" | "put" | "delete" | "keys" | "watch") | (2, "getpeer") => self.keys(begun),
             (1, "getpeer" | "member" | "accuse") => self.members(),
             _ => Vec::new(),

@@ -32,6 +32,48 @@ fn put_takes_a_ttl_and_members_takes_tags_on_the_command_line_and_at_the_prompt(
 }
 
 #[test]
+fn options_mean_the_same_on_the_command_line_and_in_a_pipe() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    for (place, is_piped) in [("shell", false), ("pipe", true)] {
+        let run = |line: String| {
+            fleet.sandbox.write("line", &line);
+            fleet.attach(&peer, if is_piped { "< line" } else { &line }).0
+        };
+        assert_eq!(run(format!("put --text {place} abc --ttl 90d")), 0, "{place}");
+        let found = peer.get(&format!("/kvs/{place}"));
+        assert!(found["value"] == "abc" && found["ttl"].is_string(), "{found}");
+
+        assert_eq!(run(format!("publish --topic={place} hello")), 0, "{place}");
+        let sent = &peer.get("/gossip?last=1")["messages"][0];
+        assert!(sent["topic"] == place && sent["message"] == "hello", "{sent}");
+
+        assert_eq!(run(format!("delete {place} --wait 100ms")), 1, "the peer is alone");
+    }
+}
+
+#[test]
+fn a_script_ends_at_ctrl_c_and_fails_if_its_peer_dies() {
+    let fleet = Fleet::new();
+    let mut peer = fleet.start("");
+    let line = format!("exec env --default-signal {PEER} --attach {}", peer.addr);
+
+    // The second line keeps the script busy, because no other peer gets the message.
+    let mut script = Piped::console(&mut fleet.sandbox.sh(&line));
+    script.say(&format!("put k 1\npublish text --wait {NEVER}\ndelete k"));
+    script.read_until("published");
+    assert_eq!(script.process.stop("INT").0, None, "the signal has ended it");
+
+    let mut script = Piped::console(&mut fleet.sandbox.sh(&line));
+    assert_eq!(script.ask("get k"), "1");
+    peer.process.kill();
+    script.say("put k 2");
+    script.end_input();
+    let (code, error, _) = script.process.end();
+    assert!(code == Some(1) && error.starts_with("error: line 2: "), "{code:?}: {error}");
+}
+
+#[test]
 fn each_input_may_be_utf_16_as_powershell_writes_it() {
     let fleet = Fleet::new();
     let peer = fleet.start("");
@@ -158,5 +200,5 @@ fn each_command_ends_with_a_message_if_its_peer_stops_answering() {
         assert!(code == Some(1) && error.contains(&peer.addr.to_string()), "{code:?}: {error}");
         assert!(!error.contains("--http"), "the address is not at fault: {error}");
     }
-    assert!(prompt.read_until("error: ").contains("has stopped answering"));
+    assert!(prompt.read_stderr_until("error: ").contains("has stopped answering"));
 }

@@ -192,6 +192,19 @@ impl Piped {
         self.hear()
     }
 
+    /// Reads stderr up to a line that contains this text, and returns that line.
+    pub fn read_stderr_until(&mut self, what: &str) -> String {
+        // Without a buffer the later lines stay in the pipe.
+        let stderr = BufReader::with_capacity(1, self.process.0.stderr.as_mut().unwrap());
+        stderr.lines().map(Result::unwrap).find(|line| line.contains(what)).expect(what)
+    }
+
+    /// Sends a command that fails, and returns its error without the number of its line.
+    pub fn error_of(&mut self, command: &str) -> String {
+        self.say(command);
+        self.read_stderr_until("error: line ").splitn(3, ": ").last().unwrap().to_owned()
+    }
+
     pub fn ask_json(&mut self, command: &str) -> Value {
         let answer = self.ask(command);
         serde_json::from_str(&answer).unwrap_or_else(|_| panic!("{command}: {answer}"))

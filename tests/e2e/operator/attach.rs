@@ -107,7 +107,7 @@ fn each_command_has_text_and_json_output() {
     assert!(told("messages 1").ends_with("  hear, hear\n"), "{}", told("messages 1"));
     assert_eq!(sandbox.told_json(&peer, "sync"), json!({"peers": 1}));
     assert_eq!(told("delete colour"), "deleted\n");
-    assert!(told("help").contains("getpeer IP:PORT KEY"));
+    assert!(told("help").contains("getpeer IP:PORT [KEY]"));
 }
 
 #[test]
@@ -126,10 +126,10 @@ fn a_failure_prints_one_line_and_a_specific_exit_code() {
         (format!("--attach {nobody}"), 1, "connection refused"),
         // The port for links does not serve HTTP.
         (format!("--attach {one} keys"), 1, "--http"),
-        (format!("--attach {peer} fly"), 2, "no command \"fly\""),
-        (format!("--attach {peer} publish hello --versions"), 2, "only with get KEY"),
+        (format!("--attach {peer} fly"), 2, "'fly'"),
+        (format!("--attach {peer} publish hello --versions"), 2, "'--versions'"),
         (format!("--attach {peer} put k blue"), 2, "in quotes"),
-        (format!("--attach {peer} put k"), 2, "value is missing"),
+        (format!("--attach {peer} put k"), 2, "<VALUE>"),
         (format!("--attach {peer} put {} 1", "k".repeat(51)), 2, "Key is too long"),
         ("--attach".to_owned(), 2, "--attach"),
         ("--attach 127.0.0.1 keys".to_owned(), 2, "HOST:PORT"),
@@ -180,14 +180,11 @@ fn commands_of_a_pipe_are_answered_line_by_line() {
         "printf 'put a 1\\n\\nput b blue\\nget nothing\\nkeys\\nquit\\nput c 1\\n' | {PEER} --attach {http}"
     );
     let output = sandbox.sh(&script).stdout(Stdio::piped()).output().unwrap();
-    let told = String::from_utf8(output.stdout).unwrap();
-    let lines: Vec<&str> = told.lines().collect();
-    assert_eq!(
-        (lines[0], lines[2], &lines[3..]),
-        ("created", "error: Key does not exist", &["a"][..])
-    );
-    assert!(lines[1].starts_with("error: that is no JSON"), "{told}");
-    assert!(_running[1].0.id() > 0 && output.status.code() == Some(0));
+    assert_eq!((output.status.code(), &*output.stdout), (Some(1), &b"created\na\n"[..]));
+    let errors = String::from_utf8(output.stderr).unwrap();
+    for says in ["line 3: that is no JSON", "line 4: Key does not exist", "2 of 6 lines failed"] {
+        assert!(errors.contains(says), "{errors}");
+    }
     assert_eq!(sandbox.told_json(&http, "keys"), json!(["a"]), "the peer goes on");
 }
 

@@ -1,7 +1,6 @@
 //! The output of the console through a pipe.
 
 use std::net::SocketAddr;
-use std::process::Stdio;
 
 use serde_json::{Value, json};
 
@@ -12,7 +11,7 @@ use crate::support::wait::until;
 /// Starts a peer that gets its commands line by line.
 fn start(sandbox: &Sandbox, at: SocketAddr) -> Piped {
     let mut command = sandbox.node(PEER, at, &["--gossip-count=0", "--ephemeral", "--console"]);
-    Piped::console(command.stderr(Stdio::null()))
+    Piped::console(&mut command)
 }
 
 #[test]
@@ -31,7 +30,7 @@ fn get_prints_versions_as_getpeer_does() {
     }
     assert_eq!(versions[0]["value"], "blue");
     assert_eq!(other.ask_json(&format!("getpeer {at} k")), shown, "the same of another peer");
-    assert_eq!(other.ask("get nothing"), "error: Key does not exist");
+    assert_eq!(other.error_of("get nothing"), "Key does not exist");
 }
 
 #[test]
@@ -50,7 +49,7 @@ fn messages_takes_a_number_and_prints_the_newest_last() {
     assert_eq!(texts(peer.ask_json("messages 9")), ["one", "two", "three"]);
     assert_eq!(peer.ask_json("messages 0"), json!([]));
     for wrong in ["messages -1", "messages all", "messages 1 2"] {
-        assert!(peer.ask(wrong).starts_with("error: "), "{wrong}");
+        assert!(peer.error_of(wrong).ends_with("try help"), "{wrong}");
     }
 }
 

@@ -1,7 +1,6 @@
 //! The console through a pipe: each command prints one answer on stdout, and nothing else appears
 //! there.
 
-use std::fs;
 use std::io::Write;
 use std::net::SocketAddr;
 
@@ -15,8 +14,7 @@ use crate::support::wait::until;
 /// Starts a peer that gets its commands line by line.
 fn start(replicas: &Replicas, named: SocketAddr, options: &[&str]) -> Piped {
     let own = ["127.0.0.1", "0", "--peers", &named.to_string(), "--ephemeral", "--gossip-count=0"];
-    let mut command = replicas.network.sandbox.command(PEER, &[&own, options].concat());
-    Piped::console(command.stderr(fs::File::create(replicas.path("console-stderr")).unwrap()))
+    Piped::console(&mut replicas.network.sandbox.command(PEER, &[&own, options].concat()))
 }
 
 #[test]
@@ -54,7 +52,7 @@ fn each_command_gets_one_answer() {
         console.ask_json(&format!("getpeer {}", addrs[1])),
         json!(["k", "there", "two words"])
     );
-    assert_eq!(console.ask(&format!("getpeer {} none", addrs[1])), "error: Key does not exist");
+    assert_eq!(console.error_of(&format!("getpeer {} none", addrs[1])), "Key does not exist");
     let me: SocketAddr = me.split('@').next().unwrap().parse().unwrap();
     assert_eq!(console.ask_json(&format!("getpeer {me} k")), versions, "itself, too");
     let peers = console.ask_json("peers");
@@ -65,6 +63,7 @@ fn each_command_gets_one_answer() {
     assert_eq!((&of(addrs[0])["status"], &of(me)["neighbour"]), (&json!("alive"), &json!(false)));
     assert_eq!(of(addrs[0])["neighbour"], true, "{peers}");
     let published = console.ask("publish hear, hear");
+    console.read_stderr_until(" gossip sent message=\"hear, hear\"");
     let id = published.strip_prefix("published id=").unwrap();
     until("another one hears it", || {
         let messages = get(addrs[1], "/gossip")?.1["messages"].clone();
@@ -77,14 +76,11 @@ fn each_command_gets_one_answer() {
     assert_eq!(console.ask_json("messages")[0]["id"], id);
     assert_eq!(console.ask("sync"), "synced peers=2");
     assert_eq!(console.ask("delete k"), "deleted");
-    assert_eq!(console.ask("get k"), "error: Key does not exist");
+    assert_eq!(console.error_of("get k"), "Key does not exist");
     console.say("help");
-    assert!((0..12).map(|_| console.hear()).any(|line| line.contains("getpeer IP:PORT KEY")));
-    // The log contains none of this.
-    let log = fs::read_to_string(network.path("console-stderr")).unwrap();
-    assert!(log.contains(" gossip sent message=\"hear, hear\""), "{log}");
+    console.read_until("getpeer IP:PORT [KEY]");
     console.say("quit");
-    assert_eq!(console.process.end().0, Some(0));
+    assert_eq!(console.process.end().0, Some(1), "two lines have failed");
     network.wait_for_view(&[0, 1]);
 }
 
@@ -106,12 +102,12 @@ fn concurrent_values_are_siblings_and_control_characters_are_escaped() {
         versions.as_array().unwrap().iter().map(|version| &version["value"]).collect();
     assert_eq!(values.len(), 2, "{versions}");
     assert!(values.iter().any(|value| **value == "\u{1b}[2J one"), "{versions}");
-    for command in
-        ["keys", r#"get "k\u001b""#, "publish \u{1b}[31mred", "messages", "get \u{9b}31m"]
-    {
+    for command in ["keys", r#"get "k\u001b""#, "publish \u{1b}[31mred", "messages"] {
         let answer = console.ask(command);
         assert!(!answer.chars().any(char::is_control), "{command}: {answer:?}");
     }
+    let error = console.error_of("\u{9b}31m");
+    assert!(!error.chars().any(char::is_control), "{error:?}");
 }
 
 #[test]
@@ -123,27 +119,27 @@ fn an_invalid_command_gets_an_error_line() {
     let mut console = start(&network, addr, &["--console"]);
     for (command, says) in [
         ("fly", "no command"),
-        ("put", "KEY is missing"),
-        ("put k", "value is missing"),
+        ("put", "<KEY>"),
+        ("put k", "<VALUE>"),
         ("put k blue", "in quotes"),
         ("put k null", "null"),
         ("put \"k 1", "quotes"),
         (&format!("put {} 1", "k".repeat(51)), "Key is too long"),
         (&format!("put k {}1{}", "[".repeat(65), "]".repeat(65)), "deeper than 64"),
-        ("get", "KEY is missing"),
-        ("get a b", "after the key"),
+        ("get", "<KEY>"),
+        ("get a b", "unexpected argument 'b'"),
         ("get k", "Key does not exist"),
         ("delete k", "Key does not exist"),
         ("getpeer", "IP:PORT"),
         ("getpeer here k", "IP:PORT"),
         (&format!("getpeer {nobody} k"), "connection refused"),
-        ("publish", "TEXT is missing"),
+        ("publish", "<TEXT>"),
     ] {
-        let answer = console.ask(command);
-        assert!(answer.starts_with("error: ") && answer.contains(says), "{command}: {answer}");
+        let error = console.error_of(command);
+        assert!(error.contains(says), "{command}: {error}");
     }
     console.process.0.stdin.as_mut().unwrap().write_all(b"put \xff 1\n").unwrap();
-    assert_eq!(console.hear(), "error: a command is UTF-8 text");
+    assert_eq!(console.read_stderr_until("error: "), "error: line 17: a command is UTF-8 text");
     console.say("");
     assert_eq!(console.ask("keys"), "[]", "an empty line asks for nothing");
 }
@@ -155,12 +151,12 @@ fn a_write_beyond_a_limit_gets_an_error_line() {
     network.start_all(&["--ephemeral"]);
     let limits = ["--console", "--max-store-bytes", "1", "--max-key-bytes", "3"];
     let mut console = start(&network, addr, &limits);
-    let full = console.ask("put k 1");
-    assert!(full.starts_with("error: Store is full; ") && full.contains("delete"), "{full}");
-    let long = "error: Key is too long: 4 characters, at most 3 (--max-key-bytes)";
-    assert_eq!(console.ask("put four 1"), long);
-    assert_eq!(console.ask("put sync 1"), "error: Key is reserved");
-    assert_eq!(console.ask("get four"), "error: Key does not exist", "another peer may write it");
+    let full = console.error_of("put k 1");
+    assert!(full.starts_with("Store is full; ") && full.contains("delete"), "{full}");
+    let long = "Key is too long: 4 characters, at most 3 (--max-key-bytes)";
+    assert_eq!(console.error_of("put four 1"), long);
+    assert_eq!(console.error_of("put sync 1"), "Key is reserved");
+    assert_eq!(console.error_of("get four"), "Key does not exist", "another peer may write it");
     assert_eq!(console.ask("keys"), "[]");
 }
 

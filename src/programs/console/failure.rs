@@ -1,0 +1,62 @@
+//! Why a command has failed, in words for its user.
+
+use super::fence;
+use crate::client::{ClientError, TIMED_OUT};
+
+/// Why a command failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Failure {
+    pub text: String,
+    /// Whether the command itself is wrong.
+    pub is_mistake: bool,
+}
+
+impl Failure {
+    pub(crate) fn mistake(text: impl Into<String>) -> Self {
+        Self { text: text.into(), is_mistake: true }
+    }
+
+    pub(crate) fn running(text: impl Into<String>) -> Self {
+        Self { text: text.into(), is_mistake: false }
+    }
+}
+
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Self {
+        failure_of(&error)
+    }
+}
+
+/// Adds advice for the user to the errors whose usual cause is known. Status 400 means that the
+/// command itself is wrong.
+pub(crate) fn failure_of(error: &ClientError) -> Failure {
+    let text = match error {
+        ClientError::Refused { reason, .. } if is_unknown_request(reason) => {
+            return Failure::running(
+                "this needs a peer, and that node is a seed or too old for the command; attach to a peer of 0.1.8 or later",
+            );
+        }
+        // A frozen or overloaded process accepts the connection, so its address may be right.
+        ClientError::Unreachable { reason, .. } if reason == TIMED_OUT => {
+            format!("{error}; the process may be frozen, overloaded or out of reach")
+        }
+        ClientError::Unreachable { address, .. } => {
+            format!("{error}; does a peer or seed run there with --http {address}?")
+        }
+        ClientError::Refused { status: 401, .. } => {
+            format!("{error}; name the file with its token: --http-token-file FILE")
+        }
+        _ => match fence::advice(error) {
+            Some(advice) => format!("{error}; {advice}"),
+            None => error.to_string(),
+        },
+    };
+    Failure { text, is_mistake: error.status() == Some(400) }
+}
+
+/// Whether this reason of a refusal shows that the server does not know the request.
+fn is_unknown_request(reason: &str) -> bool {
+    let starts =
+        ["no such path", "this path does not take", "unknown query parameter", "unknown field"];
+    starts.iter().any(|start| reason.starts_with(start)) || reason.ends_with("ask a peer")
+}
