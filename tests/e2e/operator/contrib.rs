@@ -122,7 +122,7 @@ fn a_node_that_waits_for_a_quorum_neither_holds_up_the_boot_nor_misses_a_reload(
         let has = |line: &str| unit.lines().any(|other| other == line);
         assert!(has("Type=exec") && has("NotifyAccess=main"), "{unit}");
         assert!(has("RestrictAddressFamilies=AF_INET AF_INET6 AF_NETLINK AF_UNIX"), "{unit}");
-        assert!(has("ExecReload=/bin/kill -HUP $MAINPID"), "{unit}");
+        assert!(has("ExecReload=/bin/sh -c 'kill -HUP ${MAINPID}'"), "{unit}");
         // A signal that arrives before the process handles it ends the process.
         assert!(has("Restart=on-failure") && has("RestartForceExitStatus=SIGHUP"), "{unit}");
     }
