@@ -12,6 +12,7 @@ case. That keeps the renewals, the releases and the holders going, which free al
 from __future__ import annotations
 
 import contextlib
+import sys
 import weakref
 from typing import Generic, Protocol, TypeVar
 
@@ -28,6 +29,8 @@ _RESERVED_FILES = 32
 _PROGRAM_FILES = 100
 # Most files of the budget. More would be no faster, and one kind could take all the waits for locks that a peer admits.
 _MOST_FILES = 1024
+# Most sockets that the selector loop of Windows can watch. One more ends the loop, whatever the limit of files is.
+_SOCKETS_OF_WINDOWS = 512
 # Time in seconds after which the free files of the process are counted again.
 _COUNT_AFTER = 1.0
 
@@ -53,7 +56,7 @@ class Budget:
     def free(self, own: Idle | None) -> int:
         """The number of further connections for a client. Its own idle ones are among them."""
         if now() >= self._count_at:
-            limit = file_limit()
+            limit = _SOCKETS_OF_WINDOWS if sys.platform == "win32" else file_limit()
             most = min(max(limit - _PROGRAM_FILES, limit // 2), _MOST_FILES)
             self._size = min(most, self._used() + free_files(most)) - _RESERVED_FILES
             self._count_at = now() + _COUNT_AFTER

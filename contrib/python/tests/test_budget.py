@@ -137,6 +137,23 @@ class AfterBurstTest(PeerCase):
 
 
 class BeyondTest(PeerCase):
+    def test_a_burst_fits_the_selector_loop_of_windows(self) -> None:
+        script = """
+            import selectors, types
+            rumormill._budget.sys = types.SimpleNamespace(platform="win32")
+            client, selector = rumormill.aio.connect(address), selectors.DefaultSelector()
+            async def main():
+                kinds = [client.get, client.delete, lambda topic: client.publish(topic, "text")]
+                calls = [asyncio.ensure_future(call("a")) for call in kinds for _ in range(600)]
+                for _ in range(2000): await asyncio.sleep(0)
+                print(len(selector.get_map()))
+                os._exit(0)
+            asyncio.SelectorEventLoop(selector).run_until_complete(main())
+        """
+        # Each request that is sent keeps its socket.
+        self.peer.freeze()
+        self.assertIn(int(self.output_of(script, with_files(1024))[0]), range(200, 512))
+
     def test_the_files_that_the_program_has_open_are_not_in_the_budget(self) -> None:
         script = """
             own_files = [open("/dev/null") for _ in range(900)]
