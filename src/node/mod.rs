@@ -16,7 +16,7 @@ mod tests;
 pub(crate) mod timings;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 
 use rand::TryRng;
 use rand::rngs::SysRng;
@@ -61,25 +61,19 @@ pub use library::typed::Values;
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: u32 = 4_096;
 
-/// Listens on an address. Port 0 takes any free port.
+/// Listens on an address. Port 0 takes any free port. `::` stands for all IPv4 and IPv6 addresses.
 ///
 /// # Errors
 ///
 /// If the address cannot be used, for example because the port is taken.
 pub async fn bind(listen: SocketAddr) -> io::Result<TcpListener> {
     let socket = if listen.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    listen_at(socket, listen)
-}
 
-/// Listens on all IPv4 and IPv6 addresses, whatever the system's default for `::` is.
-#[cfg(feature = "programs")]
-pub(crate) fn bind_both_families(port: u16) -> io::Result<TcpListener> {
-    let socket = TcpSocket::new_v6()?;
-    socket2::SockRef::from(&socket).set_only_v6(false)?;
-    listen_at(socket, (std::net::Ipv6Addr::UNSPECIFIED, port).into())
-}
+    // Windows, and Linux with `bindv6only`, would leave out IPv4, which a node may advertise.
+    if listen.ip() == Ipv6Addr::UNSPECIFIED {
+        socket2::SockRef::from(&socket).set_only_v6(false)?;
+    }
 
-fn listen_at(socket: TcpSocket, listen: SocketAddr) -> io::Result<TcpListener> {
     crate::os::allow_rebinding(&socket)?;
     socket.bind(listen)?;
     socket.listen(BACKLOG)

@@ -5,7 +5,7 @@
 //! under another address.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use axum::Router;
@@ -283,7 +283,7 @@ impl Api {
 pub(super) async fn bind(listen: SocketAddr, needs_ipv6: bool) -> Result<TcpListener, ExitReason> {
     if listen.ip() == Ipv4Addr::UNSPECIFIED
         && needs_ipv6
-        && let Ok(listener) = node::bind_both_families(listen.port())
+        && let Ok(listener) = node::bind((Ipv6Addr::UNSPECIFIED, listen.port()).into()).await
     {
         return Ok(listener);
     }

@@ -328,3 +328,15 @@ fn a_signal_stops_a_node_that_waits_for_its_interface() {
         assert_eq!(node.stop("TERM").0, Some(0));
     }
 }
+
+#[test]
+fn a_node_on_all_ipv6_addresses_listens_on_the_ipv4_address_that_it_advertises() {
+    require!(Namespaces, Mounts);
+    let machines = Machines::new(2, "10.77.0.1:5000\n");
+    (0..2).for_each(|place| machines.connect_vpn(place));
+    machines.run(1, "echo 1 > /proc/sys/net/ipv6/bindv6only");
+
+    let _seed = machines.start(0, &format!("{SEED} 10.77.0.1 5000 c"));
+    let _peer = machines.start(1, &format!("{PEER} :: 6000 c --advertise auto"));
+    machines.wait_for("registration committed peer=10.77.0.2:6000");
+}
