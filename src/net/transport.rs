@@ -108,7 +108,7 @@ pub(super) async fn connect(
 
     let connecting = socket.connect(to);
     match local_refusal {
-        Some(limit) if interfaces::is_own(to) => {
+        Some(limit) if interfaces::is_own(to.ip()) => {
             timeout(limit, connecting).await.map_err(|_| io::ErrorKind::ConnectionRefused)?
         }
         _ => connecting.await,

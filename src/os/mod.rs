@@ -31,8 +31,8 @@ pub(crate) use system::files::{
     space_of, sync_dir, write_all_at,
 };
 pub(crate) use system::net::{
-    LOCAL_REFUSAL_TIME, allow_rebinding, delay_acks, interface_addresses, ipv6_addresses,
-    is_host_down, is_lookup_temporary, limit_retransmission, limit_unacknowledged, limit_unsent,
+    LOCAL_REFUSAL_TIME, allow_rebinding, delay_acks, interface_addresses, is_host_down,
+    is_lookup_temporary, limit_retransmission, limit_unacknowledged, limit_unsent,
 };
 pub(crate) use system::runtime::{
     allow_files, enable_colours, file_limit, file_of, resident_bytes, stopwatch,
@@ -51,17 +51,23 @@ pub(crate) use {
     },
 };
 
-/// An address of an interface that is up.
+/// An address of this machine.
 pub(crate) struct InterfaceAddress {
-    /// The name of the interface, such as `eth0`.
+    /// The name of the interface, such as `eth0`, or of its alias, such as `eth0:1`.
     pub interface: String,
     pub ip: std::net::IpAddr,
+    /// Whether the interface is up.
+    pub is_up: bool,
     pub is_on_loopback: bool,
+    pub flags: AddressFlags,
 }
 
-/// An IPv6 address of this machine.
-pub(crate) struct OwnIpv6 {
-    pub ip: std::net::Ipv6Addr,
+/// The state of an IPv6 address. Only Linux reports it.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct AddressFlags {
+    /// Whether the system still checks that no other machine has it (RFC 4862). That takes a second
+    /// or two, and the address does not work meanwhile.
+    pub is_tentative: bool,
     /// Whether it ends within days (RFC 8981).
     pub is_temporary: bool,
     /// Whether the system no longer opens connections from it.

@@ -1,7 +1,7 @@
 //! Sockets and interfaces.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -9,7 +9,7 @@ use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::os::{InterfaceAddress, OwnIpv6};
+use crate::os::{AddressFlags, InterfaceAddress};
 
 /// Time after which a pending connect to this machine counts as refused. None if the system reports
 /// a refusal at once.
@@ -74,50 +74,64 @@ pub(crate) fn is_lookup_temporary(error: &io::Error) -> bool {
     text.ends_with("Temporary failure in name resolution") || text.ends_with("Try again")
 }
 
-/// The addresses of the interfaces that are up.
+/// The addresses of this machine, without those that another machine has too, or whose check for
+/// that waits for a cable. Empty if a sandbox on Linux forbids AF_NETLINK.
 ///
-/// # Errors
-///
-/// On Linux, if a sandbox forbids AF_NETLINK.
-pub(crate) fn interface_addresses() -> io::Result<Vec<InterfaceAddress>> {
-    let up = getifaddrs()?.filter(|interface| interface.flags.contains(InterfaceFlags::IFF_UP));
+/// No library has both the flags and the aliases. netdev has the flags, but lists an address of
+/// `eth0:1` under `eth0`. It also reads files for each interface, which blocks the caller for long.
+pub(crate) fn interface_addresses() -> Vec<InterfaceAddress> {
+    // The flags of `if_inet6`, as `linux/if_addr.h` defines them.
+    const TEMPORARY: u32 = 0x01;
+    const DUPLICATE: u32 = 0x08;
+    const DEPRECATED: u32 = 0x20;
+    const TENTATIVE: u32 = 0x40;
 
-    let addresses = up.filter_map(|interface| {
-        let address = interface.address?;
+    let Ok(entries) = getifaddrs() else { return Vec::new() };
+    let table = std::fs::read_to_string("/proc/self/net/if_inet6").unwrap_or_default();
+    let rows: Vec<Ipv6Row> = table.lines().filter_map(Ipv6Row::parse).collect();
+
+    let addresses = entries.filter_map(|entry| {
+        let address = entry.address?;
         let ip = match address.as_sockaddr_in() {
             Some(v4) => IpAddr::from(v4.ip()),
             None => IpAddr::from(address.as_sockaddr_in6()?.ip()),
         };
-        let is_on_loopback = interface.flags.contains(InterfaceFlags::IFF_LOOPBACK);
-        Some(InterfaceAddress { interface: interface.interface_name, ip, is_on_loopback })
+
+        let row = rows.iter().find(|row| row.ip == ip && row.interface == entry.interface_name);
+        let has = |flag| row.is_some_and(|row| row.flags & flag != 0);
+        let waits_for_cable = has(TENTATIVE) && !entry.flags.contains(InterfaceFlags::IFF_RUNNING);
+        if has(DUPLICATE) || waits_for_cable {
+            return None;
+        }
+
+        Some(InterfaceAddress {
+            interface: entry.interface_name,
+            ip,
+            is_up: entry.flags.contains(InterfaceFlags::IFF_UP),
+            is_on_loopback: entry.flags.contains(InterfaceFlags::IFF_LOOPBACK),
+            flags: AddressFlags {
+                is_tentative: has(TENTATIVE),
+                is_temporary: has(TEMPORARY),
+                is_deprecated: has(DEPRECATED),
+            },
+        })
     });
-    Ok(addresses.collect())
+    addresses.collect()
 }
 
-/// The IPv6 addresses of this machine that can be used. Only Linux has this list.
-pub(crate) fn ipv6_addresses() -> Vec<OwnIpv6> {
-    let text = std::fs::read_to_string("/proc/self/net/if_inet6").unwrap_or_default();
-    text.lines().filter_map(parse_ipv6_address).collect()
+/// A line of Linux's table `if_inet6`.
+struct Ipv6Row<'a> {
+    ip: Ipv6Addr,
+    flags: u32,
+    interface: &'a str,
 }
 
-/// Parses a line of `if_inet6`. None if its address cannot be used.
-fn parse_ipv6_address(line: &str) -> Option<OwnIpv6> {
-    const TEMPORARY: u32 = 0x01;
-    const DEPRECATED: u32 = 0x20;
-    /// A duplicate was found, or the check for one is under way.
-    const UNUSABLE: u32 = 0x08 | 0x40;
-
-    // The address is the first field, and the flags are the fifth. Both are hexadecimal.
-    let mut fields = line.split_whitespace();
-    let ip = u128::from_str_radix(fields.next()?, 16).ok()?;
-    let flags = u32::from_str_radix(fields.nth(3)?, 16).ok()?;
-    if flags & UNUSABLE != 0 {
-        return None;
+impl<'a> Ipv6Row<'a> {
+    /// The address is the first field, the flags are the fifth, and the interface is the sixth.
+    fn parse(line: &'a str) -> Option<Self> {
+        let mut fields = line.split_whitespace();
+        let ip = u128::from_str_radix(fields.next()?, 16).ok()?.into();
+        let flags = u32::from_str_radix(fields.nth(3)?, 16).ok()?;
+        Some(Self { ip, flags, interface: fields.next()? })
     }
-
-    Some(OwnIpv6 {
-        ip: ip.into(),
-        is_temporary: flags & TEMPORARY != 0,
-        is_deprecated: flags & DEPRECATED != 0,
-    })
 }

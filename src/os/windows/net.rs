@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::os::{InterfaceAddress, OwnIpv6};
+use crate::os::{AddressFlags, InterfaceAddress};
 
 /// Error codes of Winsock.
 const WSAEHOSTDOWN: i32 = 10_064;
@@ -31,18 +31,17 @@ pub(crate) fn is_lookup_temporary(error: &io::Error) -> bool {
     error.raw_os_error() == Some(WSATRY_AGAIN)
 }
 
-pub(crate) fn ipv6_addresses() -> Vec<OwnIpv6> {
-    Vec::new()
-}
-
-pub(crate) fn interface_addresses() -> io::Result<Vec<InterfaceAddress>> {
-    let up = if_addrs::get_if_addrs()?.into_iter().filter(|interface| interface.is_oper_up());
-    let addresses = up.map(|interface| InterfaceAddress {
-        ip: interface.ip(),
-        is_on_loopback: interface.is_loopback(),
-        interface: interface.name,
+/// if-addrs leaves out the addresses that are tentative or deprecated.
+pub(crate) fn interface_addresses() -> Vec<InterfaceAddress> {
+    let entries = if_addrs::get_if_addrs().unwrap_or_default().into_iter();
+    let addresses = entries.map(|entry| InterfaceAddress {
+        ip: entry.ip(),
+        is_up: entry.is_oper_up(),
+        is_on_loopback: entry.is_loopback(),
+        flags: AddressFlags::default(),
+        interface: entry.name,
     });
-    Ok(addresses.collect())
+    addresses.collect()
 }
 
 /// Windows gives up after five retransmissions, which take some seconds.

@@ -2,15 +2,15 @@
 //! `own_address` decides when a node chooses.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-use crate::net::interfaces::{self, is_link_local, source_for};
+use crate::net::interfaces::{self, is_link_local, needs_zone, source_for};
 use crate::net::names::look_up;
-use crate::os;
+use crate::os::{self, InterfaceAddress};
 use crate::programs::config::advertise::Range;
 use crate::proto::base::address::Addr;
 
@@ -22,28 +22,37 @@ const ANYWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(203, 0, 11
 /// Whether this machine has an address, and still uses it. It keeps a deprecated one for hours
 /// after its network has got another prefix.
 pub(super) fn is_of_machine(ip: IpAddr) -> bool {
-    let is_deprecated = os::ipv6_addresses().iter().any(|own| own.ip == ip && own.is_deprecated);
-    !ip.is_loopback() && !is_deprecated && is_on_interface(ip)
+    is_in_use(ip, &os::interface_addresses())
 }
 
-/// Whether this machine has an address, which may be deprecated.
-pub(super) fn is_on_interface(ip: IpAddr) -> bool {
-    interfaces::is_own((ip, ANYWHERE.port()).into())
+/// As [`is_of_machine`]. `all` has each address of this machine.
+fn is_in_use(ip: IpAddr, all: &[InterfaceAddress]) -> bool {
+    let mut entries = all.iter().filter(|own| own.ip == ip);
+    !ip.is_loopback() && entries.any(|own| !own.flags.is_tentative && !own.flags.is_deprecated)
+}
+
+/// The addresses that show which families this machine has. A tentative one shows that too.
+pub(super) fn signs_of_families() -> Vec<IpAddr> {
+    os::interface_addresses().into_iter().filter(interfaces::is_outer).map(|own| own.ip).collect()
 }
 
 /// Whether this machine has an IPv6 address, and no default route over IPv4. A link-local address
 /// does not count as the source of such a route.
 pub(super) fn is_ipv6_machine() -> bool {
-    let has_ipv6 = interfaces::addresses().iter().any(IpAddr::is_ipv6);
+    let has_ipv6 = signs_of_families().iter().any(IpAddr::is_ipv6);
     has_ipv6 && source_for(ANYWHERE).is_none_or(is_link_local)
 }
 
 /// Whether a process that listens on `listen` can be reached at an address of this kind.
 fn is_usable(ip: IpAddr, listen: IpAddr) -> bool {
     let is_family_served = ip.is_ipv4() || listen.is_ipv6();
-    // Other nodes would need the name of an interface to dial such an address.
-    let needs_zone = ip.is_ipv6() && is_link_local(ip);
-    is_family_served && !needs_zone && !ip.is_unspecified() && !ip.is_multicast()
+    is_family_served && !needs_zone(ip) && !ip.is_unspecified() && !ip.is_multicast()
+}
+
+/// The addresses that a listener on `listen` could advertise once the system has checked them.
+pub(super) fn tentative(listen: IpAddr) -> impl Iterator<Item = InterfaceAddress> {
+    let all = os::interface_addresses().into_iter();
+    all.filter(move |own| own.flags.is_tentative && is_usable(own.ip, listen))
 }
 
 /// Resolves a name to the address that this process should advertise.
@@ -54,7 +63,7 @@ pub(super) async fn of_name(name: &str, listen: IpAddr) -> io::Result<IpAddr> {
     // The address of the listener comes first, and loopback last. One name may stand for several
     // containers, so among the others an address of this machine comes first.
     let best = usable
-        .min_by_key(|at| (at.ip() != listen, at.ip().is_loopback(), !interfaces::is_own(*at)));
+        .min_by_key(|at| (at.ip() != listen, at.ip().is_loopback(), !interfaces::is_own(at.ip())));
     match best {
         Some(at) => Ok(at.ip().to_canonical()),
         None => Err(io::Error::other(format!(
@@ -65,8 +74,8 @@ pub(super) async fn of_name(name: &str, listen: IpAddr) -> io::Result<IpAddr> {
 
 /// The addresses of this machine in `range` at which a listener on `listen` can be reached.
 pub(super) fn in_range(range: &Range, listen: IpAddr) -> Vec<IpAddr> {
-    let all = os::interface_addresses().unwrap_or_default().into_iter();
-    all.filter(|own| range.contains(own) && is_usable(own.ip, listen)).map(|own| own.ip).collect()
+    let matching = interfaces::working().filter(|own| range.contains(own));
+    matching.map(|own| own.ip).filter(|ip| is_usable(*ip, listen)).collect()
 }
 
 /// Chooses an address in `range`. Of several, it prefers the one from which this machine reaches
@@ -82,12 +91,12 @@ pub(super) async fn of_range(
         return matching.first().copied();
     }
 
-    let in_use = ipv6_in_use();
+    let all = os::interface_addresses();
     let routes = Routes::to(contacts, port).await;
-    let sources: Vec<IpAddr> = routes.sources.iter().map(|ip| lasting(*ip, &in_use)).collect();
+    let sources: Vec<IpAddr> = routes.sources.iter().map(|ip| lasting(*ip, &all)).collect();
 
     matching.into_iter().min_by_key(|ip| {
-        let is_passing = !is_of_machine(*ip) || lasting(*ip, &in_use) != *ip;
+        let is_passing = !is_in_use(*ip, &all) || lasting(*ip, &all) != *ip;
         let place = sources.iter().position(|source| source == ip).unwrap_or(usize::MAX);
         (*ip != listen, is_passing, place, ip.is_ipv6())
     })
@@ -112,15 +121,15 @@ pub(super) async fn of_routes(
     let preferred = if prefers_ipv4 { routes.clone().choose(given, given) } else { None };
 
     let chosen = preferred.or_else(|| routes.choose(given, listen))?;
-    Some(lasting(chosen, &ipv6_in_use()))
+    Some(lasting(chosen, &os::interface_addresses()))
 }
 
 /// The addresses from which this machine reaches other machines, one for each of the `partners`.
 pub(super) fn sources_for(partners: &[IpAddr], listen: IpAddr) -> Vec<IpAddr> {
-    let in_use = ipv6_in_use();
+    let all = os::interface_addresses();
     let sources = partners.iter().filter_map(|ip| source_for((*ip, ANYWHERE.port()).into()));
-    let lasting = sources.map(|source| lasting(source, &in_use));
-    lasting.filter(|ip| is_usable(*ip, listen) && is_of_machine(*ip)).collect()
+    let lasting = sources.map(|source| lasting(source, &all));
+    lasting.filter(|ip| is_usable(*ip, listen) && is_in_use(*ip, &all)).collect()
 }
 
 /// The address that is most frequent in `sources`, if it is more frequent than `present`. So a
@@ -131,30 +140,17 @@ pub(super) fn better_source(sources: &[IpAddr], present: IpAddr) -> Option<IpAdd
     (count(best) > count(present)).then_some(best)
 }
 
-/// The IPv6 addresses of this machine that are not deprecated.
-fn ipv6_in_use() -> Vec<OwnIpv6> {
-    let in_use = os::ipv6_addresses().into_iter().filter(|own| !own.is_deprecated);
-    in_use.map(|own| OwnIpv6 { ip: own.ip, is_temporary: own.is_temporary }).collect()
-}
-
-/// An IPv6 address that this machine uses.
-struct OwnIpv6 {
-    ip: Ipv6Addr,
-    is_temporary: bool,
-}
-
 /// Replaces a temporary IPv6 address (RFC 8981), which ends within days, by a lasting one of its
-/// subnet. Any other address stays. `all` has each IPv6 address of this machine.
-fn lasting(ip: IpAddr, all: &[OwnIpv6]) -> IpAddr {
-    let IpAddr::V6(chosen) = ip else { return ip };
-    let is_temporary = all.iter().any(|own| own.ip == chosen && own.is_temporary);
+/// subnet. Any other address stays. `all` has each address of this machine.
+fn lasting(ip: IpAddr, all: &[InterfaceAddress]) -> IpAddr {
+    let is_temporary = all.iter().any(|own| own.ip == ip && own.flags.is_temporary);
     if !is_temporary {
         return ip;
     }
 
-    let subnet = chosen.to_bits() >> 64;
-    let lasting = all.iter().find(|own| !own.is_temporary && own.ip.to_bits() >> 64 == subnet);
-    lasting.map_or(ip, |own| own.ip.into())
+    let subnet = Range::Subnet { ip, bits: 64 };
+    let mut lasting = all.iter().filter(|own| subnet.contains(own) && !own.flags.is_temporary);
+    lasting.find(|own| is_in_use(own.ip, all)).map_or(ip, |own| own.ip)
 }
 
 /// The addresses from which this machine connects.
@@ -195,7 +191,7 @@ impl Routes {
         // If this process is among the contacts, the others know it by that address, so that is
         // preferred. Next come the local addresses of the routes to the other contacts.
         let (itself, others): (Vec<_>, Vec<_>) =
-            targets.into_iter().partition(|to| to.port() == port && interfaces::is_own(*to));
+            targets.into_iter().partition(|to| to.port() == port && interfaces::is_own(to.ip()));
         let routed: Vec<_> = others.iter().filter_map(|to| source_for(*to)).collect();
         Self {
             reaches_all: unresolved == 0 && routed.len() == others.len(),
@@ -237,6 +233,7 @@ impl Routes {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::os::AddressFlags;
 
     fn ips(text: &str) -> Vec<IpAddr> {
         text.split_whitespace().map(|ip| ip.parse().unwrap()).collect()
@@ -244,17 +241,23 @@ mod tests {
 
     #[test]
     fn auto_prefers_a_lasting_ipv6_address() {
-        let ip = |text: &str| text.parse::<Ipv6Addr>().unwrap();
+        let ip = |text: &str| text.parse::<IpAddr>().unwrap();
         let all = [("fe80::1", false), ("fd01::1", false), ("fd00::a", true), ("fd00::1", false)];
         let all = [&all[..], &[("fd00::2", false), ("fd02::a", true)]].concat();
         let all: Vec<_> = all
             .into_iter()
-            .map(|(text, is_temporary)| OwnIpv6 { ip: ip(text), is_temporary })
+            .map(|(text, is_temporary)| InterfaceAddress {
+                interface: "eth0".to_owned(),
+                ip: ip(text),
+                is_up: true,
+                is_on_loopback: false,
+                flags: AddressFlags { is_temporary, ..AddressFlags::default() },
+            })
             .collect();
         for (chosen, expected) in
             [("fd00::a", "fd00::1"), ("fd00::2", "fd00::2"), ("fd02::a", "fd02::a")]
         {
-            assert_eq!(lasting(ip(chosen).into(), &all), ip(expected));
+            assert_eq!(lasting(ip(chosen), &all), ip(expected));
         }
     }
 

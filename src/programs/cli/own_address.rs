@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::address_choice::{self, is_of_machine, is_on_interface};
+use super::address_choice::{self, is_of_machine, signs_of_families};
 use super::exit_reason::ExitReason;
 use super::startup::Startup;
 use crate::net::interfaces::{self, source_for};
 use crate::net::names::look_up;
 use crate::node::PeerHandle;
-use crate::os;
+use crate::os::{self, InterfaceAddress};
 use crate::programs::config::advertise::{Advertise, Host, Range};
 use crate::proto::base::address::Addr;
 use crate::proto::machine::event::Severity;
@@ -46,7 +46,7 @@ pub(super) async fn needs_ipv6(advertise: &Advertise, given: IpAddr, contacts: &
 
     match &advertise.host {
         Host::Ip(ip) | Host::Within(Range::Subnet { ip, .. }) => ip.is_ipv6(),
-        _ if are_all_ipv6(&contact_ips) || are_all_ipv6(&interfaces::addresses()) => true,
+        _ if are_all_ipv6(&contact_ips) || are_all_ipv6(&signs_of_families()) => true,
         Host::Name(_) => false,
         // The machine's own IPv4 address proves nothing, since it may be that of a bridge.
         Host::Auto | Host::Within(Range::Interface(_)) => {
@@ -192,7 +192,7 @@ impl OwnAddress<'_> {
 
     /// Whether `me` was looked up, and is an address that this machine may lose.
     pub(crate) fn may_change(&self, me: Addr) -> bool {
-        let is_own = !me.ip().is_loopback() && interfaces::is_own((me.ip(), me.port()).into());
+        let is_own = !me.ip().is_loopback() && interfaces::is_own(me.ip());
         let was_looked_up = self.advertise.ip().is_none() && self.listen.ip().is_unspecified();
         was_looked_up && is_own
     }
@@ -208,7 +208,8 @@ impl OwnAddress<'_> {
                 && let Ok(ip) = self.choose().await
                 && is_of_machine(ip)
             {
-                let cause = if is_on_interface(me.ip()) { Cause::Deprecated } else { Cause::Lost };
+                let cause =
+                    if interfaces::is_own(me.ip()) { Cause::Deprecated } else { Cause::Lost };
                 return Move { to: (ip, me.port()).into(), cause };
             }
 
@@ -252,6 +253,9 @@ impl OwnAddress<'_> {
         match &self.advertise.host {
             Host::Ip(ip) => Ok(*ip),
             Host::Auto if !listen.is_unspecified() => Ok(listen),
+            _ if let Some(own) = self.tentative() => Err(not_yet(format!(
+                "the system still checks that no other machine has {} on {}", own.ip, own.interface
+            ))),
             Host::Auto => address_choice::of_routes(self.given, listen, self.port(), self.contacts)
                 .await
                 .ok_or_else(|| not_yet(self.no_route_reason())),
@@ -266,6 +270,16 @@ impl OwnAddress<'_> {
                     "--advertise {name} has no address: {error}; correct the name or DNS, or write an IP, auto, or interface:NAME for an interface"
                 ),
             }),
+        }
+    }
+
+    /// An address that may be the best one once the system has checked it. A choice before that
+    /// could fall on the bridge of Docker, or on a temporary address whose check has ended first.
+    fn tentative(&self) -> Option<InterfaceAddress> {
+        let mut tentative = address_choice::tentative(self.listen.ip());
+        match &self.advertise.host {
+            Host::Within(range) => tentative.find(|own| range.contains(own)),
+            _ => tentative.next(),
         }
     }
 
@@ -296,8 +310,7 @@ impl OwnAddress<'_> {
     /// The reason why no address is in `range`, with advice.
     fn no_match_reason(&self, range: &Range) -> String {
         let family = if self.listen.is_ipv4() { "IPv4 " } else { "" };
-        let present = os::interface_addresses().unwrap_or_default().into_iter();
-        let present: Vec<String> = present
+        let present: Vec<String> = interfaces::working()
             .filter(|own| !own.ip.is_loopback() && !interfaces::is_link_local(own.ip))
             .map(|own| format!("{} on {}", own.ip, own.interface))
             .collect();

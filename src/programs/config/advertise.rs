@@ -235,7 +235,9 @@ mod tests {
             let own = InterfaceAddress {
                 interface: interface.to_owned(),
                 ip: ip.parse().unwrap(),
+                is_up: true,
                 is_on_loopback: false,
+                flags: crate::os::AddressFlags::default(),
             };
             assert_eq!(range.contains(&own), expected, "{range}, {ip} on {interface}");
         }

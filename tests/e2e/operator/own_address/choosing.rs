@@ -69,6 +69,12 @@ impl Machines {
         self.run(place, &format!("ip address add fd00::{}/64 dev eth0 nodad", place + 1));
     }
 
+    /// Gives `eth0` an IPv6 address whose check for duplicates takes hours.
+    fn add_tentative(&self, place: usize, address: &str) {
+        self.run(place, "echo 10000 > /proc/sys/net/ipv6/conf/eth0/dad_transmits");
+        self.run(place, &format!("ip address add {address} dev eth0"));
+    }
+
     /// Starts a node that resolves names with the file `hosts`.
     fn start(&self, place: usize, line: &str) -> Running {
         let mount = "mount --bind hosts /etc/hosts; mount --bind resolv /etc/resolv.conf";
@@ -339,4 +345,51 @@ fn a_node_on_all_ipv6_addresses_listens_on_the_ipv4_address_that_it_advertises()
     let _seed = machines.start(0, &format!("{SEED} 10.77.0.1 5000 c"));
     let _peer = machines.start(1, &format!("{PEER} :: 6000 c --advertise auto"));
     machines.wait_for("registration committed peer=10.77.0.2:6000");
+}
+
+#[test]
+fn auto_takes_no_other_address_while_the_right_one_is_missing_or_tentative() {
+    require!(Namespaces, Mounts);
+    let machines = Machines::new(1, "[fd00::7]:5000\n");
+    machines.run(0, "ip address add 172.17.0.1/16 dev lan0; ip route add fd00::/64 dev eth0");
+    let _peer = machines.start(0, &format!("{PEER} 0.0.0.0 6000 c --advertise auto"));
+    machines.wait_for("no route leads to a listed node");
+
+    machines.add_tentative(0, "fd00::1/64");
+    machines.run(0, "ip address add fd17::1/64 dev lan0 nodad");
+    machines.wait_for("still checks that no other machine has fd00::1 on eth0");
+
+    machines.run(0, "ip address add fd00::2/64 dev eth0 nodad");
+    machines.run(0, "ip address delete fd00::1/64 dev eth0");
+    machines.wait_for("peer [fd00::2]:6000 listening");
+    assert_eq!(machines.count("address changed"), 0);
+}
+
+#[test]
+fn a_peer_waits_for_the_checks_at_its_interface_and_takes_no_temporary_address() {
+    require!(Namespaces, Mounts);
+    let machines = Machines::new(1, "[fd00::7]:5000\n");
+    machines.run(0, "echo 2 > /proc/sys/net/ipv6/conf/eth0/use_tempaddr");
+
+    // The temporary address is the source of connections.
+    machines.run(0, "ip address add fd00::9/64 dev eth0 nodad mngtmpaddr");
+    until("the temporary address works", || {
+        let shown = machines.try_run(0, "ip -6 address show dev eth0 temporary -tentative");
+        shown.filter(|shown| shown.contains("fd00:"))
+    });
+    machines.add_tentative(0, "fd00::1/64");
+    let _peer = machines.start(0, &format!("{PEER} 0.0.0.0 6000 c --advertise interface:eth0"));
+    machines.wait_for("still checks that no other machine has fd00::1 on eth0");
+
+    machines.run(0, "ip address delete fd00::1/64 dev eth0");
+    machines.wait_for("peer [fd00::9]:6000 listening");
+}
+
+#[test]
+fn a_tentative_address_without_a_cable_holds_up_no_node() {
+    require!(Namespaces, Mounts);
+    let machines = Machines::new(1, "[fd00::7]:5000\n");
+    machines.run(0, "ip link add docker0 up type veth; ip address add fd17::1/64 dev docker0");
+    machines.connect_ipv6(0);
+    let _peer = machines.start_auto(0, "c", "[fd00::1]");
 }
