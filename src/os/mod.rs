@@ -32,7 +32,7 @@ pub(crate) use system::files::{
 };
 pub(crate) use system::net::{
     LOCAL_REFUSAL_TIME, allow_rebinding, delay_acks, interface_addresses, is_host_down,
-    is_lookup_temporary, limit_retransmission, limit_unacknowledged, limit_unsent,
+    limit_retransmission, limit_unacknowledged, limit_unsent,
 };
 pub(crate) use system::runtime::{
     allow_files, enable_colours, file_limit, file_of, resident_bytes, stopwatch,

@@ -103,7 +103,8 @@ fn start_seed(args: Vec<OsString>) -> Result<(), ExitReason> {
     let dir = common.state_dir("seed", common.port);
     let stored_entry = StoredEntry::read(dir.as_deref().map(Directory::from).as_ref())?;
     if options.common.advertise().ip().is_some() {
-        run_seed::check_listed(&options, &config, &stored_entry, config.me)?;
+        run_seed::check_listed(&options, &config, &stored_entry, config.me)
+            .map_err(ExitReason::usage)?;
     }
 
     if options.print_identity {

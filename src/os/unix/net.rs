@@ -67,13 +67,6 @@ pub(crate) fn is_host_down(error: &io::Error) -> bool {
     error.raw_os_error() == Some(Errno::EHOSTDOWN as i32)
 }
 
-/// Whether the lookup of a name has failed because no name server has answered (EAI_AGAIN).
-pub(crate) fn is_lookup_temporary(error: &io::Error) -> bool {
-    // The error has only the text of the code. musl's text differs from that of glibc and macOS.
-    let text = error.to_string();
-    text.ends_with("Temporary failure in name resolution") || text.ends_with("Try again")
-}
-
 /// The addresses of this machine, without those that another machine has too, or whose check for
 /// that waits for a cable. Empty if a sandbox on Linux forbids AF_NETLINK.
 ///

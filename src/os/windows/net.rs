@@ -7,9 +7,8 @@ use tokio::net::{TcpSocket, TcpStream};
 
 use crate::os::{AddressFlags, InterfaceAddress};
 
-/// Error codes of Winsock.
+/// An error code of Winsock.
 const WSAEHOSTDOWN: i32 = 10_064;
-const WSATRY_AGAIN: i32 = 11_002;
 
 /// Windows repeats a refused connect for 2 s, which is longer than a probe lasts. The option
 /// against that needs unsafe code. Within one machine the system accepts at once and loses no
@@ -25,10 +24,6 @@ pub(crate) fn delay_acks(_: &TcpSocket) {}
 
 pub(crate) fn is_host_down(error: &io::Error) -> bool {
     error.raw_os_error() == Some(WSAEHOSTDOWN)
-}
-
-pub(crate) fn is_lookup_temporary(error: &io::Error) -> bool {
-    error.raw_os_error() == Some(WSATRY_AGAIN)
 }
 
 /// if-addrs leaves out the addresses that are tentative or deprecated.

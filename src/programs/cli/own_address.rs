@@ -10,15 +10,14 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::address_choice::{self, is_of_machine, signs_of_families};
-use super::exit_reason::ExitReason;
 use super::startup::Startup;
 use crate::net::interfaces::{self, source_for};
 use crate::net::names::look_up;
 use crate::node::PeerHandle;
-use crate::os::{self, InterfaceAddress};
+use crate::os::InterfaceAddress;
 use crate::programs::config::advertise::{Advertise, Host, Range};
 use crate::proto::base::address::Addr;
 use crate::proto::machine::event::Severity;
@@ -27,9 +26,6 @@ use crate::proto::peer::PeerMachine;
 
 /// Pause before the next attempt. No event reports a new DNS record or route.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
-/// Time after which a name that does not exist is a mistake. A container's name may appear just
-/// after its start.
-const UNKNOWN_NAME_TIME: Duration = Duration::from_secs(3);
 /// Interval at which a node checks that its address is still the right one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of checks in a row that have to speak for another address. A peer that returns from a
@@ -128,13 +124,6 @@ pub(super) struct Move {
     pub cause: Cause,
 }
 
-/// Why there is no address to advertise.
-struct Missing {
-    why: String,
-    /// False if waiting is unlikely to help.
-    may_appear: bool,
-}
-
 /// The settings from which a node's address follows.
 pub(super) struct OwnAddress<'a> {
     pub advertise: Advertise,
@@ -150,34 +139,41 @@ impl OwnAddress<'_> {
     /// Returns the address to which others connect, as `--advertise` describes it. It waits while
     /// there is none, because a DNS record, a route or an interface may still appear.
     ///
-    /// # Errors
-    ///
-    /// If the advertised name still has no address after [`UNKNOWN_NAME_TIME`], and waiting is
-    /// unlikely to help.
-    pub(crate) async fn find(&self, startup: &Startup) -> Result<Addr, ExitReason> {
+    /// `check` may refuse an address, with the reason. The wait then goes on, because the addresses
+    /// of a machine appear one by one.
+    pub(crate) async fn find(
+        &self,
+        startup: &Startup,
+        check: impl Fn(Addr) -> Result<(), String>,
+    ) -> Addr {
         const WAITING: &str = "waiting for an address to advertise";
 
-        let began = Instant::now();
-        let mut is_logged = false;
+        let mut logged = String::new();
         loop {
-            let Missing { why, may_appear } = match self.choose().await {
-                Ok(ip) => {
-                    self.warn_of_loopback(ip, startup);
-                    return Ok((ip, self.port()).into());
+            let chosen = self.choose().await.map(|ip| Addr::from((ip, self.port())));
+            let why = match chosen.and_then(|me| check(me).map(|()| me)) {
+                Ok(me) => {
+                    self.warn_of_loopback(me.ip(), startup);
+                    return me;
                 }
-                Err(missing) => missing,
+                Err(why) => why,
             };
-            if !may_appear && began.elapsed() >= UNKNOWN_NAME_TIME {
-                return Err(ExitReason::usage(why));
-            }
 
-            if !is_logged {
-                is_logged = true;
+            if why != logged {
                 startup.show_wait(&format!("{WAITING}: {why}"));
-                startup.log.note(Severity::Warn, WAITING, vec![("reason", why)]);
+                startup.log.note(Severity::Warn, WAITING, vec![("reason", why.clone())]);
+                logged = why;
             }
             sleep(LOOK_AGAIN).await;
         }
+    }
+
+    /// The address, if the arguments alone decide it.
+    pub(crate) fn fixed(&self) -> Option<Addr> {
+        let is_of_listener =
+            self.advertise.host == Host::Auto && !self.listen.ip().is_unspecified();
+        let is_fixed = is_of_listener || self.advertise.ip().is_some();
+        is_fixed.then(|| self.advertise.address(self.listen))
     }
 
     /// Waits until [`Self::find`] would no longer return `me`, but another address.
@@ -245,30 +241,30 @@ impl OwnAddress<'_> {
         address_choice::better_source(&sources, me.ip())
     }
 
-    /// Makes one attempt to choose the IP address.
-    async fn choose(&self) -> Result<IpAddr, Missing> {
+    /// Makes one attempt to choose the IP address. The error is the reason why there is none yet.
+    async fn choose(&self) -> Result<IpAddr, String> {
         let listen = self.listen.ip();
-        let not_yet = |why| Missing { why, may_appear: true };
 
         match &self.advertise.host {
             Host::Ip(ip) => Ok(*ip),
-            Host::Auto if !listen.is_unspecified() => Ok(listen),
-            _ if let Some(own) = self.tentative() => Err(not_yet(format!(
-                "the system still checks that no other machine has {} on {}", own.ip, own.interface
-            ))),
+            _ if let Some(me) = self.fixed() => Ok(me.ip()),
+            _ if let Some(InterfaceAddress { ip, interface, .. }) = self.tentative() => {
+                Err(format!("the system still checks that no other machine has {ip} on {interface}"))
+            }
             Host::Auto => address_choice::of_routes(self.given, listen, self.port(), self.contacts)
                 .await
-                .ok_or_else(|| not_yet(self.no_route_reason())),
+                .ok_or_else(|| self.no_route_reason()),
             Host::Within(range) => {
                 address_choice::of_range(range, listen, self.port(), self.contacts)
                     .await
-                    .ok_or_else(|| not_yet(self.no_match_reason(range)))
+                    .ok_or_else(|| self.no_match_reason(range))
             }
-            Host::Name(name) => address_choice::of_name(name, listen).await.map_err(|error| Missing {
-                may_appear: self.is_listed(name) || os::is_lookup_temporary(&error),
-                why: format!(
+            // The resolver may report a name server that is not up yet as an unknown name, so all
+            // errors are alike.
+            Host::Name(name) => address_choice::of_name(name, listen).await.map_err(|error| {
+                format!(
                     "--advertise {name} has no address: {error}; correct the name or DNS, or write an IP, auto, or interface:NAME for an interface"
-                ),
+                )
             }),
         }
     }
@@ -289,8 +285,7 @@ impl OwnAddress<'_> {
     }
 
     /// Whether the contacts have this node by its host name, as CONFIG may have a seed. The others
-    /// then resolve the name themselves. So the node waits for the name without a limit, and does
-    /// not warn of loopback.
+    /// then resolve the name themselves. So the node does not warn of loopback.
     fn is_listed(&self, name: &str) -> bool {
         Addr::named(name, self.port()).is_ok_and(|named| self.contacts.contains(&named))
     }

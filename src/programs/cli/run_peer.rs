@@ -46,7 +46,7 @@ pub(super) async fn run(
     let (mut process, mut port) =
         PeerProcess::open_ports(options, config, keys, gate, commands, signals, log).await?;
 
-    let Some(me) = process.wait_for_address().await? else { return Ok(()) };
+    let Some(me) = process.wait_for_address().await else { return Ok(()) };
     process.adopt_address(me)?;
 
     // Each round runs one peer. A further round follows only if the peer needs another address. The
@@ -157,7 +157,7 @@ impl<'a> PeerProcess<'a> {
 
     /// Waits until the address to which others connect is known, which may need DNS or a route.
     /// Returns `None` if a signal stops the process first.
-    async fn wait_for_address(&mut self) -> Result<Option<Addr>, ExitReason> {
+    async fn wait_for_address(&mut self) -> Option<Addr> {
         let args = &self.options;
         let node_log = &self.startup.log;
 
@@ -165,11 +165,11 @@ impl<'a> PeerProcess<'a> {
             let address = own_address(self.options, &self.config, self.listen);
             let request = tokio::select! {
                 biased;
-                me = address.find(&self.startup) => return me.map(Some),
+                me = address.find(&self.startup, |_| Ok(())) => return Some(me),
                 request = self.signals.next_request(&self.log, node_log) => request,
             };
             if request == SignalRequest::Stop {
-                return Ok(None);
+                return None;
             }
 
             // SIGHUP rereads the key file and CONFIG, and the search begins again with the new

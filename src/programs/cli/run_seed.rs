@@ -277,7 +277,7 @@ impl<'a> SeedProcess<'a> {
 }
 
 /// Finds this seed's [entry](crate::proto::machine::network::listed::SeedEntry) in the seed list.
-/// Waits while the seed has no address to advertise, or no listed name leads to that address.
+/// Waits while the seed has no address that is listed, or to which a listed name leads.
 async fn find_entry(
     options: &SeedArgs,
     config: &SeedConfig,
@@ -299,9 +299,15 @@ async fn find_entry(
     let address = OwnAddress { advertise, given, listen, contacts: network.seeds() };
     let transport = &port.platform.transport;
     let show_wait = |why: &str| startup.show_wait(why);
+
+    // No wait changes an address that the arguments have fixed.
+    let check = |me| check_listed(options, config, stored_entry, me);
+    if let Some(me) = address.fixed() {
+        check(me).map_err(ExitReason::usage)?;
+    }
+
     loop {
-        let me = address.find(startup).await?;
-        check_listed(options, config, stored_entry, me)?;
+        let me = address.find(startup, check).await;
 
         // A seed that CONFIG has dropped uses its entry in the last list on its disk, because the
         // others need its vote for the new list. `--force-new-network` does not use that last list.
@@ -332,12 +338,12 @@ pub(super) fn check_listed(
     config: &SeedConfig,
     stored_entry: &StoredEntry,
     me: Addr,
-) -> Result<(), ExitReason> {
+) -> Result<(), String> {
     let was_listed = !config.forces_new_network && stored_entry.former_entry(me).is_some();
     if was_listed {
         return Ok(());
     }
-    options.check_address(&config.network, me).map_err(ExitReason::usage)
+    options.check_address(&config.network, me).map_err(|error| error.to_string())
 }
 
 /// Formats the error as `FILE:LINE: message`, pointing at the later of the two entries.

@@ -368,12 +368,17 @@ fn a_node_that_waits_for_its_name_is_healthy_and_not_ready() {
 }
 
 #[test]
-fn an_advertised_name_that_does_not_exist_is_a_mistake() {
+fn a_node_waits_for_an_advertised_name_that_the_resolver_calls_unknown() {
     require!(Mounts);
     let hosts = Hosts::new(&["one.test"]);
-    fs::write(hosts.sandbox.path("nsswitch"), "hosts: files\n").unwrap();
-    let peer = format!("exec {PEER} {} {} c --advertise typo.test", ip(2), hosts.port);
-    let (code, said, _) =
-        hosts.run(&format!("mount --bind nsswitch /etc/nsswitch.conf && {peer}")).end();
-    assert!(code == Some(2) && said.contains("--advertise typo.test has no address"), "{said}");
+    // The last source decides the error, so a name server that is down looks like an unknown name.
+    fs::write(hosts.sandbox.path("nsswitch"), "hosts: dns files\n").unwrap();
+    let peer = format!("exec {PEER} {} {} c --advertise late.test", ip(2), hosts.port);
+    let _peer = hosts.run(&format!("mount --bind nsswitch /etc/nsswitch.conf && {peer}"));
+    hosts.wait_for_line("--advertise late.test has no address");
+
+    // No event shows that the peer stays.
+    std::thread::sleep(std::time::Duration::from_secs(4));
+    hosts.lead(&[("late.test", 2)]);
+    hosts.wait_for_line(&format!("peer {} listening", hosts.at(2)));
 }

@@ -393,3 +393,19 @@ fn a_tentative_address_without_a_cable_holds_up_no_node() {
     machines.connect_ipv6(0);
     let _peer = machines.start_auto(0, "c", "[fd00::1]");
 }
+
+#[test]
+fn seeds_wait_while_they_have_only_an_address_that_is_not_listed() {
+    require!(Namespaces, Mounts);
+    let machines = Machines::new(2, "[fd00::1]:5000\n[fd00::2]:5000\n");
+    machines.connect_vpn(0);
+    machines.connect_lan(1, "192.168.1.2/24");
+    let _seeds = [(0, "interface:eth0"), (1, "auto")].map(|(place, advertise)| {
+        machines.start(place, &format!("{SEED} 0.0.0.0 5000 c --advertise {advertise}"))
+    });
+    machines.wait_for("c: does not list 10.77.0.1:5000");
+    machines.wait_for("c: does not list 192.168.1.2:5000");
+
+    (0..2).for_each(|place| machines.connect_ipv6(place));
+    machines.wait_for("seed [fd00::1]:5000 seed connected seed=[fd00::2]:5000");
+}
