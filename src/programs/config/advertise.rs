@@ -11,7 +11,7 @@ use crate::proto::base::address::Addr;
 /// The start of a value that names an interface. `eth0` alone is a host name.
 const INTERFACE: &str = "interface:";
 /// The advice in each error.
-const HOW: &str = "write an IP, a host name, auto, interface:NAME or a subnet such as 10.8.0.0/24, and :PORT if others connect to another port";
+const HOW: &str = "write an IP, a host name, auto, interface:NAME or a subnet such as 10.8.0.0/24, and :PORT if others connect to another port, or after an alias as in interface:eth0:1:6000";
 
 /// The host part of `--advertise`.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -409,3 +409,15 @@ fn seeds_wait_while_they_have_only_an_address_that_is_not_listed() {
     (0..2).for_each(|place| machines.connect_ipv6(place));
     machines.wait_for("seed [fd00::1]:5000 seed connected seed=[fd00::2]:5000");
 }
+
+#[test]
+fn an_alias_of_an_interface_is_named_with_a_port() {
+    require!(Namespaces, Mounts);
+    let machines = Machines::new(1, "10.77.0.7:5000\n");
+    machines.connect_vpn(0);
+    machines.run(0, "ip address add 10.77.0.11/24 dev eth0 label eth0:1");
+
+    let line = format!("{PEER} 0.0.0.0 6000 c --advertise interface:eth0:1:6000");
+    let _peer = machines.start(0, &line);
+    machines.wait_for("peer 10.77.0.11:6000 listening");
+}
