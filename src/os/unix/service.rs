@@ -6,6 +6,9 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
 /// Sends lines such as `READY=1` in one message. Does nothing without `NOTIFY_SOCKET`.
+///
+/// `sd_notify::notify` takes each name for a path. With an abstract socket it would send nothing,
+/// and the watchdog would kill the node.
 pub(crate) fn notify(lines: &[&str]) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let message = lines.join("\n") + "\n";
@@ -18,8 +21,7 @@ fn send(message: &str, socket: &OsStr) -> io::Result<usize> {
     UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address_of(socket)?)
 }
 
-/// A name that begins with `@` is in Linux's abstract namespace, which the crate `sd-notify` does
-/// not know.
+/// A name that begins with `@` is in Linux's abstract namespace.
 fn address_of(socket: &OsStr) -> io::Result<SocketAddr> {
     #[cfg(target_os = "linux")]
     if let Some(name) = socket.as_encoded_bytes().strip_prefix(b"@") {
