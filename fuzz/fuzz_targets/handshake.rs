@@ -9,7 +9,7 @@ use libfuzzer_sys::fuzz_target;
 use rumormill::Network;
 use rumormill::internals::net::codec::{self, VersionRange};
 use rumormill::internals::net::secure::{
-    Accepting, Dialling, Heard, KnownSeeds, NetworkKey, NetworkKeys, Secret, Security,
+    Accepting, Dialling, KnownSeeds, NetworkKey, NetworkKeys, Secret, Security,
 };
 
 static PROCESSES: LazyLock<[Security; 2]> = LazyLock::new(|| {
@@ -29,16 +29,12 @@ fn stranger(part: u8, data: &[u8]) {
         assert!(Accepting::begin(one, &prologue, data).is_err(), "nobody guesses the key");
         return;
     }
-    let (dialling, first) = Dialling::begin(one, &prologue, None).expect("a key");
+    let (dialling, first) = Dialling::begin(one, 0, &prologue).expect("a key");
     if part == 1 {
         assert!(dialling.finish(data, b"hello").is_err());
-        let (asking, _) = Dialling::begin(one, &prologue, Some(b"hello")).expect("a key");
-        assert!(!matches!(asking.answered(&mut BytesMut::from(data)), Ok(Some(_))));
         return;
     }
-    let Ok(Heard::Reply(accepting, second)) = Accepting::begin(other, &prologue, &first) else {
-        panic!("it has the same key, and nothing was asked");
-    };
+    let (accepting, second) = Accepting::begin(other, &prologue, &first).expect("the same key");
     if part == 2 {
         assert!(accepting.finish(data).is_err());
         return;
@@ -49,31 +45,12 @@ fn stranger(part: u8, data: &[u8]) {
     assert!(!matches!(opened, Ok(true)), "nobody guesses a record");
 }
 
-/// The request in a member's first message, and its answer.
-fn question(says: &[u8]) {
-    let [one, other] = &*PROCESSES;
-    let prologue = codec::prologue(VersionRange::ours());
-    let (asking, first) = Dialling::begin(one, &prologue, Some(says)).expect("a key");
-    let Ok(Heard::Question(hello, mut session)) = Accepting::begin(other, &prologue, &first) else {
-        return; // It was too long for a question.
-    };
-    assert_eq!(hello, says);
-    let _ = codec::decode_inner_greeting(&hello, VersionRange::ours());
-    let (answer, mut sealed) = ([&other.identity().0[..], says].concat(), Vec::new());
-    session.sealer.seal(&answer, &mut sealed).expect("one answer");
-    let answered = asking.answered(&mut BytesMut::from(&sealed[..])).expect("its answer");
-    assert_eq!(answered.expect("it is whole").0, answer);
-}
-
 /// The data in a member's handshake and in a record after it.
 fn member(says: &[u8], pieces: usize) {
     let [one, other] = &*PROCESSES;
     let prologue = codec::prologue(VersionRange::ours());
-    question(says);
-    let (dialling, first) = Dialling::begin(one, &prologue, None).expect("a key");
-    let Ok(Heard::Reply(accepting, second)) = Accepting::begin(other, &prologue, &first) else {
-        panic!("it has the same key, and nothing was asked");
-    };
+    let (dialling, first) = Dialling::begin(one, 0, &prologue).expect("a key");
+    let (accepting, second) = Accepting::begin(other, &prologue, &first).expect("the same key");
     let Ok((third, mut ours)) = dialling.finish(&second, says) else { return };
     let (heard, mut theirs) = accepting.finish(&third).expect("it was not changed");
     assert_eq!(heard, says);

@@ -23,7 +23,7 @@ pub use Never as Security;
 
 #[derive(Debug)]
 pub struct Session {
-    pub(crate) admission: Option<Admission>,
+    pub(crate) admission: Admission,
     pub sealer: Sealer,
     pub opener: Opener,
 }

@@ -179,7 +179,6 @@ fn the_numbers_in_the_text_are_those_of_the_code() {
         format!("six bytes: the magic `{}`", text("SEALED_MAGIC")),
         format!("uses `{}`", text("PROTOCOL")),
         format!("a hint of {} bytes", number("", "HINT")),
-        format!("{} random bytes and `{}`", number("", "NONCE") - 4, text("NONCE_SUFFIX")),
         format!("An identity has {} bytes", number("", "IDENTITY")),
         format!("a signature {} bytes", number("", "SIGNATURE")),
         format!("*origin tag*: the first {} bytes", size_of::<Tag>()),

@@ -9,7 +9,7 @@ use super::{
     objection, read_more, read_opening, refusal_of,
 };
 use crate::net::codec::{self, Opening, ProtocolVersion, VersionRange};
-use crate::net::secure::{Accepting, Dialling, Heard, Security, Session};
+use crate::net::secure::{Accepting, Dialling, Security, Session};
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::machine::OpenError;
@@ -21,8 +21,7 @@ impl Incomplete {
     /// Returns the connection with the caller's hello, or refuses the caller.
     ///
     /// The Noise handshake has three messages. This side sends the second, and the third carries
-    /// the caller's identity and hello. A probe only checks that this process runs. A short probe
-    /// (`secure::short_probe`) skips the second and the third message.
+    /// the caller's identity and hello.
     pub(super) async fn read_sealed_hello(
         mut self,
         opening: Opening<'_>,
@@ -31,21 +30,8 @@ impl Incomplete {
         security: &Security,
     ) -> Result<(Established, Hello), AcceptError> {
         let prologue = codec::prologue(opening.speaks);
-        let (accepting, reply) = match Accepting::begin(security, &prologue, opening.said) {
-            Ok(Heard::Reply(accepting, reply)) => (accepting, reply),
-            Ok(Heard::Question(inner, session)) => {
-                // A short probe does not prove the identity of the caller. That does not matter for
-                // a probe, but no other purpose may take this way.
-                let (_, hello) = codec::decode_inner_greeting(&inner, opening.speaks)?;
-                if hello.purpose != Purpose::Probe {
-                    return Err(AcceptError::Impostor);
-                }
-
-                let refused = objection(&hello, network);
-                let encryption = Encryption { session, own_identity: security.identity() };
-                return self.accept_or_refuse(version, hello, refused, Some(encryption)).await;
-            }
-            Err(_) => return self.refuse(version, Refused::WrongKey, None, None).await,
+        let Ok((accepting, reply)) = Accepting::begin(security, &prologue, opening.said) else {
+            return self.refuse(version, Refused::WrongKey, None, None).await;
         };
 
         // Send the second message, and read the third. Only a caller that has the network key can
@@ -88,17 +74,9 @@ impl Incomplete {
         let prologue = codec::prologue(self.speaks);
         let inner = codec::encode_inner_greeting(&security.identity(), hello)?;
 
-        // A probe only checks that `to` runs. It also puts its hello into the first message, so
-        // that one round trip is enough.
-        let short_probe = (hello.purpose == Purpose::Probe).then_some(&inner[..]);
-        let (dialling, first) = Dialling::begin_with(security, key_index, &prologue, short_probe)
+        let (dialling, first) = Dialling::begin(security, key_index, &prologue)
             .map_err(|_| DialError::Final(OpenError::Local))?;
         self.stream.write_all(&codec::encode_sealed_opening(&first, self.speaks)?).await?;
-
-        // An encrypted record at this point answers that short probe.
-        if !self.is_plain_frame_next().await? {
-            return self.read_probe_answer(to, &dialling, security).await;
-        }
 
         // A plain frame has the second message, or a refusal.
         let frame = read_opening(&mut self.stream.read, &mut self.rest).await?;
@@ -151,25 +129,6 @@ impl Incomplete {
             read_more(&mut self.stream.read, &mut self.rest).await?;
         }
         Ok(self.rest.starts_with(&[0, 0]))
-    }
-
-    /// Reads the answer of a process that has understood the short probe in the first message.
-    async fn read_probe_answer(
-        mut self,
-        to: Addr,
-        dialling: &Dialling,
-        security: &Security,
-    ) -> Result<(Established, Welcome), DialError> {
-        let (mut plain, session) = loop {
-            match dialling.answered(&mut self.rest).map_err(|_| GARBAGE)? {
-                Some(answered) => break answered,
-                None => read_more(&mut self.stream.read, &mut self.rest).await?,
-            }
-        };
-
-        // `answered` has checked that this identity has signed the answer.
-        let Some(identity) = codec::take_identity(&mut plain) else { return Err(GARBAGE) };
-        self.check_identity(to, Purpose::Probe, identity, plain, session, security)
     }
 
     /// Ends an encrypted handshake at the calling side. It decodes the answer in `plain`, and adds

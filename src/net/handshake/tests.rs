@@ -236,41 +236,17 @@ async fn both_ends_of_an_encrypted_link_are_authenticated() {
 }
 
 #[tokio::test]
-async fn a_short_probe_authenticates_only_the_responder() {
+async fn a_probe_authenticates_both_ends_and_is_refused_by_another_network() {
     let key = NetworkKey::fresh().unwrap();
     let (ours, theirs) = (process(&key), process(&key));
     let probe = hello(Role::Peer, caller(), Purpose::Probe);
     let (welcome, heard) = meet(Some(&ours), Some(&theirs), &probe).await;
     assert_eq!(welcome.unwrap().identity, Some(theirs.identity()));
-    assert_eq!(heard.unwrap(), probe);
+    assert_eq!(heard.unwrap(), Hello { identity: Some(ours.identity()), ..probe.clone() });
     let elsewhere = Hello { network: "other".to_owned(), ..probe };
     let (refused, heard) = meet(Some(&ours), Some(&theirs), &elsewhere).await;
     assert_eq!(refused, Err(refusal_of(Refused::Network)));
     assert!(matches!(heard, Err(AcceptError::Refused(Refused::Network, Some(_)))));
-}
-
-#[tokio::test]
-async fn only_a_probe_may_use_the_short_handshake() {
-    let key = NetworkKey::fresh().unwrap();
-    let (ours, theirs) = (process(&key), process(&key));
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let to = listener.local_addr().unwrap();
-    let asking = async {
-        let speaks = VersionRange::ours();
-        let link = hello(Role::Peer, caller(), Purpose::Link);
-        let link = codec::encode_inner_greeting(&ours.identity(), &link.clone()).unwrap();
-        let (_, first) = Dialling::begin(&ours, &codec::prologue(speaks), Some(&link)).unwrap();
-        let mut stream = TcpStream::connect(to).await.unwrap();
-        let opening = codec::encode_sealed_opening(&first, speaks).unwrap();
-        stream.write_all(&opening).await.unwrap();
-        stream
-    };
-    let accepting = async {
-        let (stream, _) = listener.accept().await.unwrap();
-        accept(stream, &network(), Some(&theirs)).await
-    };
-    let (_stream, heard) = tokio::join!(asking, accepting);
-    assert!(matches!(heard, Err(AcceptError::Impostor)));
 }
 
 #[tokio::test]
@@ -354,7 +330,7 @@ async fn an_unproven_identity_is_refused() {
     let lying = async {
         let mut stream = TcpStream::connect(to).await.unwrap();
         let (dialling, first) =
-            Dialling::begin(&ours, &codec::prologue(VersionRange::ours()), None).unwrap();
+            Dialling::begin(&ours, 0, &codec::prologue(VersionRange::ours())).unwrap();
         stream
             .write_all(&codec::encode_sealed_opening(&first, VersionRange::ours()).unwrap())
             .await

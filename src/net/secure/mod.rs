@@ -12,7 +12,6 @@ mod known_seeds;
 mod noise;
 mod primitives;
 mod secret;
-mod short_probe;
 mod signatures;
 
 use std::sync::Arc;
@@ -23,7 +22,7 @@ pub(crate) use admission::Admission;
 pub use keys::{BadKeys, NetworkKey, NetworkKeys};
 pub use known_seeds::KnownSeeds;
 pub(crate) use known_seeds::NotKept;
-pub use noise::{Accepting, Dialling, Heard, MAX_RECORD, Session};
+pub use noise::{Accepting, Dialling, MAX_RECORD, Session};
 pub(crate) use noise::{Opener, Sealer};
 pub use secret::Secret;
 
@@ -145,10 +144,12 @@ impl Security {
     }
 
     /// Refuses a caller that claims to be a seed but has the wrong identity. An unknown identity is
-    /// refused only for seed-to-seed sessions, so probes pass. Identities are never learned from
-    /// callers, because a member could impersonate a seed that was never reached.
+    /// refused only for seed-to-seed sessions. Identities are never learned from callers, because a
+    /// member could impersonate a seed that was never reached.
     pub fn objection_to(&self, hello: &Hello, identity: &Identity) -> Option<Refused> {
-        if hello.role == Role::Peer || self.seed_checks == SeedChecks::Machine {
+        // Any process with the network key may probe, so its identity does not matter.
+        let calls_as_seed = hello.role != Role::Peer && hello.purpose != Purpose::Probe;
+        if !calls_as_seed || self.seed_checks == SeedChecks::Machine {
             return None;
         }
 

@@ -21,8 +21,6 @@ use super::admission::Admission;
 use super::keys::{HINT, NetworkKey};
 use super::primitives::{TAG, resolver};
 use super::secret::dh_key_of;
-use super::short_probe::ShortProbe;
-use super::signatures::has_signed;
 use crate::proto::base::identity::Identity;
 
 /// The Noise protocol name. AES and SHA-256 were chosen for their hardware support. With
@@ -91,79 +89,36 @@ fn read_message(state: &mut HandshakeState, message: &[u8]) -> Result<Vec<u8>, N
     Ok(payload)
 }
 
-/// Longest hello that fits the first message as a short probe, in bytes.
-const MAX_PROBE_HELLO: usize = crate::net::codec::MAX_OPENING - 256;
-
 /// The side of a handshake that dials.
 pub struct Dialling {
     state: HandshakeState,
     key: NetworkKey,
-    /// Set if the first message has carried a short probe.
-    probe: Option<ShortProbe>,
 }
 
 impl Dialling {
     /// Begins a handshake, and returns the first message. Both sides have to use the same
-    /// `prologue`. A probe passes its hello as the `question`. The other side may answer that at
-    /// once ([`Dialling::answered`]), or continue the handshake.
+    /// `prologue`. It uses the network key at `key_index`, or the first key if there is none at
+    /// that index.
     ///
     /// # Errors
     ///
     /// If this process has no key or no randomness.
-    #[cfg(feature = "planted")]
     pub fn begin(
-        security: &Security,
-        prologue: &[u8],
-        question: Option<&[u8]>,
-    ) -> Result<(Self, Vec<u8>), NoiseError> {
-        Self::begin_with(security, 0, prologue, question)
-    }
-
-    /// Begins a Noise handshake as the caller, and returns its state and the first message. It uses
-    /// the network key at `key_index`, or the first key if there is none at that index.
-    /// `probe_hello` is set for a probe, which only checks that the other side runs.
-    pub(crate) fn begin_with(
         security: &Security,
         key_index: usize,
         prologue: &[u8],
-        probe_hello: Option<&[u8]>,
     ) -> Result<(Self, Vec<u8>), NoiseError> {
         let secret = security.shared.secret.dh_key();
         let keys = security.keys();
         let key = keys.iter().nth(key_index).or(keys.iter().next()).ok_or(NoiseError::Unable)?;
         let builder = builder(&secret, prologue, key)?;
         let mut state = builder.build_initiator().map_err(|_| NoiseError::Unable)?;
-
-        // The hello of a probe is the payload of the first message, if it fits, so that one round
-        // trip is enough. Otherwise that payload is empty, and the handshake takes all three
-        // messages.
-        let request = match probe_hello {
-            Some(hello) if hello.len() <= MAX_PROBE_HELLO => ShortProbe::ask(key, prologue, hello),
-            _ => None,
-        };
-        let (probe, payload) = request.unzip();
-        let message = write_message(&mut state, &payload.unwrap_or_default())?;
+        let message = write_message(&mut state, &[])?;
 
         // The hint is a short hash of the key and the message. It lets the other side find the key
         // before it does any expensive work.
         let first = [&key.hint(&message)[..], &message].concat();
-        Ok((Self { state, key: key.clone(), probe }, first))
-    }
-
-    /// Takes the answer to the short probe out of `sealed`. Returns the plaintext (the identity,
-    /// then the answer) and a closed session. None if the answer is not complete yet.
-    ///
-    /// # Errors
-    ///
-    /// If there was no short probe, or this is not its answer.
-    pub fn answered(
-        &self,
-        sealed: &mut BytesMut,
-    ) -> Result<Option<(BytesMut, Session)>, NoiseError> {
-        let probe = self.probe.as_ref().ok_or(NoiseError::Undecipherable)?;
-        let Some(record) = take_record(sealed) else { return Ok(None) };
-        let answer = probe.open_answer(&record, has_signed).ok_or(NoiseError::Undecipherable)?;
-        Ok(Some((BytesMut::from(&answer[..]), Session::closed())))
+        Ok((Self { state, key: key.clone() }, first))
     }
 
     /// Reads the second message. Returns the third one, which carries `hello`, and the session.
@@ -174,7 +129,7 @@ impl Dialling {
     pub fn finish(mut self, reply: &[u8], hello: &[u8]) -> Result<(Vec<u8>, Session), NoiseError> {
         read_message(&mut self.state, reply)?;
         let message = write_message(&mut self.state, hello)?;
-        Ok((message, Session::for_link(self.state, self.key)?))
+        Ok((message, Session::new(self.state, self.key)?))
     }
 }
 
@@ -184,18 +139,10 @@ pub struct Accepting {
     key: NetworkKey,
 }
 
-/// The result of reading the first message of a handshake.
-#[allow(clippy::large_enum_variant, reason = "it is taken apart as soon as it is returned")]
-pub enum Heard {
-    /// The other side sends a short probe: its hello, and a session for the one answer.
-    Question(Vec<u8>, Session),
-    /// The handshake continues: its state, and the second message to send.
-    Reply(Accepting, Vec<u8>),
-}
-
 impl Accepting {
-    /// Reads the first message of a Noise handshake as the called side. All network keys of this
-    /// process are accepted, because the other side may have an older or a newer key file.
+    /// Reads the first message of a Noise handshake as the called side, and returns the second. All
+    /// network keys of this process are accepted, because the other side may have an older or a
+    /// newer key file.
     ///
     /// # Errors
     ///
@@ -205,7 +152,7 @@ impl Accepting {
         security: &Security,
         prologue: &[u8],
         opening: &[u8],
-    ) -> Result<Heard, NoiseError> {
+    ) -> Result<(Self, Vec<u8>), NoiseError> {
         // The hint is a short hash that shows which key the caller uses. It is checked first, so
         // that a caller without a key costs no key agreement.
         let (hint, message) = opening.split_at_checked(HINT).ok_or(NoiseError::Undecipherable)?;
@@ -215,16 +162,11 @@ impl Accepting {
         let secret = security.shared.secret.dh_key();
         let builder = builder(&secret, prologue, key)?;
         let mut state = builder.build_responder().map_err(|_| NoiseError::Unable)?;
-        let payload = read_message(&mut state, message)?;
 
-        // A caller that only checks whether this process runs may have put its hello into this
-        // payload. It gets one answer, and needs no further handshake.
-        if let Some((probe, hello)) = ShortProbe::receive(key, prologue, &payload) {
-            return Ok(Heard::Question(hello, Session::for_answer(probe, security)));
-        }
-
+        // The payload is ignored. A probe of protocol version 16 may have one.
+        read_message(&mut state, message)?;
         let reply = write_message(&mut state, &[])?;
-        Ok(Heard::Reply(Self { state, key: key.clone() }, reply))
+        Ok((Self { state, key: key.clone() }, reply))
     }
 
     /// Reads the third message. Returns the hello in it, and the session.
@@ -234,17 +176,16 @@ impl Accepting {
     /// If the other side does not have the network key that its hint named.
     pub fn finish(mut self, message: &[u8]) -> Result<(Vec<u8>, Session), NoiseError> {
         let hello = read_message(&mut self.state, message)?;
-        Ok((hello, Session::for_link(self.state, self.key)?))
+        Ok((hello, Session::new(self.state, self.key)?))
     }
 }
 
 /// An encrypted link whose handshake is over.
 #[derive(Debug)]
 pub struct Session {
-    /// The other side's public key, if the handshake authenticated it.
-    other_key: Option<[u8; 32]>,
-    /// None for a short probe, which ends with its answer.
-    pub(crate) admission: Option<Admission>,
+    /// The other side's public key.
+    other_key: [u8; 32],
+    pub(crate) admission: Admission,
     /// Encrypts the messages of this side.
     pub sealer: Sealer,
     /// Decrypts the messages of the other side.
@@ -252,8 +193,8 @@ pub struct Session {
 }
 
 impl Session {
-    /// The session after a whole handshake with this network key.
-    fn for_link(state: HandshakeState, key: NetworkKey) -> Result<Self, NoiseError> {
+    /// The session after a handshake with this network key.
+    fn new(state: HandshakeState, key: NetworkKey) -> Result<Self, NoiseError> {
         let admission = Admission::new(key, state.get_handshake_hash(), state.is_initiator());
         let other_key = state.get_remote_static().and_then(|key| key.try_into().ok());
         let other_key = other_key.ok_or(NoiseError::Unable)?;
@@ -263,54 +204,23 @@ impl Session {
         let state = state.into_stateless_transport_mode().map_err(|_| NoiseError::Unable)?;
         let state = Arc::new(state);
         Ok(Self {
-            other_key: Some(other_key),
-            admission: Some(admission),
-            sealer: Sealer { sealing: Sealing::Link(Arc::clone(&state)), sealed: 0 },
-            opener: Opener { state: Some(state), opened: 0 },
+            other_key,
+            admission,
+            sealer: Sealer { state: Arc::clone(&state), sealed: 0 },
+            opener: Opener { state, opened: 0 },
         })
-    }
-
-    /// A session for the answer to a short probe, and nothing else.
-    fn for_answer(probe: ShortProbe, security: &Security) -> Self {
-        Self::without_link(Sealing::Answer(probe, security.clone()))
-    }
-
-    /// The session after the answer to a short probe. It can send and receive nothing more.
-    fn closed() -> Self {
-        Self::without_link(Sealing::Over)
-    }
-
-    /// A session that receives nothing, and has not authenticated the other side.
-    fn without_link(sealing: Sealing) -> Self {
-        Self {
-            other_key: None,
-            admission: None,
-            sealer: Sealer { sealing, sealed: 0 },
-            opener: Opener { state: None, opened: 0 },
-        }
     }
 
     /// Whether the process at the other end has the secret of this identity.
     pub fn is_with(&self, identity: &Identity) -> bool {
-        self.other_key.is_some() && dh_key_of(identity) == self.other_key
+        dh_key_of(identity) == Some(self.other_key)
     }
-}
-
-/// The messages that a session can encrypt.
-#[derive(Debug)]
-enum Sealing {
-    /// The records of a link.
-    Link(Arc<StatelessTransportState>),
-    /// One answer to this short probe, signed by this process.
-    Answer(ShortProbe, Security),
-    /// Nothing.
-    Over,
 }
 
 /// *Seals* the records of one direction of a link: it encrypts them.
 #[derive(Debug)]
 pub struct Sealer {
-    sealing: Sealing,
+    state: Arc<StatelessTransportState>,
     /// Number of records so far, which is the nonce of the next one.
     sealed: u64,
 }
@@ -322,59 +232,23 @@ impl Sealer {
     ///
     /// If `plain` is too long, or the link has reached its maximum number of records.
     pub fn seal(&mut self, plain: &[u8], out: &mut Vec<u8>) -> Result<(), NoiseError> {
-        match &self.sealing {
-            Sealing::Link(state) => put_link_record(state, self.sealed, plain, out)?,
-            // A short probe gets only one answer.
-            Sealing::Answer(probe, security) if self.sealed == 0 => {
-                put_answer_record(probe, security, plain, out)?;
-            }
-            Sealing::Answer(..) | Sealing::Over => return Err(NoiseError::Unable),
-        }
+        let length = u16::try_from(plain.len() + TAG).map_err(|_| NoiseError::Unable)?;
+        out.extend_from_slice(&length.to_be_bytes());
+
+        let start = out.len();
+        out.resize(start + usize::from(length), 0);
+        let output = out.get_mut(start..).unwrap_or_default();
+        self.state.write_message(self.sealed, plain, output).map_err(|_| NoiseError::Unable)?;
 
         self.sealed += 1;
         Ok(())
     }
 }
 
-/// Appends the record of a link that has this `number`: its length, then `plain` encrypted, with
-/// its tag.
-fn put_link_record(
-    state: &StatelessTransportState,
-    number: u64,
-    plain: &[u8],
-    out: &mut Vec<u8>,
-) -> Result<(), NoiseError> {
-    let length = u16::try_from(plain.len() + TAG).map_err(|_| NoiseError::Unable)?;
-    out.extend_from_slice(&length.to_be_bytes());
-
-    let start = out.len();
-    out.resize(start + usize::from(length), 0);
-    let output = out.get_mut(start..).unwrap_or_default();
-    state.write_message(number, plain, output).map_err(|_| NoiseError::Unable)?;
-    Ok(())
-}
-
-/// Appends the record that answers a short probe: its length, then `plain` signed and encrypted.
-fn put_answer_record(
-    probe: &ShortProbe,
-    security: &Security,
-    plain: &[u8],
-    out: &mut Vec<u8>,
-) -> Result<(), NoiseError> {
-    let answer = probe.answer(plain, |statement| security.shared.secret.sign(statement));
-    let answer = answer.ok_or(NoiseError::Unable)?;
-
-    let length = u16::try_from(answer.len()).map_err(|_| NoiseError::Unable)?;
-    out.extend_from_slice(&length.to_be_bytes());
-    out.extend_from_slice(&answer);
-    Ok(())
-}
-
 /// *Opens* the records of one direction of a link: it decrypts and checks them.
 #[derive(Debug)]
 pub struct Opener {
-    /// None if no more records can arrive.
-    state: Option<Arc<StatelessTransportState>>,
+    state: Arc<StatelessTransportState>,
     /// Number of records so far, which is the nonce of the next one.
     opened: u64,
 }
@@ -392,7 +266,6 @@ impl Opener {
         plain: &mut BytesMut,
     ) -> Result<bool, NoiseError> {
         let Some(record) = take_record(sealed) else { return Ok(false) };
-        let state = self.state.as_ref().ok_or(NoiseError::Undecipherable)?;
         let content_bytes =
             record.len().checked_sub(TAG).ok_or(NoiseError::Length(record.len()))?;
 
@@ -400,7 +273,8 @@ impl Opener {
         let start = plain.len();
         plain.resize(start + content_bytes, 0);
         let output = plain.get_mut(start..).unwrap_or_default();
-        state.read_message(self.opened, &record, output).map_err(|_| NoiseError::Undecipherable)?;
+        let opened = self.state.read_message(self.opened, &record, output);
+        opened.map_err(|_| NoiseError::Undecipherable)?;
 
         self.opened += 1;
         Ok(true)
@@ -444,10 +318,8 @@ mod tests {
         dialling: &Security,
         accepting: &Security,
     ) -> Result<(Vec<u8>, Session, Session), NoiseError> {
-        let (dial, first) = Dialling::begin(dialling, PROLOGUE, None)?;
-        let Heard::Reply(accept, second) = Accepting::begin(accepting, PROLOGUE, &first)? else {
-            panic!("nothing was asked");
-        };
+        let (dial, first) = Dialling::begin(dialling, 0, PROLOGUE)?;
+        let (accept, second) = Accepting::begin(accepting, PROLOGUE, &first)?;
         let (third, ours) = dial.finish(&second, b"hello")?;
         let (hello, theirs) = accept.finish(&third)?;
         Ok((hello, ours, theirs))
@@ -486,43 +358,19 @@ mod tests {
         }
     }
 
+    /// The probes of protocol version 16 have such a payload.
     #[test]
-    fn a_short_probe_is_answered_with_one_message() {
+    fn a_payload_in_the_first_message_is_ignored() {
         let key = NetworkKey::fresh().unwrap();
         let (a, b) = (process(&[&key]), process(&[&key]));
-        let (dial, first) = Dialling::begin(&a, PROLOGUE, Some(b"there?")).unwrap();
-        let Heard::Question(hello, mut session) = Accepting::begin(&b, PROLOGUE, &first).unwrap()
-        else {
-            panic!("it was a question");
-        };
-        assert_eq!(hello, b"there?");
-        let (mut sealed, answer) = (Vec::new(), [&b.identity().0[..], b"yes"].concat());
-        session.sealer.seal(&answer, &mut sealed).unwrap();
-        assert!(session.sealer.seal(&answer, &mut sealed).is_err(), "it is for one answer");
-        let (most, last) = sealed.split_at(sealed.len() - 1);
-        let mut arrived = BytesMut::from(most);
-        assert!(dial.answered(&mut arrived).unwrap().is_none(), "a byte is missing");
-        arrived.extend_from_slice(last);
-        let (heard, mut over) = dial.answered(&mut arrived).unwrap().unwrap();
-        assert_eq!(heard, answer);
-        assert!(over.sealer.seal(b"more", &mut Vec::new()).is_err());
-        let mut more = BytesMut::from(&[0, 16][..]);
-        more.resize(18, 0);
-        assert!(over.opener.open(&mut more, &mut BytesMut::new()).is_err());
-    }
+        let secret = a.shared.secret.dh_key();
+        let mut state = builder(&secret, PROLOGUE, &key).unwrap().build_initiator().unwrap();
+        let message = write_message(&mut state, b"there?").unwrap();
+        let first = [&key.hint(&message)[..], &message].concat();
 
-    /// Processes from before the short probe ignore the payload of the first message.
-    #[test]
-    fn a_responder_without_short_probes_completes_the_full_handshake() {
-        let key = NetworkKey::fresh().unwrap();
-        let (a, b) = (process(&[&key]), process(&[&key]));
-        let (dial, first) = Dialling::begin(&a, PROLOGUE, Some(b"there?")).unwrap();
-        let secret = b.shared.secret.dh_key();
-        let mut state = builder(&secret, PROLOGUE, &key).unwrap().build_responder().unwrap();
-        read_message(&mut state, &first[HINT..]).unwrap();
-        let second = write_message(&mut state, &[]).unwrap();
-        let (third, ours) = dial.finish(&second, b"hello").unwrap();
-        let (hello, theirs) = Accepting { state, key: key.clone() }.finish(&third).unwrap();
+        let (accept, second) = Accepting::begin(&b, PROLOGUE, &first).unwrap();
+        let (third, ours) = Dialling { state, key: key.clone() }.finish(&second, b"hello").unwrap();
+        let (hello, theirs) = accept.finish(&third).unwrap();
         assert_eq!(hello, b"hello");
         assert!(ours.is_with(&b.identity()) && theirs.is_with(&a.identity()));
     }
@@ -530,7 +378,7 @@ mod tests {
     #[test]
     fn a_different_prologue_fails_the_handshake() {
         let key = NetworkKey::fresh().unwrap();
-        let (_, first) = Dialling::begin(&process(&[&key]), b"one", None).unwrap();
+        let (_, first) = Dialling::begin(&process(&[&key]), 0, b"one").unwrap();
         let accepted = Accepting::begin(&process(&[&key]), b"other", &first).map(|_| ());
         assert_eq!(accepted, Err(NoiseError::Undecipherable));
     }

@@ -167,7 +167,7 @@ mod fast {
 
     struct X25519 {
         secret: [u8; 32],
-        /// Computed at the first use, because a short probe needs no static key.
+        /// Computed at the first use, because snow begins with an empty key and replaces it.
         public: OnceLock<[u8; 32]>,
     }
 

@@ -136,7 +136,7 @@ impl<M: Hosted> Connection<M> {
             let (session, sealed) = *encrypted;
             queue = SendQueue::sealed(session.sealer);
             decryption = Some(Decryption { opener: session.opener, sealed });
-            admission = session.admission;
+            admission = Some(session.admission);
         }
 
         let source = ByteSource { read, decryption, version };

@@ -66,7 +66,7 @@ async fn bad(to: SocketAddr, says: Vec<u8>, slowly: bool, after: After) {
 fn kinds(name: &Name, key: &str) -> Vec<(Vec<u8>, bool, After)> {
     let opening = |key: &str| {
         let prologue = codec::prologue(VersionRange::ours());
-        let (_, first) = Dialling::begin(&fresh_security(name, key), &prologue, None).unwrap();
+        let (_, first) = Dialling::begin(&fresh_security(name, key), 0, &prologue).unwrap();
         codec::encode_sealed_opening(&first, VersionRange::ours()).unwrap().to_vec()
     };
     let (right, wrong) = (opening(key), opening(&fresh_key()));

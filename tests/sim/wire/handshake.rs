@@ -9,7 +9,7 @@ use rumormill::internals::proto::base::address::Addr;
 use rumormill::internals::proto::machine::commands::AboutSeeds;
 use rumormill::internals::proto::machine::interface::{Input, OpenFailure};
 use rumormill::internals::proto::machine::{Conn, OpenError};
-use rumormill::internals::proto::message::{Answer, Hello, Purpose, Refusal, Refused, Response};
+use rumormill::internals::proto::message::{Answer, Hello, Refusal, Refused, Response};
 
 use super::super::conditions::{Vacancy, has_node};
 use super::super::dns::Resolved;
@@ -103,7 +103,7 @@ impl World {
 
         // TCP takes a round trip before the hello, and so do the keys of a link. Only a world with
         // regions counts them.
-        let trips_before = if self.keyed && hello.purpose != Purpose::Probe { 4 } else { 2 };
+        let trips_before = if self.keyed { 4 } else { 2 };
         let trips = if self.conditions.regions.is_some() { trips_before + 1 } else { 1 };
         let mut at = self.now;
         for _ in 0..trips {

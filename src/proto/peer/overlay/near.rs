@@ -76,8 +76,8 @@ fn has_equally_near(cx: &Context, peer: &Addr, link: &Neighbour) -> bool {
     others.filter_map(|(_, other)| other.round_trip()).any(|round_trip| !is_far(round_trip, near))
 }
 
-/// The time in which a much nearer member answers a probe, which takes two round trips. None if an
-/// older neighbour is local, or not measured yet.
+/// The time in which a much nearer member answers a probe, which takes two round trips, or three
+/// with a key. None if an older neighbour is local, or not measured yet.
 fn probe_time(cx: &Context) -> Option<Duration> {
     // Most peers have only local neighbours, and need not look up their ages.
     let has_distant = cx.neighbours.values().any(|neighbour| neighbour.round_trip() >= Some(LOCAL));
