@@ -68,6 +68,8 @@ pub(crate) struct AddressFlags {
     /// Whether the system still checks that no other machine has it (RFC 4862). That takes a second
     /// or two, and the address does not work meanwhile.
     pub is_tentative: bool,
+    /// Whether its interface has no carrier. The check does not begin without one.
+    pub lacks_cable: bool,
     /// Whether it ends within days (RFC 8981).
     pub is_temporary: bool,
     /// Whether the system no longer opens connections from it.

@@ -67,8 +67,8 @@ pub(crate) fn is_host_down(error: &io::Error) -> bool {
     error.raw_os_error() == Some(Errno::EHOSTDOWN as i32)
 }
 
-/// The addresses of this machine, without those that another machine has too, or whose check for
-/// that waits for a cable. Empty if a sandbox on Linux forbids AF_NETLINK.
+/// The addresses of this machine, without those that another machine has too. Empty if a sandbox on
+/// Linux forbids AF_NETLINK.
 ///
 /// No library has both the flags and the aliases. netdev has the flags, but lists an address of
 /// `eth0:1` under `eth0`. It also reads files for each interface, which blocks the caller for long.
@@ -92,8 +92,7 @@ pub(crate) fn interface_addresses() -> Vec<InterfaceAddress> {
 
         let row = rows.iter().find(|row| row.ip == ip && row.interface == entry.interface_name);
         let has = |flag| row.is_some_and(|row| row.flags & flag != 0);
-        let waits_for_cable = has(TENTATIVE) && !entry.flags.contains(InterfaceFlags::IFF_RUNNING);
-        if has(DUPLICATE) || waits_for_cable {
+        if has(DUPLICATE) {
             return None;
         }
 
@@ -104,6 +103,7 @@ pub(crate) fn interface_addresses() -> Vec<InterfaceAddress> {
             is_on_loopback: entry.flags.contains(InterfaceFlags::IFF_LOOPBACK),
             flags: AddressFlags {
                 is_tentative: has(TENTATIVE),
+                lacks_cable: !entry.flags.contains(InterfaceFlags::IFF_RUNNING),
                 is_temporary: has(TEMPORARY),
                 is_deprecated: has(DEPRECATED),
             },

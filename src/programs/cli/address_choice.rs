@@ -50,8 +50,9 @@ fn is_usable(ip: IpAddr, listen: IpAddr) -> bool {
 }
 
 /// The addresses that a listener on `listen` could advertise once the system has checked them.
+/// One without a cable may never be checked, as that of an empty bridge.
 pub(super) fn tentative(listen: IpAddr) -> impl Iterator<Item = InterfaceAddress> {
-    let all = os::interface_addresses().into_iter();
+    let all = os::interface_addresses().into_iter().filter(|own| !own.flags.lacks_cable);
     all.filter(move |own| own.flags.is_tentative && is_usable(own.ip, listen))
 }
 

@@ -395,6 +395,19 @@ fn a_tentative_address_without_a_cable_holds_up_no_node() {
 }
 
 #[test]
+fn a_node_that_starts_before_its_cable_takes_the_ipv6_address_of_that_interface() {
+    require!(Namespaces, Mounts);
+    let machines = Machines::new(1, "seed.test:5000\n");
+    machines.run(0, "ip link add wan0 up type veth peer name wan1");
+    machines.run(0, "ip address add fd00::1/64 dev wan0");
+    let _peer = machines.start(0, &format!("{PEER} 0.0.0.0 6000 c --advertise interface:wan0"));
+    machines.wait_for("waiting for an address to advertise");
+
+    machines.run(0, "ip link set wan1 up");
+    machines.wait_for("peer [fd00::1]:6000 listening");
+}
+
+#[test]
 fn seeds_wait_while_they_have_only_an_address_that_is_not_listed() {
     require!(Namespaces, Mounts);
     let machines = Machines::new(2, "[fd00::1]:5000\n[fd00::2]:5000\n");
