@@ -40,6 +40,12 @@ pub(crate) struct StoredEntry {
 }
 
 impl StoredEntry {
+    /// The seeds of the list that was last in force.
+    #[cfg(feature = "programs")]
+    pub(crate) fn seeds(&self) -> &[Addr] {
+        &self.seeds
+    }
+
     /// Reads the entry. It is empty if the seed has no data directory, or if that does not exist
     /// yet.
     #[cfg(feature = "durable")]

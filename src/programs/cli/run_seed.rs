@@ -306,6 +306,13 @@ async fn find_entry(
         check(me).map_err(ExitReason::usage)?;
     }
 
+    // Nor does it help if no entry has the advertised port.
+    let provisional = address.advertise.address(listen);
+    let mut entries = network.seeds().iter().chain(stored_entry.seeds());
+    if entries.all(|entry| entry.port() != provisional.port()) {
+        check(provisional).map_err(ExitReason::usage)?;
+    }
+
     loop {
         let me = address.find(startup, check).await;
 

@@ -424,6 +424,15 @@ fn seeds_wait_while_they_have_only_an_address_that_is_not_listed() {
 }
 
 #[test]
+fn a_seed_waits_for_no_address_if_its_port_is_not_listed() {
+    require!(Namespaces, Mounts);
+    let machines = Machines::new(1, "10.77.0.1:5000\n");
+    let line = format!("{SEED} 0.0.0.0 5002 c --advertise auto");
+    let (code, said, _) = machines.start(0, &line).end();
+    assert!(code == Some(2) && said.contains("c: does not list"), "{said}");
+}
+
+#[test]
 fn an_alias_of_an_interface_is_named_with_a_port() {
     require!(Namespaces, Mounts);
     let machines = Machines::new(1, "10.77.0.7:5000\n");
