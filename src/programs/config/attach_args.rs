@@ -362,7 +362,7 @@ pub(crate) struct Program {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Filter {
     /// Only members with this tag; several must all match
-    #[arg(long = "tag", value_name = "NAME=VALUE", value_parser = words::tags)]
+    #[arg(long = "tag", value_name = "NAME=VALUE", value_parser = wanted_tags)]
     pub tags: Vec<Tags>,
 }
 
@@ -388,7 +388,7 @@ pub(crate) enum TagChange {
     },
     /// Removes these tags
     Unset {
-        #[arg(value_name = "NAME", required = true, value_parser = name)]
+        #[arg(value_name = "NAME", required = true, value_parser = tag_name)]
         names: Vec<String>,
         #[command(flatten)]
         order: Order,
@@ -417,6 +417,23 @@ fn new_key(word: &str) -> Result<String, StoreError> {
     let key = unquoted(word);
     check_new_key(&key, MAX_KEY)?;
     Ok(key)
+}
+
+/// Parses the tags of a filter. After a comma and a space, the next tag would be taken for the text
+/// of a query.
+fn wanted_tags(word: &str) -> Result<Tags, String> {
+    if word.trim_end().ends_with(',') {
+        return Err("it ends with a comma; write no space between tags, as in a=1,b=2".to_owned());
+    }
+    words::tags(word)
+}
+
+/// Parses a name of `tag unset`. A comma separates tags in `tag set`, so it may be meant so here.
+fn tag_name(word: &str) -> Result<String, &'static str> {
+    if word.contains(',') && unquoted(word) == word {
+        return Err("write spaces between names, and JSON's quotes around a name with a comma");
+    }
+    name(word)
 }
 
 #[cfg(test)]

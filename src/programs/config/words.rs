@@ -100,9 +100,9 @@ fn split_part(text: &str, length: usize) -> Result<(String, &str), String> {
 
     let (part, rest) = text.split_at(length);
     match doubt(part) {
-        Some(doubt) => {
-            Err(format!("{doubt}; a value that is meant so needs double quotes: NAME=\"VALUE\""))
-        }
+        Some(doubt) => Err(format!(
+            "{doubt}; a value that is meant so needs double quotes: NAME=\"VALUE\", in a shell 'NAME=\"VALUE\"'"
+        )),
         None => Ok((part.trim().to_owned(), rest)),
     }
 }

@@ -128,6 +128,13 @@ fn split<'a>(grammar: &clap::Command, line: &'a str) -> Result<Vec<&'a str>, Str
             if text_place.is_some() && !is_known {
                 return Err(format!("{} has no option --{name}; {ESCAPE}", command.get_name()));
             }
+
+            // Help would drop the text without an error. And on the command line, `--` would make
+            // the option a part of the text.
+            let ends_options = |text: &&str| text.split_whitespace().any(|word| word == "--");
+            if is_after_text && (name == "help" || arguments.last().is_some_and(ends_options)) {
+                return Err(format!("--{name} follows the text; {ESCAPE}"));
+            }
             if takes_next_word(command, &option[2..]) && !rest.is_empty() {
                 words.push(take_word(&mut rest)?);
             }
@@ -269,6 +276,10 @@ mod tests {
         for (line, says) in [
             ("put --text k abc --tll 1h", "no option --tll"),
             ("publish a --unordered b", "inside the text"),
+            ("put --text k see --help", "follows the text"),
+            ("put --text k a -- b --ttl 1h", "follows the text"),
+            ("query q --tag role=web, state=up", "ends with a comma"),
+            ("tag unset role,state", "comma"),
             ("put k 1 --ttl", "--ttl"),
             ("put --text k -", "command line"),
             ("get k --raw", "command line"),
