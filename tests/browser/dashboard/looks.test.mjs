@@ -241,7 +241,7 @@ test('networks of 3, 12, 30 and 40 peers fit the screen, and no labels overlap',
   for (const members of [3, 12, 30, 40]) {
     while (peers.length < members) {
       const name = peers.length === 1 ? LONG : `web-${peers.length}`;
-      const tags = peers.length % 3 ? ['--tag', `name=${name}`, '--tag', 'role=web'] : [];
+      const tags = peers.length % 3 ? ['--tag', `name=${JSON.stringify(name)},role=web`] : [];
       peers.push(await network.node('peer', 0, '--gossip-count', '0', ...tags));
     }
 
