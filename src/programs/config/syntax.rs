@@ -1,4 +1,4 @@
-//! What the command line and the prompt both need beside clap.
+//! Helpers around clap that the command line and the prompt share.
 
 use clap::Command;
 

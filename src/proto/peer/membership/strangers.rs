@@ -99,7 +99,8 @@ impl Strangers {
     /// one of this peer's [contacts](super::seedless::Seedless).
     ///
     /// Returns the error that the dial ends with. For another network's refusal that is `Garbage`,
-    /// even if the networks join: the member that this peer knew does not run there any more.
+    /// even if the networks join: the member that this peer knew does not run there any more. A
+    /// probe that a peer without a network has refused ends with `TimedOut`.
     pub(crate) fn dial_failed(
         &mut self,
         cx: &mut Context,
