@@ -7,6 +7,7 @@
 //! A test needs tokio's feature `test-util`, and `#[tokio::test(start_paused = true)]`. Without the
 //! pause it works too, in real time.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -17,7 +18,6 @@ use crate::net::memory::{Route, Switch};
 use crate::node::{Platform, Seed, StartError};
 use crate::proto::base::address::Addr;
 use crate::proto::base::mutex::lock;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::setup::Setup;
 #[cfg(feature = "durable")]
@@ -66,7 +66,7 @@ pub struct TestNetwork {
     has_plain_seeds: Arc<AtomicBool>,
     clock: Clock,
     switch: Switch,
-    machines: Arc<Mutex<SortedMap<Addr, Machine>>>,
+    machines: Arc<Mutex<BTreeMap<Addr, Machine>>>,
 }
 
 /// A simulated computer, which outlasts the nodes that run on it.
@@ -286,7 +286,7 @@ impl TestNetwork {
         self.switch.set_name(name, node.ip());
     }
 
-    fn machines(&self) -> MutexGuard<'_, SortedMap<Addr, Machine>> {
+    fn machines(&self) -> MutexGuard<'_, BTreeMap<Addr, Machine>> {
         lock(&self.machines)
     }
 

@@ -4,6 +4,7 @@ pub(super) mod accept;
 pub(super) mod sse;
 pub(super) mod text;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +21,6 @@ use super::guards::budget::{BUDGET, Charge, Overload};
 use super::openapi;
 use crate::node::{Handle, Hosted, PeerHandle, Stopped};
 use crate::proto::base::limits::Limit;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::kv::condition::ETag;
 use crate::proto::kv::write::Version;
 use crate::proto::message::Role;
@@ -298,8 +298,8 @@ pub(crate) fn pairs_of(uri: &Uri) -> Result<Vec<(String, String)>, ApiError> {
 /// # Errors
 ///
 /// 400 if the query is malformed or has a name twice.
-pub(crate) fn parameters_of(uri: &Uri) -> Result<SortedMap<String, String>, ApiError> {
-    let mut parameters = SortedMap::new();
+pub(crate) fn parameters_of(uri: &Uri) -> Result<BTreeMap<String, String>, ApiError> {
+    let mut parameters = BTreeMap::new();
     for (name, value) in pairs_of(uri)? {
         if parameters.contains_key(&name) && !REPEATABLE.contains(&name.as_str()) {
             return Err(bad(format!("query parameter {name:?} is there twice")));
@@ -315,7 +315,7 @@ pub(crate) fn parameters_of(uri: &Uri) -> Result<SortedMap<String, String>, ApiE
 ///
 /// If it is no time with a unit.
 pub(crate) fn time_of(
-    parameters: &mut SortedMap<String, String>,
+    parameters: &mut BTreeMap<String, String>,
     name: &str,
 ) -> Result<Option<Duration>, ApiError> {
     let time = parameters.remove(name).map(|text| crate::http::json::parse_duration(&text));
@@ -328,7 +328,7 @@ pub(crate) fn time_of(
 ///
 /// 400 if it is neither true nor false.
 pub(crate) fn flag_of(
-    parameters: &mut SortedMap<String, String>,
+    parameters: &mut BTreeMap<String, String>,
     name: &str,
 ) -> Result<bool, ApiError> {
     match parameters.remove(name).as_deref() {
@@ -340,7 +340,7 @@ pub(crate) fn flag_of(
 
 /// Removes a parameter with a whole number from a query. `meaning` is for the error.
 pub(crate) fn number_of<T: std::str::FromStr>(
-    parameters: &mut SortedMap<String, String>,
+    parameters: &mut BTreeMap<String, String>,
     name: &str,
     meaning: &str,
 ) -> Result<Option<T>, ApiError> {
@@ -353,7 +353,7 @@ pub(crate) fn number_of<T: std::str::FromStr>(
 /// `unordered=true`.
 pub(crate) fn ordered_as_asked(
     peer: &PeerHandle,
-    parameters: &mut SortedMap<String, String>,
+    parameters: &mut BTreeMap<String, String>,
 ) -> Result<PeerHandle, ApiError> {
     Ok(peer.with_order(!flag_of(parameters, "unordered")?))
 }

@@ -4,12 +4,12 @@
 //! The description lists every route with each of its status codes, and nothing else.
 //! `tests/e2e/http/openapi.rs` checks each answer against it.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use axum::http::Method;
 use serde_json::{Value, json};
 
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::message::Role;
 
 const DOCUMENT: &str = include_str!("openapi.json");
@@ -88,7 +88,7 @@ fn widen_integers(part: &mut Value) {
 #[derive(Debug, Default)]
 pub(crate) struct OperationInput {
     /// The names of its query parameters.
-    pub query: SortedSet<String>,
+    pub query: BTreeSet<String>,
     /// Whether it takes a body.
     pub body: bool,
 }
@@ -114,7 +114,7 @@ fn resolve<'a>(part: &'a Value, document: &'a Value) -> &'a Value {
 }
 
 /// The input of each operation, by path and method.
-type Operations = SortedMap<String, SortedMap<String, OperationInput>>;
+type Operations = BTreeMap<String, BTreeMap<String, OperationInput>>;
 
 static OPERATIONS: LazyLock<Operations> = LazyLock::new(read_operations);
 
@@ -146,7 +146,7 @@ pub(crate) fn takes(method: &Method, path: &str) -> Option<&'static OperationInp
 pub(crate) fn allowed(path: &str) -> Option<String> {
     // Several patterns can fit. A path such as `/kvs/import` also names a key.
     let fitting = OPERATIONS.iter().filter(|(pattern, _)| fits(path, pattern));
-    let methods: SortedSet<&str> =
+    let methods: BTreeSet<&str> =
         fitting.flat_map(|(_, operations)| operations.keys().map(String::as_str)).collect();
 
     let methods: Vec<_> =

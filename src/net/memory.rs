@@ -4,6 +4,7 @@
 //! and a dial gets no answer. A dial to a port without a listener is refused. Hosts are known by
 //! their IP.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -18,7 +19,6 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, sleep_until};
 
 use crate::proto::base::mutex::lock;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 
 /// Time from one host to another, unless a test sets it. It is not zero, so that the clock moves on
 /// while nodes exchange messages.
@@ -47,10 +47,10 @@ struct Shared {
 #[derive(Debug, Default)]
 struct State {
     routes: Routes,
-    listeners: SortedMap<SocketAddr, mpsc::UnboundedSender<Endpoint>>,
-    names: SortedMap<String, IpAddr>,
+    listeners: BTreeMap<SocketAddr, mpsc::UnboundedSender<Endpoint>>,
+    names: BTreeMap<String, IpAddr>,
     /// Number of crashes of each host.
-    crashes: SortedMap<IpAddr, u64>,
+    crashes: BTreeMap<IpAddr, u64>,
     /// Set if delays are drawn.
     drawn: Option<DrawnDelays>,
 }
@@ -74,7 +74,7 @@ impl State {
 struct DrawnDelays {
     rng: SmallRng,
     /// The usual delay in milliseconds of each route that was used.
-    usual: SortedMap<Route, u64>,
+    usual: BTreeMap<Route, u64>,
 }
 
 impl DrawnDelays {
@@ -90,9 +90,9 @@ impl DrawnDelays {
 /// The faults of the network.
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
-    pub isolated: SortedSet<IpAddr>,
-    pub cuts: SortedSet<Route>,
-    pub delays: SortedMap<Route, Duration>,
+    pub isolated: BTreeSet<IpAddr>,
+    pub cuts: BTreeSet<Route>,
+    pub delays: BTreeMap<Route, Duration>,
 }
 
 /// One direction between two hosts.
@@ -130,7 +130,7 @@ impl Switch {
     /// Draws the delay of each route and write from this number, unless a test sets it.
     pub(crate) fn draw_delays(&self, number: u64) {
         let rng = SmallRng::seed_from_u64(number);
-        self.state().drawn = Some(DrawnDelays { rng, usual: SortedMap::new() });
+        self.state().drawn = Some(DrawnDelays { rng, usual: BTreeMap::new() });
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -5,6 +5,7 @@
 //! server that is down before it tries another one. If each dial ended its lookup, no lookup would
 //! ever finish.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Mutex;
@@ -15,7 +16,6 @@ use tokio::sync::watch;
 
 use crate::proto::base::address::Addr;
 use crate::proto::base::mutex::lock;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::OpenError;
 
 /// Maximum number of names that are looked up at the same time, each in a thread of its own. This
@@ -44,7 +44,7 @@ fn is_usable(lookup: &Lookup) -> bool {
 
 /// Lookups in progress, and those whose answers no dial has taken yet.
 struct Lookups {
-    by_name: Mutex<SortedMap<Addr, Lookup>>,
+    by_name: Mutex<BTreeMap<Addr, Lookup>>,
     resolve: fn(&str, u16) -> io::Result<Vec<SocketAddr>>,
 }
 
@@ -66,7 +66,7 @@ pub(crate) async fn look_up(to: Addr) -> Result<Vec<SocketAddr>, OpenError> {
 
 impl Lookups {
     const fn new(resolve: fn(&str, u16) -> io::Result<Vec<SocketAddr>>) -> Self {
-        Self { by_name: Mutex::new(SortedMap::new()), resolve }
+        Self { by_name: Mutex::new(BTreeMap::new()), resolve }
     }
 
     async fn look_up(&self, to: Addr) -> Result<Vec<SocketAddr>, OpenError> {

@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 use super::StorageError;
 use super::small_file::{Directory, SmallFile};
 use crate::proto::base::mutex::lock;
-use crate::proto::base::sorted::sort;
 
 /// The content of the file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,7 +37,7 @@ impl GivenSeedsFile {
         dir: &Directory,
         mut settings: Vec<String>,
     ) -> Result<(Self, Vec<String>), StorageError> {
-        sort(&mut settings);
+        settings.sort();
         let file = SmallFile::new(dir, "given-seeds.json");
         let kept = file
             .read(|text| serde_json::from_str::<Lists>(text).map_err(|error| error.to_string()))?;

@@ -5,6 +5,7 @@
 //! whose identity was learned. The secret is generated once. It is complete on disk before it is
 //! used, and no other user can read it.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -15,7 +16,6 @@ use crate::net::secure::{KnownSeeds, NetworkKeys, Secret, Security};
 use crate::os::{create_private, exposes_made};
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::network::Network;
 
 /// Name of the file with the secret.
@@ -98,7 +98,7 @@ fn open_known_seeds(dir: &Directory, network: &Network) -> Result<KnownSeeds, St
 
     // If a seed has several lines, the last one wins. The file may have a seed that the settings do
     // not list yet.
-    let mut seeds: SortedMap<Addr, Option<Identity>> =
+    let mut seeds: BTreeMap<Addr, Option<Identity>> =
         learned.iter().map(|(seed, identity)| (*seed, Some(*identity))).collect();
 
     // An identity in the settings takes precedence over a learned one.

@@ -3,6 +3,7 @@
 //! Each change is durable at once. The registry is the real database, without a file. The replica
 //! needs no journal, so it is only the sum of its changes.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -14,7 +15,6 @@ use super::registry::{self, RegistryState};
 use super::{StorageError, classify_error, upgrade};
 use crate::proto::base::mutex::lock;
 use crate::proto::base::replica_name::Replica;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::request::StoreChange;
 use crate::proto::kv::store::StoreState;
@@ -27,7 +27,7 @@ pub(crate) struct MemoryDisk(Arc<Mutex<Content>>);
 
 #[derive(Debug, Default)]
 struct Content {
-    files: SortedMap<&'static str, String>,
+    files: BTreeMap<&'static str, String>,
     replica: StoredReplica,
     registry: Option<Database>,
 }
@@ -108,7 +108,7 @@ struct StoredReplica {
     context: VersionVector,
     lamport: u64,
     seals: Vec<Arc<Write>>,
-    keys: SortedMap<Arc<str>, Vec<Version>>,
+    keys: BTreeMap<Arc<str>, Vec<Version>>,
     /// The keys of a snapshot that has not taken effect yet ([`StoreChange::piece_mark`]).
     pieces: Vec<(Arc<str>, Vec<Version>)>,
 }

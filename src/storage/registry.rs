@@ -23,7 +23,6 @@ use super::{
     open_and_read, put_in_place,
 };
 use crate::proto::base::address::{Addr, Incarnation};
-use crate::proto::base::sorted::sort_by_key;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::Batch;
@@ -461,7 +460,7 @@ fn read_records(transaction: &ReadTransaction) -> Result<Vec<(Addr, Record)>, St
     }
 
     // The table is ordered by the text of the addresses.
-    sort_by_key(&mut records, |(addr, _)| *addr);
+    records.sort_by_key(|(addr, _)| *addr);
     Ok(records)
 }
 

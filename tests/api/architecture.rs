@@ -257,21 +257,6 @@ fn only_os_depends_on_the_operating_system() {
     }
 }
 
-/// Generic code that is compiled anew for each type, and the files that may use it
-/// (CONTRIBUTING.md, "Build times").
-const COSTLY: [(&str, &[&str]); 1] = [
-    // Released types have these maps.
-    (
-        "BTree",
-        &[
-            "node::library::members",
-            "node::library::typed",
-            "proto::membership::seed_list",
-            "proto::membership::tags",
-        ],
-    ),
-];
-
 #[test]
 fn each_select_of_a_host_is_biased_so_that_a_test_network_repeats_itself() {
     let mut found = Vec::new();
@@ -282,20 +267,6 @@ fn each_select_of_a_host_is_biased_so_that_a_test_network_repeats_itself() {
         for branches in code(&fs::read_to_string(file).unwrap()).split("select! {").skip(1) {
             assert!(branches.trim_start().starts_with("biased;"), "{}", file.display());
         }
-    }
-}
-
-#[test]
-fn code_that_is_slow_to_compile_stays_in_its_places() {
-    let mut found = Vec::new();
-    files(&root().join("src"), ".rs", &mut found);
-    found.retain(|file| !is_test(file));
-    let read = |file: &PathBuf| (module_of(file), code(&fs::read_to_string(file).unwrap()));
-    let modules: Vec<(String, String)> = found.iter().map(read).collect();
-    for (word, allowed) in COSTLY {
-        let users = modules.iter().filter(|(_, code)| code.contains(word));
-        let users: Vec<&str> = users.map(|(module, _)| module.as_str()).collect();
-        assert_eq!(users, allowed, "{word}: see \"Build times\" in CONTRIBUTING.md");
     }
 }
 

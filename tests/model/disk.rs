@@ -3,11 +3,10 @@
 //!
 //! Writes take place in their order. So a crash always keeps a first part of the pending ones.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use rumormill::internals::proto::base::address::{Addr, Incarnation};
-use rumormill::internals::proto::base::sorted::SortedMap;
 use rumormill::internals::proto::machine::claims::StoredClaim;
 use rumormill::internals::proto::machine::commands::{KeptLists, SeedChange};
 use rumormill::internals::proto::membership::change::BootstrapStage;
@@ -27,7 +26,7 @@ pub struct Disk {
     pub founders: Vec<u64>,
     pub registry: Registry,
     pub lists: KeptLists,
-    pub claims: SortedMap<Arc<str>, StoredClaim>,
+    pub claims: BTreeMap<Arc<str>, StoredClaim>,
     /// Batches that are not durable yet.
     pub unsynced: VecDeque<Batch>,
 }

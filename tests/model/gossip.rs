@@ -5,13 +5,12 @@
 //! from which the machines follow. Two orders of independent events then lead to the same state.
 //! The model plays the seed. Connections keep their order, as TCP does.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use rumormill::internals::proto::base::address::Addr;
 use rumormill::internals::proto::base::planted::Flaw;
 use rumormill::internals::proto::base::protocol_version::HIGHEST;
-use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::machine::commands::PeerCommand;
 use rumormill::internals::proto::machine::config::PeerConfig;
@@ -62,13 +61,13 @@ struct GossipState {
     /// The number of each peer's last incoming connection. These numbers are odd.
     incoming: [Conn; PEERS],
     /// The peers' connections to the seed.
-    to_seed: SortedSet<End>,
+    to_seed: BTreeSet<End>,
     /// For each end of a connection between two peers, its other end.
-    ends: SortedMap<End, End>,
+    ends: BTreeMap<End, End>,
     /// The messages on their way to each end.
-    queues: SortedMap<End, VecDeque<Envelope>>,
+    queues: BTreeMap<End, VecDeque<Envelope>>,
     /// Messages that were sent from each end.
-    sent: SortedSet<(End, MessageId)>,
+    sent: BTreeSet<(End, MessageId)>,
     /// Whether some end has sent a message twice.
     twice: bool,
     /// Number of messages that have been published.
@@ -140,10 +139,10 @@ impl Gossip {
             inputs: Default::default(),
             now: [NOW; PEERS],
             incoming: [1; PEERS],
-            to_seed: SortedSet::new(),
-            ends: SortedMap::new(),
-            queues: SortedMap::new(),
-            sent: SortedSet::new(),
+            to_seed: BTreeSet::new(),
+            ends: BTreeMap::new(),
+            queues: BTreeMap::new(),
+            sent: BTreeSet::new(),
             twice: false,
             published: 0,
             ticks: 0,

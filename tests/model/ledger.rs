@@ -1,7 +1,8 @@
 //! The facts of a run by which the model judges it: results of probes, votes, and granted changes.
 
+use std::collections::BTreeSet;
+
 use rumormill::internals::proto::base::address::{Addr, Incarnation};
-use rumormill::internals::proto::base::sorted::SortedSet;
 use rumormill::internals::proto::machine::OpenError;
 use rumormill::internals::proto::membership::change::ChangeKind;
 use rumormill::internals::proto::membership::registry::{Record, Status};
@@ -53,7 +54,7 @@ pub struct Accept {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Ledger {
     /// The accepts that the voter's own probe has justified.
-    accepts: SortedSet<Accept>,
+    accepts: BTreeSet<Accept>,
     /// The latest granted state of each peer.
     granted: [Entry; PEERS],
     pub histories: [History; PEERS],
@@ -61,7 +62,7 @@ pub struct Ledger {
 
 impl Ledger {
     pub fn new(granted: [Entry; PEERS]) -> Self {
-        Self { accepts: SortedSet::new(), granted, histories: granted.map(History::new) }
+        Self { accepts: BTreeSet::new(), granted, histories: granted.map(History::new) }
     }
 
     /// Sets these states as the beginning of the run.

@@ -1,5 +1,6 @@
 //! Runs the checker over a scenario, and prints its result.
 
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use rand::rngs::SmallRng;
@@ -10,8 +11,6 @@ use stateright::{Checker, HasDiscoveries, Model};
 use super::scenario::{Scenario, has_depth, is_exhaustive};
 use super::seed_model::{Action, DECIDED, SeedModel};
 use super::world::World;
-
-use rumormill::internals::proto::base::sorted::SortedMap;
 
 /// Threads of one checker. Several tests run at the same time.
 pub const THREADS: usize = 2;
@@ -41,7 +40,7 @@ pub fn holds(scenario: Scenario, states: usize) {
 }
 
 /// The first path to a state that breaks a property, by property, and the first one to [`DECIDED`].
-type Discoveries = SortedMap<&'static str, Vec<Action>>;
+type Discoveries = BTreeMap<&'static str, Vec<Action>>;
 
 /// Walks from the start to a final state with random events, again and again, and checks all
 /// properties in each state. The walks are the same in each run.

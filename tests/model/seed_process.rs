@@ -5,13 +5,13 @@
 //! stands for the process in the hash of the whole state. The fingerprint leaves out only the
 //! generator of the pauses before a redial.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, Hash, Hasher};
 use std::time::Duration;
 
 use ahash::RandomState;
 use rumormill::internals::proto::base::address::{Addr, Incarnation};
 use rumormill::internals::proto::base::planted::{ClaimFlaw, Flaw};
-use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::machine::commands::{KeptLists, SeedChange, SeedCommand};
 use rumormill::internals::proto::machine::config::SeedConfig;
@@ -75,13 +75,13 @@ pub struct SeedProcess {
     pub now: Time,
     pub disk: Disk,
     /// Probes under way, each with its peer.
-    pub probes: SortedMap<Conn, usize>,
+    pub probes: BTreeMap<Conn, usize>,
     /// The connection of each peer to this seed.
     pub clients: [Option<Conn>; PEERS],
     /// Number of connections so far from each seed, and then from each peer.
     incoming: [Conn; CALLERS],
     /// Every record that became durable since the disk was new.
-    pub durable_records: SortedSet<DurableRecord>,
+    pub durable_records: BTreeSet<DurableRecord>,
     /// Whether the process is no seed any more, and has stopped for good.
     pub is_retired: bool,
     /// The hash of the state, or 0 from a change until the next [`Self::seal`].
@@ -98,10 +98,10 @@ impl SeedProcess {
             machine: None,
             now: BEGINNING,
             disk: Disk::default(),
-            probes: SortedMap::new(),
+            probes: BTreeMap::new(),
             clients: [None; PEERS],
             incoming: [0; CALLERS],
-            durable_records: SortedSet::new(),
+            durable_records: BTreeSet::new(),
             is_retired: false,
             fingerprint: 0,
         }

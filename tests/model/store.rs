@@ -5,12 +5,12 @@
 //! replicas' writes it has received before, one by one or as a snapshot. The order of deliveries
 //! between two steps cannot matter to another replica, so only the chosen one gets any.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use rumormill::internals::proto::base::planted::StoreFlaw;
 use rumormill::internals::proto::base::replica_name::is_seal_name;
-use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::base::version_vector::{Dot, Seen, VersionVector};
 use rumormill::internals::proto::kv::metadata::Bounds;
@@ -89,7 +89,7 @@ struct State {
     /// The replica that will take that step.
     chosen: Option<usize>,
     /// All writes, each with those that its client had really seen.
-    writes: SortedMap<Dot, (Arc<Write>, SortedSet<Dot>)>,
+    writes: BTreeMap<Dot, (Arc<Write>, BTreeSet<Dot>)>,
     /// The runs of replicas that have ended, each with its number of writes.
     ended: VersionVector,
     /// The metadata of the client's last answer.
@@ -98,11 +98,11 @@ struct State {
     /// last.
     used: Vec<Vec<Dot>>,
     /// The writes that the client has seen.
-    known: SortedSet<Dot>,
+    known: BTreeSet<Dot>,
     /// The versions that the client has found gone.
-    gone: SortedSet<Dot>,
+    gone: BTreeSet<Dot>,
     /// The properties that the run has broken.
-    broken: SortedSet<&'static str>,
+    broken: BTreeSet<&'static str>,
 }
 
 impl State {
@@ -136,7 +136,7 @@ impl State {
     }
 
     /// Records a new write, with the writes that its client had seen.
-    fn note_write(&mut self, write: Arc<Write>, seen: SortedSet<Dot>) {
+    fn note_write(&mut self, write: Arc<Write>, seen: BTreeSet<Dot>) {
         self.writes.insert(write.dot.clone(), (write, seen));
     }
 
@@ -156,7 +156,7 @@ impl State {
 
         // The store may shorten the metadata, and make a barrier for that.
         if let Some(barrier) = self.stores[replica].barrier_for(NOW, &mut metadata) {
-            self.note_write(barrier, SortedSet::new());
+            self.note_write(barrier, BTreeSet::new());
         }
 
         // With a version, the client has also seen all that its writer had seen.
@@ -170,11 +170,11 @@ impl State {
 
     /// The versions that the client's metadata has room for. These are the versions of its last
     /// requests, and a request counts only if all its versions fit.
-    fn lately_used(&self, bounds: Bounds) -> SortedSet<Dot> {
+    fn lately_used(&self, bounds: Bounds) -> BTreeSet<Dot> {
         // Each seal in the metadata takes the room of one write.
         let seals = self.metadata.clock.iter().filter(|(name, _)| is_seal_name(name)).count();
 
-        let mut lately = SortedSet::new();
+        let mut lately = BTreeSet::new();
         for request in self.used.iter().rev() {
             let mut with_request = lately.clone();
             with_request.extend(request.iter().cloned());
@@ -210,7 +210,7 @@ impl State {
             }
             OtherPut(key) => {
                 let (write, _) = store.put(NOW, key, value, Some(&Seen::default()));
-                self.note_write(write, SortedSet::new());
+                self.note_write(write, BTreeSet::new());
             }
             OtherDelete(key) => {
                 // A client without metadata counts as having seen all that the replica has.
@@ -221,11 +221,11 @@ impl State {
             Restart => self.restart(replica, bounds),
             Seal => {
                 let seal = store.seal(NOW, &self.ended)?;
-                self.note_write(seal, SortedSet::new());
+                self.note_write(seal, BTreeSet::new());
             }
             Barrier => {
                 let barrier = store.barrier(NOW);
-                self.note_write(barrier, SortedSet::new());
+                self.note_write(barrier, BTreeSet::new());
             }
         }
         Some(())
@@ -340,13 +340,13 @@ impl Model for Stores {
             step: 0,
             // The replicas are alike at first, so the first step needs no choice.
             chosen: Some(0),
-            writes: SortedMap::new(),
+            writes: BTreeMap::new(),
             ended: VersionVector::default(),
             metadata: Seen::default(),
             used: Vec::new(),
-            known: SortedSet::new(),
-            gone: SortedSet::new(),
-            broken: SortedSet::new(),
+            known: BTreeSet::new(),
+            gone: BTreeSet::new(),
+            broken: BTreeSet::new(),
         }]
     }
 

@@ -5,12 +5,11 @@
 //! peer reaches its seed at once, because a line of the script may happen at any time. The answer
 //! of the seed arrives at once, too.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use rumormill::internals::proto::base::address::Incarnation;
 use rumormill::internals::proto::base::protocol_version::HIGHEST;
-use rumormill::internals::proto::base::sorted::SortedMap;
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::machine::commands::SeedChange;
 use rumormill::internals::proto::machine::event::Event;
@@ -95,7 +94,7 @@ pub struct Reading {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct World {
     pub processes: [Arc<SeedProcess>; SEEDS],
-    pub links: SortedMap<LinkName, Link>,
+    pub links: BTreeMap<LinkName, Link>,
     /// The process of each peer, if one runs.
     pub peers: [Option<PeerProcess>; PEERS],
     /// Lines of the script that have happened, as bits.
@@ -172,7 +171,7 @@ impl World {
             |peer: InitialPeer| PeerProcess { incarnation: peer.incarnation, leaving: false };
         Self {
             processes: [0, 1, 2].map(new_seed),
-            links: SortedMap::new(),
+            links: BTreeMap::new(),
             peers: scenario.peers.map(|peer| peer.map(new_peer)),
             performed: 0,
             reading: Reading::default(),

@@ -1,10 +1,10 @@
 //! Addresses in networks without seeds: one that passes to another network, and one that stops
 //! leading to its member.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rumormill::internals::proto::base::address::Addr;
-use rumormill::internals::proto::base::sorted::SortedSet;
 use rumormill::internals::proto::kv::request::Request;
 use rumormill::internals::proto::kv::value::Value;
 use rumormill::internals::proto::machine::OpenError;
@@ -102,10 +102,10 @@ impl Hosts {
     /// Checks that these peers are ready, and have exactly each other and these keys.
     #[track_caller]
     pub fn assert_network(&self, ids: &[NodeId], keys: &[&str]) {
-        let all: SortedSet<Addr> = ids.iter().map(|id| self.world.nodes[*id].addr).collect();
+        let all: BTreeSet<Addr> = ids.iter().map(|id| self.world.nodes[*id].addr).collect();
         for id in ids {
             let (peer, at) = (self.peer(*id), (self.number, self.world.nodes[*id].addr));
-            let members: SortedSet<Addr> = peer.members().members().map(|(it, _)| *it).collect();
+            let members: BTreeSet<Addr> = peer.members().members().map(|(it, _)| *it).collect();
             assert_eq!(members, all, "{at:?}");
             let stored: Vec<&str> = peer.replica().store().keys().map(|key| &**key).collect();
             assert_eq!(stored, keys, "{at:?}");

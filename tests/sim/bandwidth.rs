@@ -8,12 +8,11 @@
 //! The model leaves out TCP's slow start and retransmissions. Routers have no queues, unless a test
 //! [adds one](World::add_router_queue). Handshakes take no bandwidth.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bincode::enc::write::SizeWriter;
 use rumormill::internals::net::codec;
-use rumormill::internals::proto::base::sorted::SortedMap;
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::message::{Envelope, Message, StoreSync};
 
@@ -252,9 +251,9 @@ pub struct Bandwidth {
     /// By node, like `sent`.
     rates: Vec<Rates>,
     sent: Vec<f64>,
-    flows: SortedMap<Side, Flow>,
+    flows: BTreeMap<Side, Flow>,
     /// Number of parts of snapshots that each node was sent.
-    pub snapshot_parts: SortedMap<NodeId, u64>,
+    pub snapshot_parts: BTreeMap<NodeId, u64>,
     /// The nodes on one host, and the rates of the link that they share to all other nodes.
     host: Option<(Vec<NodeId>, Rates)>,
     /// The nodes before whose downlinks all connections share one queue.

@@ -5,13 +5,13 @@
 //! number runs twice: with the order, and with `--delivery-wait 0s` at all peers. The links are as
 //! busy in both runs, so the difference is the cost of the order.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rumormill::internals::proto::base::planted::{ClaimFlaw, OrderFlaw};
-use rumormill::internals::proto::base::sorted::SortedMap;
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::machine::RequestId;
 use rumormill::internals::proto::machine::claims::{
@@ -98,7 +98,7 @@ const DISTURBANCES: [Disturbance; 10] = {
 #[derive(Debug, Default)]
 struct Record {
     /// The longest delay of each kind.
-    delays: SortedMap<&'static str, Duration>,
+    delays: BTreeMap<&'static str, Duration>,
     tally: Tally,
 }
 
@@ -120,13 +120,13 @@ struct Bystander {
     /// When its peer started, until it has the tags of all members.
     joined: Option<Time>,
     /// The last step of each other bystander that it has seen in a tag, and in a message.
-    seen: SortedMap<(&'static str, NodeId), u32>,
+    seen: BTreeMap<(&'static str, NodeId), u32>,
 }
 
 struct Run {
     load: Workload,
     disturbances: Vec<Disturbance>,
-    bystanders: SortedMap<NodeId, Bystander>,
+    bystanders: BTreeMap<NodeId, Bystander>,
     began: Time,
     steps: u32,
     /// Since when no program has the name. None while one has it.

@@ -2,6 +2,7 @@
 //! afterwards.
 
 use std::any::Any;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
@@ -13,7 +14,6 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rumormill::internals::proto::base::address::Addr;
 use rumormill::internals::proto::base::planted::Flaw;
-use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::machine::commands::PeerCommand;
 use rumormill::internals::proto::machine::config::{Membership, PeerConfig, SeedConfig};
@@ -552,7 +552,7 @@ fn assert_no_violations(outcomes: &[Outcome], rule: Rule) {
     let failed = outcomes.iter().filter(|outcome| !outcome.violations.is_empty());
     let bad: Vec<u64> = failed.map(|outcome| outcome.number).collect();
 
-    let mut broken: SortedMap<u8, u64> = SortedMap::new();
+    let mut broken: BTreeMap<u8, u64> = BTreeMap::new();
     for violation in outcomes.iter().flat_map(|outcome| &outcome.violations) {
         *broken.entry(violation.invariant).or_default() += 1;
     }
@@ -593,6 +593,6 @@ fn one_number_replays_one_run() {
         |_| for_all(0..runs, |number| run_checked(number, Rule::Seeds, Flaw::None, true).hash);
     let [first, second] = [0, 1].map(hashes);
     assert_eq!(first, second, "two runs of one number differ");
-    let distinct: SortedSet<u64> = first.iter().copied().collect();
+    let distinct: BTreeSet<u64> = first.iter().copied().collect();
     assert_eq!(distinct.len(), first.len(), "two numbers give the same run");
 }

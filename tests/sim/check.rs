@@ -5,13 +5,12 @@
 //! which node probed which and with what result, which process had which incarnation, and which
 //! message was lost on which link.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
 use std::time::Duration;
 
 use rumormill::internals::proto::base::address::{Addr, Incarnation};
 use rumormill::internals::proto::base::limits::Limit;
-use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::base::version_vector::VersionVector;
 use rumormill::internals::proto::kv::request::{Reply, StoreChange, StoreError};
@@ -151,17 +150,17 @@ pub struct Checks {
     /// The time of the last fault, once the run is calm.
     pub calm_since: Option<Time>,
     /// The address of each connection that a seed is opening.
-    dials: SortedMap<(NodeId, Conn), Addr>,
+    dials: BTreeMap<(NodeId, Conn), Addr>,
     /// The recent probes, by seed and peer.
     probes: HashMap<(NodeId, Addr), Vec<Probe>>,
     /// Seeds that voted for each change after a probe of their own.
-    votes: HashMap<Transition, SortedSet<NodeId>>,
+    votes: HashMap<Transition, BTreeSet<NodeId>>,
     /// The commits that each process has logged.
     logged: HashSet<(ProcessId, Transition)>,
     /// The commits that any process has logged.
     committed: HashSet<Transition>,
     /// The last incarnation of each peer that a quorum of seeds confirmed.
-    confirmed: SortedMap<Addr, Incarnation>,
+    confirmed: BTreeMap<Addr, Incarnation>,
     /// Which life of the node at an address had which incarnation.
     lives: HashMap<(Addr, Incarnation), u32>,
     running: HashMap<Addr, RunningPeer>,
@@ -171,8 +170,8 @@ pub struct Checks {
     has_lacked_room: bool,
     /// The identities of large messages, by origin, incarnation and number.
     identities: HashMap<(Addr, Incarnation, u64), (Gossip, MessageId)>,
-    pub published: SortedMap<MessageId, Publication>,
-    pub delivered: HashMap<ProcessId, SortedSet<MessageId>>,
+    pub published: BTreeMap<MessageId, Publication>,
+    pub delivered: HashMap<ProcessId, BTreeSet<MessageId>>,
     /// When each process was first registered.
     pub registered: HashMap<ProcessId, Time>,
     /// Writes to the store.
@@ -188,18 +187,18 @@ impl Checks {
             violations: Vec::new(),
             seen: 0,
             calm_since: None,
-            dials: SortedMap::new(),
+            dials: BTreeMap::new(),
             probes: HashMap::new(),
             votes: HashMap::new(),
             logged: HashSet::new(),
             committed: HashSet::new(),
-            confirmed: SortedMap::new(),
+            confirmed: BTreeMap::new(),
             lives: HashMap::new(),
             running: HashMap::new(),
             sent: HashMap::new(),
             has_lacked_room: false,
             identities: HashMap::new(),
-            published: SortedMap::new(),
+            published: BTreeMap::new(),
             delivered: HashMap::new(),
             registered: HashMap::new(),
             stores: Stores::default(),
@@ -391,7 +390,7 @@ impl Checks {
     /// Checks the disks of the seeds after one of them has changed. A confirmed registration must
     /// be known to every quorum of seeds that may vote, even after a minority of the disks is lost
     /// (invariant 2).
-    pub fn disks(&mut self, disks: &SortedMap<NodeId, Disk<SeedState>>) {
+    pub fn disks(&mut self, disks: &BTreeMap<NodeId, Disk<SeedState>>) {
         // The list in force is the latest one on any disk. Without one, all seeds count.
         let lists = disks.values().filter_map(|disk| disk.kept.lists.lists.last());
         let in_force = lists.max_by_key(|list| list.number);
@@ -541,7 +540,7 @@ impl Checks {
 
         // The commit needs the quorum of the seed list under which the seeds voted (invariant 1).
         // Only the votes count that a probe has justified.
-        let votes = self.votes.get(&change).map_or(0, SortedSet::len).min(logged_votes);
+        let votes = self.votes.get(&change).map_or(0, BTreeSet::len).min(logged_votes);
         let quorum = seeds / 2 + 1;
         if votes < quorum {
             self.violate(1, seed, format!("has {change} with {votes} of {quorum} votes"));

@@ -1,12 +1,12 @@
 //! Claims: a name has at most one holder under all kinds of faults.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use rumormill::internals::proto::base::planted::{ClaimFlaw, Flaw};
-use rumormill::internals::proto::base::sorted::SortedSet;
 use rumormill::internals::proto::machine::RequestId;
 use rumormill::internals::proto::machine::claims::{
     ClaimCommand, ClaimRequest, ClaimTerm, DataWait,
@@ -72,7 +72,7 @@ fn run(number: u64, flaw: Flaw) -> Programs {
     }
     let mut injector = FaultInjector::new(number, seeds);
     let claim_all = |world: &mut World, rng: &mut SmallRng| {
-        let mut names = SortedSet::new();
+        let mut names = BTreeSet::new();
         for id in world.peers_up() {
             let name: Arc<str> = if rng.random_bool(0.7) { "leader" } else { "backup" }.into();
             names.insert(Arc::clone(&name));
@@ -103,7 +103,7 @@ fn run(number: u64, flaw: Flaw) -> Programs {
     write_log(&world, "claims", number);
     let mut programs = world.programs.take().unwrap_or_default();
     let granted = programs.all[before..].iter().filter(|program| program.granted.is_some());
-    let granted: SortedSet<Arc<str>> = granted.map(|program| Arc::clone(&program.name)).collect();
+    let granted: BTreeSet<Arc<str>> = granted.map(|program| Arc::clone(&program.name)).collect();
     if granted != wanted {
         programs
             .violations

@@ -8,7 +8,8 @@
 //! step that has an answer waits for it under a token. A receiver has to find the report, unless
 //! its delivery is marked as incomplete.
 
-use std::collections::VecDeque;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +18,6 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rumormill::internals::proto::base::address::{Addr, Incarnation};
-use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::kv::request::{ClientRequest, Reply, Request, StoreError};
 use rumormill::internals::proto::kv::value::Value;
@@ -153,7 +153,7 @@ struct Owed {
     /// Whether its writer has released the name, and no later grant was marked as incomplete.
     is_released: bool,
     /// The members that had it before the claim ended.
-    keepers: SortedMap<ProcessId, Incarnation>,
+    keepers: BTreeMap<ProcessId, Incarnation>,
 }
 
 /// The checker's record of a lock.
@@ -230,21 +230,21 @@ pub struct Clients {
     /// The last token that was used.
     tokens: u64,
     inbox: VecDeque<PendingReply>,
-    awaited: SortedMap<u64, Awaited>,
-    locks: SortedMap<Arc<str>, Lock>,
+    awaited: BTreeMap<u64, Awaited>,
+    locks: BTreeMap<Arc<str>, Lock>,
     next_grant: NextGrant,
     /// The start of each process as far as it was seen.
-    processes: SortedMap<ProcessId, Time>,
-    incomplete_tags: SortedMap<ProcessId, IncompleteTags>,
+    processes: BTreeMap<ProcessId, Time>,
+    incomplete_tags: BTreeMap<ProcessId, IncompleteTags>,
     /// The tags that each process has set.
-    tags: SortedMap<ProcessId, TagMap>,
+    tags: BTreeMap<ProcessId, TagMap>,
     /// The last report that each process has seen in the tags of each member.
-    shown_tags: SortedMap<(ProcessId, Addr), Arc<str>>,
+    shown_tags: BTreeMap<(ProcessId, Addr), Arc<str>>,
     /// The greatest number of an ordered message in each stream. A process has
     /// one subscriber that wants all messages, and one that wants those since its start.
-    greatest: SortedMap<Stream, u64>,
+    greatest: BTreeMap<Stream, u64>,
     /// The messages without an order, by their publisher's run and their number.
-    alarms: SortedSet<(Addr, Incarnation, u64)>,
+    alarms: BTreeSet<(Addr, Incarnation, u64)>,
 }
 
 impl Clients {
@@ -262,15 +262,15 @@ impl Clients {
             offered: 0,
             next_job: Time::default(),
             inbox: VecDeque::new(),
-            awaited: SortedMap::new(),
-            locks: SortedMap::new(),
+            awaited: BTreeMap::new(),
+            locks: BTreeMap::new(),
             next_grant: NextGrant::default(),
-            processes: SortedMap::new(),
-            incomplete_tags: SortedMap::new(),
-            tags: SortedMap::new(),
-            shown_tags: SortedMap::new(),
-            greatest: SortedMap::new(),
-            alarms: SortedSet::new(),
+            processes: BTreeMap::new(),
+            incomplete_tags: BTreeMap::new(),
+            tags: BTreeMap::new(),
+            shown_tags: BTreeMap::new(),
+            greatest: BTreeMap::new(),
+            alarms: BTreeSet::new(),
         }
     }
 
@@ -510,8 +510,8 @@ impl World {
         let now = self.now;
         for &id in peers {
             let process = self.process(id);
-            if !self.clients().processes.contains_key(&process) {
-                self.clients().processes.insert(process, now);
+            if let Entry::Vacant(place) = self.clients().processes.entry(process) {
+                place.insert(now);
                 self.command(id, CallCommand::Serve);
                 self.command(id, PeerCommand::NewSince(self.nodes[id].clock(now)));
             }

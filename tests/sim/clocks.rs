@@ -1,11 +1,11 @@
 //! Wall clocks that differ by up to a day do no harm, and are reported in the log.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use rand::RngExt;
 use rumormill::internals::proto::base::planted::Flaw;
-use rumormill::internals::proto::base::sorted::SortedMap;
 use rumormill::internals::proto::machine::commands::PeerCommand;
 use rumormill::internals::proto::machine::config::Membership;
 use rumormill::internals::proto::machine::network::Network;
@@ -66,8 +66,8 @@ fn publish(world: &mut World, id: NodeId, token: u64) {
 }
 
 /// How often each payload was delivered at each peer.
-fn deliveries(world: &World) -> SortedMap<(String, String), usize> {
-    let mut delivered = SortedMap::new();
+fn deliveries(world: &World) -> BTreeMap<(String, String), usize> {
+    let mut delivered = BTreeMap::new();
     for line in world.trace.words().lines().filter(|line| line.contains("-> Delivered(")) {
         let who = line.split_whitespace().nth(1).unwrap_or_default().to_owned();
         let said = line.split("said ").nth(1).unwrap_or_default();

@@ -1,9 +1,9 @@
 //! The conditions of the simulated network: its delays, losses and partitions. Tests set them, and
 //! [`super::wire`] applies them.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rumormill::internals::proto::base::sorted::SortedMap;
 use rumormill::internals::proto::machine::OpenError;
 
 use super::distance::Regions;
@@ -112,7 +112,7 @@ pub struct Conditions {
     pub undialling: u64,
     pub packet_losses: Vec<PacketLoss>,
     /// The entry of a node applies whenever that node is down.
-    pub vacancies: SortedMap<NodeId, Vacancy>,
+    pub vacancies: BTreeMap<NodeId, Vacancy>,
 }
 
 impl Default for Conditions {
@@ -134,7 +134,7 @@ impl Default for Conditions {
             unaccepting: None,
             undialling: 0,
             packet_losses: Vec::new(),
-            vacancies: SortedMap::new(),
+            vacancies: BTreeMap::new(),
         }
     }
 }

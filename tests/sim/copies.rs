@@ -1,9 +1,9 @@
 //! By default a write is confirmed once a second peer has it, and the store stays available
 //! (invariant 11).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rumormill::internals::proto::base::sorted::SortedMap;
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::kv::request::{ClientRequest, Reply, Request, StoreError};
 use rumormill::internals::proto::machine::claims::{Fence, HeldName};
@@ -44,12 +44,12 @@ struct Writers {
     bytes: usize,
     fences: Vec<Fence>,
     /// The start of each write that has no answer yet.
-    open: SortedMap<u64, Time>,
+    open: BTreeMap<u64, Time>,
 }
 
 impl Writers {
     fn new(peer: NodeId, count: usize, bytes: usize) -> Self {
-        Self { peer, count, bytes, fences: Vec::new(), open: SortedMap::new() }
+        Self { peer, count, bytes, fences: Vec::new(), open: BTreeMap::new() }
     }
 
     fn under(peer: NodeId, held: &HeldName) -> Self {

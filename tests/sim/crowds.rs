@@ -1,11 +1,11 @@
 //! 2,500 members join within seconds and vanish. They must be removed within a minute, and the
 //! other members must not be disturbed.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rumormill::internals::proto::base::address::{Addr, Incarnation};
-use rumormill::internals::proto::base::sorted::SortedSet;
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::machine::Conn;
 use rumormill::internals::proto::machine::commands::{PeerCommand, ToHost};
@@ -169,7 +169,7 @@ fn a_crowd_that_fails_at_once_is_removed_within_a_minute_without_disruption() {
         );
         let after: Vec<_> = peers.iter().map(|id| world.nodes[*id].incarnation()).collect();
         assert_eq!(after, lives, "nobody had to refute anything");
-        let addrs: SortedSet<Addr> = peers.iter().map(|id| world.nodes[*id].addr).collect();
+        let addrs: BTreeSet<Addr> = peers.iter().map(|id| world.nodes[*id].addr).collect();
         for id in &peers {
             let neighbours = world.nodes[*id].peer().map(|peer| peer.neighbours());
             let neighbours = neighbours.unwrap_or_default();

@@ -1,13 +1,12 @@
 //! Simulated disks. Synced writes stay; others may be lost in a crash; a whole disk can be lost
 //! too.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use rumormill::internals::proto::base::address::{Addr, Incarnation};
-use rumormill::internals::proto::base::sorted::SortedMap;
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::machine::claims::{MissedHolders, StoredClaim, forgotten_claims};
 use rumormill::internals::proto::machine::commands::{KeptLists, SeedChange};
@@ -97,8 +96,8 @@ pub struct SeedState {
     pub founders: Vec<u64>,
     pub registry: Registry,
     pub lists: KeptLists,
-    pub claims: SortedMap<Arc<str>, StoredClaim>,
-    pub last_holders: SortedMap<Arc<str>, LastHolders>,
+    pub claims: BTreeMap<Arc<str>, StoredClaim>,
+    pub last_holders: BTreeMap<Arc<str>, LastHolders>,
     pub missed_holders: MissedHolders,
 }
 

@@ -1,10 +1,10 @@
 //! The addresses at which a dial ends: those that DNS gives for a host name, as a host tries them,
 //! and the further addresses of a node.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rumormill::internals::proto::base::address::Addr;
-use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
 
 use super::node::{NodeId, State};
 use super::world::World;
@@ -15,10 +15,10 @@ const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 /// The answers that seeds get, and those that peers get. A name without an entry has no address.
 #[derive(Clone, Debug, Default)]
 pub struct Dns {
-    pub of_seeds: SortedMap<Addr, Addr>,
-    pub of_peers: SortedMap<Addr, Addr>,
+    pub of_seeds: BTreeMap<Addr, Addr>,
+    pub of_peers: BTreeMap<Addr, Addr>,
     /// Addresses whose machines are gone, as those of deleted pods. A dial there gets no answer.
-    pub silent: SortedSet<Addr>,
+    pub silent: BTreeSet<Addr>,
 }
 
 /// The end of the search for an address.

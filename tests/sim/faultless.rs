@@ -1,12 +1,12 @@
 //! Random bursts of work in networks without faults. No time limit may run out, and no accepted
 //! message may be lost.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use rumormill::internals::proto::base::sorted::SortedMap;
 use rumormill::internals::proto::kv::request::Request;
 use rumormill::internals::proto::kv::write::Edit;
 use rumormill::internals::proto::machine::claims::{ClaimRequest, ClaimTerm};
@@ -129,7 +129,7 @@ impl Run {
     /// The promises that are broken.
     fn broken(&mut self) -> Vec<String> {
         let mut broken = Vec::new();
-        let (mut holders, mut answers) = (SortedMap::new(), 0);
+        let (mut holders, mut answers) = (BTreeMap::new(), 0);
         for Replied { peer: id, reply, .. } in self.load.world.replies.take().unwrap() {
             match reply {
                 ToHost::Delivered(delivered) => {

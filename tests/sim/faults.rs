@@ -3,6 +3,7 @@
 //! At most a minority of the seeds is without its disk at the same time; a seed counts as such
 //! until it votes again. With more losses the network could keep no promise.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,6 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rumormill::internals::proto::base::address::Addr;
-use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::kv::request::Request;
 use rumormill::internals::proto::kv::value::Value;
@@ -97,9 +97,9 @@ pub struct FaultInjector {
     undo: Vec<(Time, Undo)>,
     pub seeds: Vec<NodeId>,
     /// The peers that have got the command to leave since their last start.
-    leaving: SortedSet<NodeId>,
+    leaving: BTreeSet<NodeId>,
     /// An earlier copy of some peers' disks.
-    backups: SortedMap<NodeId, ReplicaDisk>,
+    backups: BTreeMap<NodeId, ReplicaDisk>,
     /// The token of the last request.
     tokens: u64,
     /// The token of the last request of each client of the store.
@@ -131,8 +131,8 @@ impl FaultInjector {
             weights,
             undo: Vec::new(),
             seeds,
-            leaving: SortedSet::new(),
-            backups: SortedMap::new(),
+            leaving: BTreeSet::new(),
+            backups: BTreeMap::new(),
             tokens: 0,
             clients: [0; CLIENTS],
             anchor: None,

@@ -5,7 +5,7 @@
 //! for discrete data, the start of the tail where the Kolmogorov-Smirnov
 //! distance is least, and the comparison by Vuong's likelihood-ratio test.
 
-use rumormill::internals::proto::base::sorted::SortedMap;
+use std::collections::BTreeMap;
 
 /// The fewest values in a tail. The best fit of a shorter tail is chance.
 const SHORTEST_TAIL: usize = 50;
@@ -73,8 +73,8 @@ pub fn erfc(x: f64) -> f64 {
 }
 
 /// How often each value from `xmin` on occurs.
-fn counts(sample: &[u64], xmin: u64) -> SortedMap<u64, usize> {
-    let mut counts = SortedMap::new();
+fn counts(sample: &[u64], xmin: u64) -> BTreeMap<u64, usize> {
+    let mut counts = BTreeMap::new();
     for value in sample.iter().filter(|value| **value >= xmin) {
         *counts.entry(*value).or_default() += 1;
     }
@@ -82,7 +82,7 @@ fn counts(sample: &[u64], xmin: u64) -> SortedMap<u64, usize> {
 }
 
 /// The exponent with the greatest likelihood for a tail that starts at `xmin`.
-fn exponent(tail: &SortedMap<u64, usize>, xmin: u64) -> f64 {
+fn exponent(tail: &BTreeMap<u64, usize>, xmin: u64) -> f64 {
     let n: f64 = tail.values().map(|count| *count as f64).sum();
     let logs: f64 = tail.iter().map(|(value, count)| *count as f64 * (*value as f64).ln()).sum();
     let likelihood = |alpha: f64| -n * zeta(alpha, xmin as f64).ln() - alpha * logs;
@@ -100,7 +100,7 @@ fn exponent(tail: &SortedMap<u64, usize>, xmin: u64) -> f64 {
     (low + high) / 2.0
 }
 
-fn distance(tail: &SortedMap<u64, usize>, alpha: f64, xmin: u64) -> f64 {
+fn distance(tail: &BTreeMap<u64, usize>, alpha: f64, xmin: u64) -> f64 {
     let n: f64 = tail.values().map(|count| *count as f64).sum();
     let whole = zeta(alpha, xmin as f64);
     let mut worst: f64 = 0.0;

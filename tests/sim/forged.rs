@@ -1,11 +1,11 @@
 //! Malicious peers: they register and answer probes like any peer, and report a healthy peer as
 //! dead.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rumormill::internals::proto::base::address::{Addr, Incarnation};
 use rumormill::internals::proto::base::planted::Flaw;
-use rumormill::internals::proto::base::sorted::SortedMap;
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::machine::Conn;
 use rumormill::internals::proto::machine::commands::{PeerCommand, ToHost};
@@ -44,9 +44,9 @@ pub struct Liar {
     network: Network,
     incarnation: Incarnation,
     accused: Option<Incarnation>,
-    members: SortedMap<Addr, Incarnation>,
+    members: BTreeMap<Addr, Incarnation>,
     /// Open connections with their target and purpose. Those to seeds stay open.
-    opened: SortedMap<Conn, (Addr, Purpose)>,
+    opened: BTreeMap<Conn, (Addr, Purpose)>,
     used: Conn,
     request: u64,
     next: Option<Time>,
@@ -61,8 +61,8 @@ impl Liar {
             network,
             incarnation: 0,
             accused: None,
-            members: SortedMap::new(),
-            opened: SortedMap::new(),
+            members: BTreeMap::new(),
+            opened: BTreeMap::new(),
             used: 0,
             request: 0,
             next: None,

@@ -1,12 +1,12 @@
 //! After a partition that lasted longer than the suspect timeout, the two sides reconnect by
 //! themselves. Lost messages reach every peer within two rounds of anti-entropy.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use rumormill::internals::proto::base::address::Addr;
 use rumormill::internals::proto::base::planted::Flaw;
-use rumormill::internals::proto::base::sorted::SortedSet;
 use rumormill::internals::proto::machine::commands::PeerCommand;
 use rumormill::internals::proto::machine::config::PeerConfig;
 use rumormill::internals::proto::message::id::MessageId;
@@ -48,7 +48,7 @@ fn publish(world: &mut World, id: NodeId, token: u64) {
 }
 
 /// The messages that a peer holds.
-fn held(world: &World, id: NodeId) -> SortedSet<MessageId> {
+fn held(world: &World, id: NodeId) -> BTreeSet<MessageId> {
     let peer = world.nodes[id].peer().unwrap();
     peer.rumors().list().iter().map(|(_, entry)| *entry.id).collect()
 }

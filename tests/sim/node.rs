@@ -1,10 +1,9 @@
 //! A simulated process: a machine, its connections, and whether it runs.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use rumormill::internals::proto::base::address::{Addr, Incarnation};
-use rumormill::internals::proto::base::sorted::SortedMap;
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::kv::request::StoreChange;
 use rumormill::internals::proto::machine::Conn;
@@ -180,7 +179,7 @@ pub struct Node {
     /// Further machines that get the same inputs, until a snapshot takes them.
     pub twins: Vec<Body>,
     /// Open and half-open connections: the link of each, and which of its ends this node has.
-    pub conns: SortedMap<Conn, Side>,
+    pub conns: BTreeMap<Conn, Side>,
     /// The number of the next incoming connection. These numbers are odd, and the machine uses the
     /// even ones.
     pub incoming: Conn,
@@ -215,7 +214,7 @@ impl Node {
             disk_lost_at: None,
             body: None,
             twins: Vec::new(),
-            conns: SortedMap::new(),
+            conns: BTreeMap::new(),
             incoming: 1,
             opened: 0,
             wake: None,

@@ -5,13 +5,13 @@
 //! after a release, and one peer at a time fails. `LockHistory` judges only what the workers have
 //! sent and got.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rumormill::internals::proto::base::planted::{ClaimFlaw, Flaw};
-use rumormill::internals::proto::base::sorted::SortedMap;
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::kv::request::{ClientRequest, Copies, Reply, Request, StoreError};
 use rumormill::internals::proto::kv::value::Value;
@@ -99,7 +99,7 @@ struct Run {
     seeds: Vec<NodeId>,
     peers: Vec<NodeId>,
     workers: Vec<Worker>,
-    open: SortedMap<u64, OpenRequest>,
+    open: BTreeMap<u64, OpenRequest>,
     tokens: u64,
     /// The grant that a peer is about to answer.
     grant: Option<HeldName>,
@@ -152,7 +152,7 @@ impl Run {
             rng,
             seeds,
             peers,
-            open: SortedMap::new(),
+            open: BTreeMap::new(),
             tokens: 0,
             grant: None,
             history: LockHistory::default(),

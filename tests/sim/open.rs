@@ -1,10 +1,10 @@
 //! Networks without seeds: malicious reports must not remove any member, partitions must heal, and
 //! an operator's commands must work.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rumormill::internals::proto::base::address::{Addr, Incarnation};
-use rumormill::internals::proto::base::sorted::SortedSet;
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::machine::Conn;
 use rumormill::internals::proto::machine::commands::{PeerCommand, ToHost};
@@ -45,16 +45,16 @@ fn network(number: u64, peers: u8) -> (World, Vec<NodeId>) {
     (world, ids)
 }
 
-fn known_to(world: &World, id: NodeId) -> SortedSet<Addr> {
+fn known_to(world: &World, id: NodeId) -> BTreeSet<Addr> {
     let peer = world.nodes[id].peer().unwrap();
     peer.members().members().map(|(addr, _)| *addr).collect()
 }
 
-fn all_know(world: &World, ids: &[NodeId], members: &SortedSet<Addr>) -> bool {
+fn all_know(world: &World, ids: &[NodeId], members: &BTreeSet<Addr>) -> bool {
     ids.iter().all(|id| known_to(world, *id) == *members)
 }
 
-fn addrs(places: std::ops::Range<u8>) -> SortedSet<Addr> {
+fn addrs(places: std::ops::Range<u8>) -> BTreeSet<Addr> {
     places.map(peer_addr).collect()
 }
 

@@ -3,10 +3,10 @@
 //! A program knows only the replies of its peer, with the time that is left of its grant. A client
 //! in another process keeps working for that time, also if its peer has crashed.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rumormill::internals::proto::base::sorted::SortedMap;
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::machine::RequestId;
 use rumormill::internals::proto::machine::claims::{
@@ -67,7 +67,7 @@ struct Name {
     /// Time up to which a program held the name, or a candidate that then failed may have held it.
     taken_until: Time,
     /// The last request for a vote of each peer that did not hold the name.
-    candidates: SortedMap<NodeId, Time>,
+    candidates: BTreeMap<NodeId, Time>,
 }
 
 /// The contact between a peer and a working seed, while the network allows it.
@@ -84,13 +84,13 @@ pub struct Programs {
     pub all: Vec<Program>,
     /// The programs that are not done.
     open: Vec<ProgramId>,
-    names: SortedMap<Arc<str>, Name>,
+    names: BTreeMap<Arc<str>, Name>,
     /// By peer and seed. Only [`World::check_waits`] fills it.
-    reaches: SortedMap<(NodeId, NodeId), Reach>,
+    reaches: BTreeMap<(NodeId, NodeId), Reach>,
     /// The number of seeds at the last [`World::check_waits`].
     seeds: usize,
     /// By peer: the last [`World::check_waits`] at which it heard a peer that did not hear it.
-    last_unheard: SortedMap<NodeId, Time>,
+    last_unheard: BTreeMap<NodeId, Time>,
     pub grants: u64,
     pub violations: Vec<String>,
 }

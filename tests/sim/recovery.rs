@@ -4,6 +4,7 @@
 //! No healthy member may vanish from any peer's list. Within 30 s after a trouble, a new peer has
 //! joined, and each peer has got a lock. Odd numbers have a key.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -11,7 +12,6 @@ use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 use rumormill::internals::proto::base::address::Addr;
-use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::internals::proto::machine::claims::{ClaimRequest, ClaimTerm};
 use rumormill::internals::proto::machine::config::{PeerConfig, SeedConfig};
 use rumormill::internals::proto::machine::network::Network;
@@ -37,7 +37,7 @@ const fn secs(seconds: u64) -> Duration {
 }
 
 /// The data directories of the seeds of one moment, and the seeds in force then.
-type Backup = (Vec<NodeId>, SortedMap<NodeId, (SeedState, SeedFiles)>);
+type Backup = (Vec<NodeId>, BTreeMap<NodeId, (SeedState, SeedFiles)>);
 
 struct Site {
     number: u64,
@@ -49,7 +49,7 @@ struct Site {
     homes: Vec<Addr>,
     peers: Vec<NodeId>,
     /// The runs of peers that have listed each other: the observer, and then the member.
-    listed: SortedSet<[(NodeId, u32); 2]>,
+    listed: BTreeSet<[(NodeId, u32); 2]>,
     /// The number of addresses that were given to peers and to moved seeds.
     used: u8,
 }

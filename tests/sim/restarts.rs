@@ -1,11 +1,11 @@
 //! Replicas without a disk, which get a new replica name at each start. The version vectors must
 //! stay small.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
-use rumormill::internals::proto::base::sorted::SortedSet;
 use rumormill::internals::proto::base::version_vector::VersionVector;
 use rumormill::internals::proto::kv::request::Request;
 use rumormill::internals::proto::kv::store::StoreState;
@@ -103,12 +103,12 @@ fn live(number: u64, lives: u64, seal_from: usize, checked: bool) -> usize {
     places.iter().for_each(|place| world.start(*place));
     world.run_for(ms(20_000));
     let first = store(&world, stay[0]);
-    let shown: SortedSet<_> = first.iter().flat_map(|(_, of)| of).map(|v| v.dot.clone()).collect();
+    let shown: BTreeSet<_> = first.iter().flat_map(|(_, of)| of).map(|v| v.dot.clone()).collect();
     let nothing = VersionVector::new();
     for id in &ids {
         let store = store(&world, *id);
         assert_eq!(store.context(), first.context(), "number {number}");
-        let theirs: SortedSet<_> =
+        let theirs: BTreeSet<_> =
             store.iter().flat_map(|(_, of)| of).map(|v| v.dot.clone()).collect();
         assert_eq!(theirs, shown, "number {number}");
         assert_eq!(store.seals().lives(), first.seals().lives(), "number {number}");

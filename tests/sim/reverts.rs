@@ -1,12 +1,12 @@
 //! Nodes that go back in time: each is saved with its memory, and put back later.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::internals::proto::base::version_vector::Seen;
 use rumormill::internals::proto::kv::request::{
     ClientRequest, Copies, Edit, Reply, Request, StoreError,
@@ -68,12 +68,12 @@ struct Write {
 /// A network, and all writes that its clients have requested.
 struct Run {
     load: Workload,
-    writes: SortedMap<u64, Write>,
+    writes: BTreeMap<u64, Write>,
 }
 
 impl Run {
     fn new(number: u64, seeds: u8, peers: usize) -> Self {
-        Self { load: network(number, seeds, peers), writes: SortedMap::new() }
+        Self { load: network(number, seeds, peers), writes: BTreeMap::new() }
     }
 
     fn request(&mut self, peer: NodeId, write: Write, seen: Option<Seen>, copies: Copies) -> u64 {
@@ -157,7 +157,7 @@ impl Run {
     }
 
     /// The last write of each key, with its token.
-    fn last_writes(&self) -> SortedMap<&str, (u64, &Write)> {
+    fn last_writes(&self) -> BTreeMap<&str, (u64, &Write)> {
         self.writes.iter().map(|(token, write)| (&*write.key, (*token, write))).collect()
     }
 
@@ -491,7 +491,7 @@ fn one_reverted_seed_catches_up_and_costs_no_lock() {
 
         let members = load.world.nodes[seed].seed().unwrap().registry().members();
         let expected = [first, second, newcomer].map(|peer| load.world.nodes[peer].addr);
-        assert_eq!(members.map(|(peer, _)| *peer).collect::<SortedSet<_>>(), expected.into());
+        assert_eq!(members.map(|(peer, _)| *peer).collect::<BTreeSet<_>>(), expected.into());
     }
 }
 

@@ -5,12 +5,12 @@
 //! lock. A *worker* takes the lock of a job, reads and writes through its fenced store, and
 //! releases it. A *leader* does so without a release.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use rumormill::internals::proto::base::address::Addr;
 use rumormill::internals::proto::base::replica_name::run_of;
-use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::base::version_vector::VersionVector;
 use rumormill::internals::proto::kv::request::{
@@ -71,7 +71,7 @@ struct Post {
     origin: NodeId,
     at: Time,
     /// The peers that still lack it.
-    awaited: SortedSet<NodeId>,
+    awaited: BTreeSet<NodeId>,
 }
 
 /// The work of each poster.
@@ -96,12 +96,12 @@ pub struct Services {
     /// The copies of the posters' writes.
     pub copies: Copies,
     /// The peers with a poster, each with the run of that peer which it watches.
-    posters: SortedMap<NodeId, u32>,
+    posters: BTreeMap<NodeId, u32>,
     next_posts: Time,
     /// The peers among which the posts have to arrive.
     pub audience: Vec<NodeId>,
     /// By token: an even one for a write, and an odd one for a message.
-    posts: SortedMap<u64, Post>,
+    posts: BTreeMap<u64, Post>,
     pub lockers: Vec<Locker>,
     /// The writes that have been on any disk, and so may have been confirmed.
     durable: VersionVector,

@@ -1,8 +1,9 @@
 //! Checks of a network that had time to heal: invariants 3, 4, 5, 7 and 11
 //! (docs/design/invariants.md), and a connected overlay.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use rumormill::internals::proto::base::address::{Addr, Incarnation};
-use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::internals::proto::kv::store::StoreState;
 use rumormill::internals::proto::seed::SeedMachine;
 
@@ -14,11 +15,11 @@ use super::world::World;
 
 /// The invariants that do not hold yet.
 pub fn unsettled(world: &World) -> Vec<Violation> {
-    unsettled_except(world, &SortedSet::new())
+    unsettled_except(world, &BTreeSet::new())
 }
 
 /// The invariants that do not hold yet, if the `excused` peers may miss messages that they report.
-pub fn unsettled_except(world: &World, excused: &SortedSet<NodeId>) -> Vec<Violation> {
+pub fn unsettled_except(world: &World, excused: &BTreeSet<NodeId>) -> Vec<Violation> {
     let mut found = Vec::new();
     equal_registries(world, &mut found);
     members_of_seeds(world, &mut found);
@@ -95,7 +96,7 @@ pub fn lists(world: &World, found: &mut Vec<Violation>) {
     let expected = expected_members(world);
     for node in &world.nodes {
         let Some(peer) = node.peer() else { continue };
-        let members: SortedMap<Addr, Incarnation> =
+        let members: BTreeMap<Addr, Incarnation> =
             peer.members().members().map(|(addr, record)| (*addr, record.incarnation)).collect();
         if members != expected {
             let what = format!("knows {members:?}, and there are {expected:?}");
@@ -106,7 +107,7 @@ pub fn lists(world: &World, found: &mut Vec<Violation>) {
 
 /// The members that each peer has to know: those of a quorum of seeds or, without seeds, the
 /// running peers.
-fn expected_members(world: &World) -> SortedMap<Addr, Incarnation> {
+fn expected_members(world: &World) -> BTreeMap<Addr, Incarnation> {
     let seeds: Vec<&SeedMachine> =
         seeds_in_force(world).into_iter().map(|(_, seed)| seed).collect();
     let seed_count = match seeds.first() {
@@ -114,14 +115,14 @@ fn expected_members(world: &World) -> SortedMap<Addr, Incarnation> {
         None => world.nodes.iter().filter(|node| node.is_seed()).count(),
     };
 
-    let mut expected = SortedMap::new();
+    let mut expected = BTreeMap::new();
     if seed_count == 0 {
         let peers = world.nodes.iter().filter(|node| node.is_peer());
         expected.extend(peers.filter_map(|node| Some((node.addr, node.incarnation()?))));
     }
 
     // The candidates come from the registries, because a malicious peer may be registered too.
-    let candidates: SortedSet<Addr> =
+    let candidates: BTreeSet<Addr> =
         seeds.iter().flat_map(|seed| seed.registry().members().map(|(addr, _)| *addr)).collect();
     let quorum = seed_count / 2 + 1;
     for addr in candidates {
@@ -186,7 +187,7 @@ fn stores(world: &World, found: &mut Vec<Violation>) {
 /// it was published.
 ///
 /// The `excused` peers may lack as many messages as they report as missed.
-fn messages(world: &World, excused: &SortedSet<NodeId>, found: &mut Vec<Violation>) {
+fn messages(world: &World, excused: &BTreeSet<NodeId>, found: &mut Vec<Violation>) {
     let Some(checks) = &world.checks else { return };
     let processes: Vec<ProcessId> =
         world.peers_up().into_iter().map(|id| world.process(id)).collect();

@@ -2,6 +2,7 @@
 //! member has every accepted message. One that was much slower than the rest, or had a fault of its
 //! own, may report a gap instead. Runs without a fault also check how long the messages took.
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
@@ -10,7 +11,6 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rumormill::internals::proto::base::bound::Bound;
-use rumormill::internals::proto::base::sorted::SortedSet;
 use rumormill::internals::proto::gossip::MAX_PAYLOAD;
 
 use super::bandwidth::{FULL_QUEUES_OF_READERS, Rates};
@@ -75,7 +75,7 @@ struct Run {
     rng: SmallRng,
     load: Workload,
     /// Peers that may miss messages, if they report them.
-    excused: SortedSet<NodeId>,
+    excused: BTreeSet<NodeId>,
     undo: Vec<Undo>,
     /// Bytes of all requests, and the lowest rate of any peer in bytes a second.
     offered: usize,
@@ -380,7 +380,7 @@ fn networks_with_limited_links_lose_no_accepted_message() {
     for (number, (of_run, broken)) in numbers.clone().zip(&outcomes) {
         tally.merge(of_run);
         // A promise is named before the first colon. Only its first breach is printed.
-        let mut named = SortedSet::new();
+        let mut named = BTreeSet::new();
         for breach in broken.iter().filter(|breach| named.insert(breach.split(':').next())) {
             println!("RUMORMILL_SIM_SEED={number}: {breach:.300}");
         }

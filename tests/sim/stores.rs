@@ -15,12 +15,12 @@
 //! whose answer's metadata it sends. What the client knows after an answer is recorded under that
 //! answer's token. A write is named by its *dot*.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rumormill::internals::proto::base::address::Addr;
 use rumormill::internals::proto::base::bound::Bound;
 use rumormill::internals::proto::base::replica_name::{Replica, is_anchor_name, run_of};
-use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::internals::proto::base::version_vector::{Dot, Seen, VersionVector};
 use rumormill::internals::proto::kv::request::{Done, Reply, StoreChange, StoreError, seen_of};
 use rumormill::internals::proto::kv::store::StoreState;
@@ -30,16 +30,16 @@ use super::disk::Content;
 use super::volume::bytes_of;
 
 /// A set of writes.
-type Dots = SortedSet<Dot>;
+type Dots = BTreeSet<Dot>;
 
 /// The disk of a peer's replica.
 #[derive(Clone, Debug, Default)]
 pub struct ReplicaDisk {
     name: Option<Replica>,
-    context: SortedMap<Replica, u64>,
+    context: BTreeMap<Replica, u64>,
     lamport: u64,
     seals: Vec<Arc<Write>>,
-    versions: SortedMap<Arc<str>, Vec<Version>>,
+    versions: BTreeMap<Arc<str>, Vec<Version>>,
 }
 
 impl Content for ReplicaDisk {
@@ -163,32 +163,32 @@ struct Client {
 /// Every write of a run, and what each client has seen.
 #[derive(Default)]
 pub struct Stores {
-    writes: SortedMap<Dot, Arc<Write>>,
+    writes: BTreeMap<Dot, Arc<Write>>,
     /// The seals among all writes.
-    seals: SortedMap<Dot, Arc<Write>>,
+    seals: BTreeMap<Dot, Arc<Write>>,
     /// The replica that has made each seal.
-    sealers: SortedMap<Dot, Replica>,
+    sealers: BTreeMap<Dot, Replica>,
     /// By token, like the next five tables.
-    open_requests: SortedMap<u64, OpenRequest>,
+    open_requests: BTreeMap<u64, OpenRequest>,
     /// The writes that a client had seen when a request was answered.
-    known: SortedMap<u64, Dots>,
+    known: BTreeMap<u64, Dots>,
     /// The writes whose values were gone for the client. It had replaced them itself, or had seen a
     /// value whose writer had.
-    gone: SortedMap<u64, Dots>,
+    gone: BTreeMap<u64, Dots>,
     /// The versions that a client has read or written itself.
-    used: SortedMap<u64, Dots>,
+    used: BTreeMap<u64, Dots>,
     /// The versions that the last answer to a client has shown.
-    shown: SortedMap<u64, Dots>,
+    shown: BTreeMap<u64, Dots>,
     /// The writes that a client has seen because it has written without metadata.
-    assumed: SortedMap<u64, Dots>,
+    assumed: BTreeMap<u64, Dots>,
     /// For each confirmed write, the writes that its client had seen before it.
-    known_to_writer: SortedMap<Dot, Dots>,
+    known_to_writer: BTreeMap<Dot, Dots>,
     /// For each confirmed write, the values that were gone for its client after it.
-    gone_for_writer: SortedMap<Dot, Dots>,
+    gone_for_writer: BTreeMap<Dot, Dots>,
     /// The context of each write's replica right before it.
-    context_before: SortedMap<Dot, VersionVector>,
+    context_before: BTreeMap<Dot, VersionVector>,
     /// For each peer, all writes that its disks have ever had.
-    ever_on_disk: SortedMap<Addr, VersionVector>,
+    ever_on_disk: BTreeMap<Addr, VersionVector>,
     /// Whether a replica has served a client without remembering all its anchors.
     has_lacked_anchors: bool,
     /// Whether a message has passed a link of the earlier protocol version, which has no batches.
@@ -324,11 +324,11 @@ impl Stores {
             Err(violation) => return Some(violation),
         };
 
-        let mut expected: SortedMap<&str, SortedSet<&Dot>> =
+        let mut expected: BTreeMap<&str, BTreeSet<&Dot>> =
             writes.iter().map(|(key, writes)| (*key, self.standing_values(writes))).collect();
         expected.retain(|_, dots| !dots.is_empty());
 
-        let shown: SortedMap<&str, SortedSet<&Dot>> = store
+        let shown: BTreeMap<&str, BTreeSet<&Dot>> = store
             .iter()
             .map(|(key, versions)| (&**key, versions.iter().map(|version| &version.dot).collect()))
             .collect();
@@ -341,8 +341,8 @@ impl Stores {
     fn writes_by_key(
         &self,
         context: &VersionVector,
-    ) -> Result<SortedMap<&str, Vec<&Write>>, String> {
-        let mut by_key: SortedMap<&str, Vec<&Write>> = SortedMap::new();
+    ) -> Result<BTreeMap<&str, Vec<&Write>>, String> {
+        let mut by_key: BTreeMap<&str, Vec<&Write>> = BTreeMap::new();
         for (replica, last) in context.iter() {
             for count in 1..=last {
                 let dot = Dot { replica: replica.clone(), count };
@@ -367,7 +367,7 @@ impl Stores {
 
     /// The values that these writes of one key leave. A value is gone if the client of any of the
     /// writes had seen it.
-    fn standing_values<'a>(&self, writes: &[&'a Write]) -> SortedSet<&'a Dot> {
+    fn standing_values<'a>(&self, writes: &[&'a Write]) -> BTreeSet<&'a Dot> {
         let pasts: Vec<VersionVector> =
             writes.iter().map(|write| self.unsealed(&write.past.clock)).collect();
         let values = writes.iter().filter(|write| write.value.is_some()).map(|write| &write.dot);
@@ -621,7 +621,7 @@ impl Stores {
         mut gone: Dots,
         shown: impl IntoIterator<Item = &'a Dot>,
     ) {
-        let shown: SortedSet<&Dot> = shown.into_iter().collect();
+        let shown: BTreeSet<&Dot> = shown.into_iter().collect();
         for dot in self.known.get(&token).into_iter().flatten() {
             let is_of_key = self.writes.get(dot).is_some_and(|write| &*write.key == key);
             if is_of_key && !shown.contains(&dot) {
@@ -643,7 +643,7 @@ impl Stores {
             // The client got no answer, or sent no metadata. So only the write's own version vector
             // counts.
             (None, Some(write)) => self.named_past(write),
-            (None, None) => SortedSet::new(),
+            (None, None) => BTreeSet::new(),
         };
         all.insert(dot.clone());
         all
@@ -666,6 +666,6 @@ impl Stores {
 }
 
 /// The writes that a table has under a token. There are none without a token or an entry.
-fn recorded(table: &SortedMap<u64, Dots>, token: Option<u64>) -> Dots {
+fn recorded(table: &BTreeMap<u64, Dots>, token: Option<u64>) -> Dots {
     token.and_then(|token| table.get(&token).cloned()).unwrap_or_default()
 }

@@ -1,13 +1,12 @@
 //! Counts the kinds of events in a run. A run in which nothing happened proves nothing.
 
+use std::collections::BTreeMap;
 use std::fmt;
-
-use rumormill::internals::proto::base::sorted::SortedMap;
 
 /// How often each kind of event occurred, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    counts: SortedMap<&'static str, u64>,
+    counts: BTreeMap<&'static str, u64>,
 }
 
 impl Tally {

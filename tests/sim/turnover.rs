@@ -2,6 +2,7 @@
 //! once it is ready an old one stops for good. Clients write and publish meanwhile, and nothing
 //! that was confirmed is lost.
 
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,6 @@ use super::clients::Clients;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
-use rumormill::internals::proto::base::sorted::SortedMap;
 use rumormill::internals::proto::kv::request::{ClientRequest, Copies, Request};
 use rumormill::internals::proto::kv::write::Version;
 use rumormill::internals::proto::machine::commands::{LeaveReport, PeerCommand, ToHost};
@@ -73,13 +73,13 @@ struct Fleet {
     /// The peers that were ready and are not told to stop, oldest first.
     serving: Vec<NodeId>,
     rates: Rates,
-    reports: SortedMap<NodeId, LeaveReport>,
+    reports: BTreeMap<NodeId, LeaveReport>,
     /// The roaming client's last request, and the last one whose answer had metadata.
     token: u64,
     session: Option<u64>,
     /// The peer that the watch follows, and its copy of the store.
     watched: NodeId,
-    mirror: SortedMap<Arc<str>, Vec<Version>>,
+    mirror: BTreeMap<Arc<str>, Vec<Version>>,
     broken: Vec<String>,
 }
 

@@ -1,10 +1,10 @@
 //! Records for the output of a run: counts of log lines, and when each message reached each peer.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rumormill::internals::net::codec;
-use rumormill::internals::proto::base::sorted::SortedMap;
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::machine::event::{Event, Severity};
 use rumormill::internals::proto::message::id::MessageId;
@@ -32,8 +32,8 @@ struct WeighedNews {
 #[derive(Clone, Debug, Default)]
 pub struct Watch {
     /// How often each line was logged.
-    pub lines: SortedMap<String, u64>,
-    pub messages: SortedMap<MessageId, Spread>,
+    pub lines: BTreeMap<String, u64>,
+    pub messages: BTreeMap<MessageId, Spread>,
     /// The bytes that all nodes have sent to each other, if they are counted. Counting is slow.
     pub sent: Option<u64>,
     /// Numbers of the frames, of the inputs of the machines, and of the batches for their disks.
@@ -45,7 +45,7 @@ pub struct Watch {
     /// How often a peer has asked another one for its writes.
     pub questions: usize,
     /// The connections that were opened, by their purpose.
-    pub dials: SortedMap<String, u64>,
+    pub dials: BTreeMap<String, u64>,
     /// The buffer in which messages are encoded to measure them.
     frame: Vec<u8>,
     /// The last news of members that was measured. Thousands of peers are sent the same.

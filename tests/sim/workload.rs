@@ -1,12 +1,11 @@
 //! Clients that publish and write over limited links, and the record of what each peer delivered.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
 use rumormill::internals::proto::base::address::Addr;
-use rumormill::internals::proto::base::sorted::SortedMap;
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::gossip::MAX_PAYLOAD;
 use rumormill::internals::proto::kv::request::{ClientRequest, Copies, Request, StoreError};
@@ -87,9 +86,9 @@ impl Client {
 pub struct Workload {
     pub world: World,
     pub peers: Vec<NodeId>,
-    pub accepted: SortedMap<MessageId, Accepted>,
+    pub accepted: BTreeMap<MessageId, Accepted>,
     /// When each peer delivered each message.
-    pub delivered: SortedMap<NodeId, SortedMap<MessageId, Time>>,
+    pub delivered: BTreeMap<NodeId, BTreeMap<MessageId, Time>>,
     /// The keys of the confirmed writes.
     pub written: Vec<String>,
     /// The replies that are for none of these clients, if a test wants them.
@@ -99,7 +98,7 @@ pub struct Workload {
     /// The copies of the clients' writes. At first they are bulk writers, which can outrun a link.
     pub copies: Copies,
     network: Network,
-    clients: SortedMap<NodeId, Client>,
+    clients: BTreeMap<NodeId, Client>,
     /// The token of the last request. A greater one belongs to another client.
     tokens: u64,
 }
@@ -133,14 +132,14 @@ impl Workload {
         let mut load = Self {
             world,
             peers: Vec::new(),
-            accepted: SortedMap::new(),
-            delivered: SortedMap::new(),
+            accepted: BTreeMap::new(),
+            delivered: BTreeMap::new(),
             written: Vec::new(),
             other_replies: None,
             configure: Box::new(|_, config| config),
             copies: Copies::One,
             network,
-            clients: SortedMap::new(),
+            clients: BTreeMap::new(),
             tokens: 0,
         };
         for _ in 0..peers {
@@ -177,7 +176,7 @@ impl Workload {
         let id = self.world.add(me, Kind::Peer((self.configure)(self.peers.len(), config)));
         self.world.start(id);
         self.peers.push(id);
-        self.delivered.insert(id, SortedMap::new());
+        self.delivered.insert(id, BTreeMap::new());
         id
     }
 

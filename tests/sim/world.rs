@@ -8,7 +8,7 @@
 //! A test adds and starts nodes, and lets time pass with [`World::run_for`]. In between it sends
 //! commands and injects faults.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
@@ -16,7 +16,6 @@ use rand::{RngExt, SeedableRng};
 use rumormill::internals::proto::base::address::Addr;
 use rumormill::internals::proto::base::identity::Identity;
 use rumormill::internals::proto::base::planted::{ClaimFlaw, OrderFlaw};
-use rumormill::internals::proto::base::sorted::SortedMap;
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::base::version_vector::Seen;
 use rumormill::internals::proto::kv::request::seen_of;
@@ -123,18 +122,18 @@ pub struct World {
     queue: Queue,
     pub nodes: Vec<Node>,
     /// The disks of seeds.
-    pub disks: SortedMap<NodeId, Disk<SeedState>>,
+    pub disks: BTreeMap<NodeId, Disk<SeedState>>,
     /// The disks of peers.
-    pub replica_disks: SortedMap<NodeId, Disk<ReplicaDisk>>,
+    pub replica_disks: BTreeMap<NodeId, Disk<ReplicaDisk>>,
     /// The nodes whose disks sync nothing, as bits. A write that was made meanwhile is lost.
     pub hung_disks: u64,
     /// The nodes whose disks take longer for each write, and by how much.
-    pub slow_disks: SortedMap<NodeId, Duration>,
+    pub slow_disks: BTreeMap<NodeId, Duration>,
     /// The sizes of those disks that have one.
-    pub(super) volumes: SortedMap<NodeId, Volume>,
+    pub(super) volumes: BTreeMap<NodeId, Volume>,
     /// The lineage and the neighbours that each peer had at its last end, unless it has lost its
     /// disk.
-    peer_files: SortedMap<NodeId, PeerFiles>,
+    peer_files: BTreeMap<NodeId, PeerFiles>,
     /// True if a peer without seeds dials the neighbours of its last run.
     pub keeps_neighbours: bool,
     /// True if disks survive crashes.
@@ -148,11 +147,11 @@ pub struct World {
     /// Number of twins that each further process gets, for its [snapshots](super::snapshots).
     pub twins_each: usize,
     /// The identities that the operator has written into the CONFIG of the seeds.
-    pub(super) named: SortedMap<Addr, Identity>,
+    pub(super) named: BTreeMap<Addr, Identity>,
     /// True if the CONFIG of the peers has these identities too.
     pub tells_peers: bool,
     /// What each node knew about the seeds at its last end.
-    pub(super) seed_files: SortedMap<NodeId, SeedFiles>,
+    pub(super) seed_files: BTreeMap<NodeId, SeedFiles>,
     /// The node that a dial of each address reaches.
     pub(super) places: HashMap<Addr, NodeId>,
     pub dns: Dns,
@@ -176,7 +175,7 @@ pub struct World {
     pub tally: Tally,
     /// The version vectors that clients of the store were given, by the token of their last
     /// request.
-    pub sessions: SortedMap<u64, Seen>,
+    pub sessions: BTreeMap<u64, Seen>,
     /// One member list that all peers share, if set. It saves the memory that many peers need.
     pub shared: Option<SharedMembers>,
     /// The programs that claim names, if there are any.
@@ -197,21 +196,21 @@ impl World {
             now: START,
             queue: Queue::default(),
             nodes: Vec::new(),
-            disks: SortedMap::new(),
-            replica_disks: SortedMap::new(),
+            disks: BTreeMap::new(),
+            replica_disks: BTreeMap::new(),
             hung_disks: 0,
-            slow_disks: SortedMap::new(),
-            volumes: SortedMap::new(),
-            peer_files: SortedMap::new(),
+            slow_disks: BTreeMap::new(),
+            volumes: BTreeMap::new(),
+            peer_files: BTreeMap::new(),
             keeps_neighbours: false,
             disks_survive: false,
             keyed: false,
             keeps_identities: false,
             share_one_identity: false,
             twins_each: 0,
-            named: SortedMap::new(),
+            named: BTreeMap::new(),
             tells_peers: true,
-            seed_files: SortedMap::new(),
+            seed_files: BTreeMap::new(),
             places: HashMap::new(),
             dns: Dns::default(),
             links: Vec::new(),
@@ -225,7 +224,7 @@ impl World {
             watch: None,
             replies: None,
             tally: Tally::default(),
-            sessions: SortedMap::new(),
+            sessions: BTreeMap::new(),
             shared: None,
             programs: None,
             clients: None,

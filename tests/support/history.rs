@@ -5,8 +5,9 @@
 //! it was denied or never answered, because it may have taken effect. The request for a death
 //! begins when a seed first proposes it, and has no answer. Only a list shows that it happened.
 
+use std::collections::BTreeSet;
+
 use rumormill::internals::proto::base::address::Incarnation;
-use rumormill::internals::proto::base::sorted::SortedSet;
 use rumormill::internals::proto::membership::registry::Status;
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
@@ -75,9 +76,9 @@ pub type Requester = u64;
 pub struct History {
     tester: LinearizabilityTester<Requester, Membership>,
     /// The requests that have no answer yet.
-    open: SortedSet<Requester>,
+    open: BTreeSet<Requester>,
     /// All requests so far, answered or not.
-    begun: SortedSet<Requester>,
+    begun: BTreeSet<Requester>,
     /// Whether a single registry could have given all answers so far.
     pub linearizable: bool,
 }
@@ -86,8 +87,8 @@ impl History {
     pub fn new(start: Entry) -> Self {
         Self {
             tester: LinearizabilityTester::new(Membership(start)),
-            open: SortedSet::new(),
-            begun: SortedSet::new(),
+            open: BTreeSet::new(),
+            begun: BTreeSet::new(),
             linearizable: true,
         }
     }

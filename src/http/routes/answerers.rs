@@ -1,6 +1,7 @@
 //! The programs that answer queries at this peer. Each gets its queries as a stream of events, and
 //! sends each answer as a request of its own.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use axum::body::Bytes;
@@ -17,7 +18,6 @@ use crate::http::json::marked;
 use crate::http::server::client_socket::{ClientSocket, closed};
 use crate::node::{PeerHandle, Request, Requests, Stopped, random_seed};
 use crate::proto::base::mutex::lock;
-use crate::proto::base::sorted::SortedMap;
 
 /// Maximum number of queries that wait for the answers of this peer's programs.
 const MAX_OPEN_QUERIES: usize = 1_024;
@@ -115,10 +115,10 @@ struct OpenQuery {
 struct Programs {
     /// The programs by their numbers. The newest program of a name gets the queries, so that a
     /// restarted program need not wait until its old stream is found dead.
-    by_number: SortedMap<u64, Program>,
+    by_number: BTreeMap<u64, Program>,
     last_number: u64,
     /// The queries without an answer, by their id.
-    open: SortedMap<String, OpenQuery>,
+    open: BTreeMap<String, OpenQuery>,
 }
 
 impl Programs {
@@ -272,7 +272,7 @@ impl Drop for Registration {
     fn drop(&mut self) {
         let mut programs = self.answerers.lock();
         programs.by_number.remove(&self.number);
-        let (lost, others): (SortedMap<_, _>, _) = std::mem::take(&mut programs.open)
+        let (lost, others): (BTreeMap<_, _>, _) = std::mem::take(&mut programs.open)
             .into_iter()
             .partition(|(_, open)| open.program == self.number);
         programs.open = others;

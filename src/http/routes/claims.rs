@@ -1,6 +1,7 @@
 //! The routes of claims: taking, renewing and releasing a lock, and finding its holder
 //! (docs/reference/http.md).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,7 +29,6 @@ use crate::http::server::client_socket::{ClientSocket, closed};
 use crate::http::server::lanes::Lane;
 use crate::http::store::metadata::{METADATA, RequestMetadata, header_of_grant, wait_for_past};
 use crate::node::{Claim, PeerHandle};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::claims::{
     ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, DataWait, LastHolder, MissingWrites, Work,
 };
@@ -50,7 +50,7 @@ const MAX_RENEWALS: usize = 100;
 const MAX_RENEWALS_HEADER: &str = "max-renewals";
 
 type Name = Result<Path<String>, PathRejection>;
-type Parameters = SortedMap<String, String>;
+type Parameters = BTreeMap<String, String>;
 
 /// Returns the routes of claims. Those that wait or last are counted in `long_claims`.
 pub(crate) fn routes(long_requests: LongRequests, long_claims: LongRequests) -> Router<PeerHandle> {

@@ -1,5 +1,6 @@
 //! The recent changes of members, which all clients of a peer's stream share.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,6 @@ use crate::http::json;
 use crate::http::views::{self, MemberView};
 use crate::node::{MemberDiffs, PeerHandle, Recent, Stopped};
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::members::MemberDiff;
 use crate::proto::membership::registry::Status;
 use crate::proto::membership::tags::size_of;
@@ -116,7 +116,7 @@ struct HeldUpdate {
 /// `UPDATE_DELAY`. Most suspicions end in a join or a death before that, and clients then get only
 /// that change.
 async fn record(mut diffs: MemberDiffs, changes: Recent<MemberChange>) -> Option<()> {
-    let mut updates: SortedMap<Addr, HeldUpdate> = SortedMap::new();
+    let mut updates: BTreeMap<Addr, HeldUpdate> = BTreeMap::new();
     loop {
         let next = updates.iter().map(|(address, held)| (held.due, *address)).min();
         let next_due = next.map_or_else(Instant::now, |(due, _)| due);

@@ -15,7 +15,6 @@ use crate::http::json;
 use crate::http::views::MessageView;
 use crate::node::PeerHandle;
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::sort;
 use crate::proto::base::time::Time;
 use crate::proto::machine::operator::{Arrival, Holding, OperatorCommand, OperatorReply, Topic};
 use crate::proto::membership::registry::Record;
@@ -182,9 +181,9 @@ fn spread_json(
             Err(reason) => silent.push((member, reason)),
         }
     }
-    sort(&mut arrivals);
-    sort(&mut missing);
-    sort(&mut silent);
+    arrivals.sort();
+    missing.sort();
+    silent.sort();
 
     // Each arrival also has the time since the first one that was not fetched. That is capped, so
     // that its microseconds fit 64 bits.

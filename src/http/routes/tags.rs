@@ -1,5 +1,6 @@
 //! The routes of this peer's own tags, and the query parameter that selects members by theirs.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +20,6 @@ use crate::http::json;
 use crate::http::route::Lane;
 use crate::node::PeerHandle;
 use crate::node::callers::tag_keeper::{TagEdit, TagError};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::membership::tags::{TagMap, check_name};
 
 /// Longest time to live of a tag.
@@ -74,7 +74,7 @@ async fn show(State(peer): State<PeerHandle>) -> Served {
 }
 
 /// The tags of a body by name. None stands for null.
-type Fields = SortedMap<Arc<str>, Option<Arc<str>>>;
+type Fields = BTreeMap<Arc<str>, Option<Arc<str>>>;
 
 /// Parses a body that is an object of texts and nulls. `wrong` makes the error for any other body.
 fn fields_of(body: &[u8], wrong: fn() -> ApiError) -> Result<Fields, ApiError> {

@@ -1,6 +1,7 @@
 //! The query parameters with which a request to the store names the claim that it depends on, the
 //! refusal for missing writes, and the way out of it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::State;
@@ -12,7 +13,6 @@ use crate::http::answer::{ApiError, Served, bad, flag_of, ok, parameters_of};
 use crate::http::outer_lock::{OuterLock, give_up_line};
 use crate::http::routes::claims::{token_of, with_missing};
 use crate::node::Store;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::kv::request::StoreError;
 use crate::proto::machine::claims::{self, HeldName, MissingWrites};
 use crate::proto::message::claims::FencingToken;
@@ -28,7 +28,7 @@ pub(crate) struct Fence {
 
 impl Fence {
     /// Removes its parameters from a query.
-    pub(crate) fn take(parameters: &mut SortedMap<String, String>) -> Result<Self, ApiError> {
+    pub(crate) fn take(parameters: &mut BTreeMap<String, String>) -> Result<Self, ApiError> {
         let outer = parameters.remove("outer");
         match (parameters.remove("claim"), token_of(parameters)?) {
             (None, None) if outer.is_none() => Ok(Self { own: None, outer: Vec::new() }),

@@ -3,6 +3,7 @@
 //! A line that is invalid or does not fit is left out, and the answer names it. Only a fault of the
 //! body or of the whole store ends an import early.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -15,7 +16,6 @@ use super::metadata::{METADATA, RequestMetadata, answer, wait_for_past};
 use super::store_routes::StoreRoutes;
 use crate::http::answer::{ApiError, Served, reserve};
 use crate::node::Store;
-use crate::proto::base::sorted::{SortedSet, sort_by_key};
 use crate::proto::kv::request::{Request, StoreError, check_new_key};
 use crate::proto::kv::value::Value as StoredValue;
 
@@ -41,7 +41,7 @@ struct Batch {
     /// Whether they become siblings. Otherwise each replaces the values of its key, and no key
     /// comes twice.
     adds: bool,
-    keys: SortedSet<Arc<str>>,
+    keys: BTreeSet<Arc<str>>,
     bytes: usize,
 }
 
@@ -286,7 +286,7 @@ impl<'a> Import<'a> {
         // order.
         self.refused_count += 1;
         self.refused.push(refusal);
-        sort_by_key(&mut self.refused, |refusal| refusal.line);
+        self.refused.sort_by_key(|refusal| refusal.line);
         self.refused.truncate(MAX_LISTED);
     }
 

@@ -3,6 +3,7 @@
 //! Lines are streamed, so the size of the body does not matter. A tree of JSON takes up to a
 //! hundred times the bytes of its text. So a line is split without one.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -16,7 +17,6 @@ use super::export::{BEGIN, END, EXPIRES, MAX_SIBLINGS};
 use crate::http::answer::{ApiError, BodyCharge};
 use crate::http::guards::request_body::{MAX_BODY, discard, without_mark};
 use crate::http::json::{self, NotExactly, TTL};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::kv::value::Value as StoredValue;
 
 /// Maximum length of a line: a value has at most 1 MiB, and JSON may need six bytes for one.
@@ -50,7 +50,7 @@ pub(crate) struct KeyLine {
 }
 
 /// The fields of a line by their names, each as its text of JSON.
-struct Fields<'a>(SortedMap<&'static str, &'a [u8]>);
+struct Fields<'a>(BTreeMap<&'static str, &'a [u8]>);
 
 impl<'a> Fields<'a> {
     /// Splits one line of a backup into the texts of its fields. It builds no tree of JSON, which
@@ -63,7 +63,7 @@ impl<'a> Fields<'a> {
             format!("it {}{advice}", NotExactly::NotJson(error))
         };
 
-        let mut fields = Self(SortedMap::new());
+        let mut fields = Self(BTreeMap::new());
         let mut added = Ok(());
         let checked = json::each_field(line, &mut |name, text| {
             if added.is_ok() {

@@ -1,5 +1,6 @@
 //! The routes for many keys: list them, and write several at once.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::body::Bytes;
@@ -23,7 +24,6 @@ use crate::http::guards::request_body::{Tree, not_json, take_field};
 use crate::http::json::{self, TTL, Taken};
 use crate::http::route::Lane;
 use crate::node::Store;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::kv::condition::Condition;
 use crate::proto::kv::request::{MAX_EDITS, Request, StoreError};
 use crate::proto::kv::store::{Entry, Listing};
@@ -47,7 +47,7 @@ impl KeysQuery {
     /// Parses the query of `GET /kvs`, which requests either a list of keys or a stream of their
     /// changes (`watch`). The caller has removed the parameters that name a lock. Fails with 400 if
     /// one is invalid, or if those of a list and of a watch are mixed.
-    fn of(mut parameters: SortedMap<String, String>) -> Result<Self, ApiError> {
+    fn of(mut parameters: BTreeMap<String, String>) -> Result<Self, ApiError> {
         // The causal metadata is read elsewhere, and must not be taken for a parameter of a list.
         parameters.remove(METADATA);
         let values = flag_of(&mut parameters, "values")?;

@@ -5,12 +5,12 @@
 //! they first occur, and a context needs only the entries that have changed (Singhal and
 //! Kshemkalyani, 1992).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::frame::DecodeError;
 use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_17};
 use crate::proto::base::replica_name::{Name, Replica};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::version_vector::{Dot, MAX_CLOCK, Seen, VersionVector};
 use crate::proto::kv::numbered::{Entries, Numbered, NumberedMessage, NumberedWrite, ValueTtl};
 use crate::proto::kv::write::Write;
@@ -37,7 +37,7 @@ pub struct Numbering([Sent; 2]);
 /// The names and the context that one band has sent.
 #[derive(Debug, Default)]
 struct Sent {
-    numbers: SortedMap<Replica, u32>,
+    numbers: BTreeMap<Replica, u32>,
     /// Approximate size of all names in `numbers`.
     name_bytes: usize,
     /// The last context that was sent.

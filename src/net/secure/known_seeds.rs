@@ -1,12 +1,12 @@
 //! The identities of the seeds, pinned by CONFIG or on first use.
 
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::{fmt, io};
 
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::mutex::lock;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::network::Network;
 
 /// The identity of a seed could not be written to disk.
@@ -29,7 +29,7 @@ pub struct KnownSeeds(Mutex<KnownIdentities>);
 struct KnownIdentities {
     /// The seeds, each with its identity if that is known. Seeds may be added, because they can be
     /// replaced.
-    by_seed: SortedMap<Addr, Option<Identity>>,
+    by_seed: BTreeMap<Addr, Option<Identity>>,
     /// The identities that were given or persisted, oldest first. A seed may have several.
     kept: Vec<(Addr, Identity)>,
     persist: PersistFn,
@@ -48,7 +48,7 @@ impl KnownSeeds {
         seeds: impl IntoIterator<Item = (Addr, Option<Identity>)>,
         keep: impl FnMut(Addr, &Identity) -> Result<(), NotKept> + Send + 'static,
     ) -> Self {
-        let by_seed: SortedMap<Addr, Option<Identity>> = seeds.into_iter().collect();
+        let by_seed: BTreeMap<Addr, Option<Identity>> = seeds.into_iter().collect();
         let kept = by_seed
             .iter()
             .filter_map(|(seed, identity)| identity.map(|identity| (*seed, identity)))

@@ -1,12 +1,11 @@
 //! The changes of members or tags that a subscriber has not read yet, and which of them it loses if
 //! it falls behind.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
 use std::sync::Arc;
 
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::commands::MemberEvent;
 use crate::proto::machine::members::MemberDiff;
 use crate::proto::membership::tags::{self, TagMap};
@@ -94,7 +93,7 @@ fn bytes_of(tags: &TagMap) -> usize {
 /// Unread changes. A long backlog drops obsolete changes, so its reader still arrives at the
 /// present state. A full one drops the oldest.
 pub(crate) struct ChangeBacklog<C: Change> {
-    changes: SortedMap<u64, C>,
+    changes: BTreeMap<u64, C>,
     /// The number of the latest unread change of each subject.
     latest: HashMap<C::Subject, u64>,
     numbers_used: u64,
@@ -106,7 +105,7 @@ pub(crate) struct ChangeBacklog<C: Change> {
 impl<C: Change> Default for ChangeBacklog<C> {
     fn default() -> Self {
         Self {
-            changes: SortedMap::new(),
+            changes: BTreeMap::new(),
             latest: HashMap::new(),
             numbers_used: 0,
             bytes: 0,

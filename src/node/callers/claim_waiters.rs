@@ -1,5 +1,6 @@
 //! The callers in this process that wait for claims or lookups, and those that hold a name.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +9,6 @@ use tokio::sync::{mpsc, oneshot};
 use super::latest;
 use crate::clock::Clock;
 use crate::node::host::log::HostLog;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::RequestId;
@@ -67,12 +67,12 @@ pub struct Claimant {
 #[derive(Default)]
 pub struct ClaimWaiters {
     /// The callers that wait for a grant or a renewal, by their request.
-    pub granted: SortedMap<RequestId, Claimant>,
-    pub lookups: SortedMap<RequestId, Lookup>,
+    pub granted: BTreeMap<RequestId, Claimant>,
+    pub lookups: BTreeMap<RequestId, Lookup>,
     /// The callers that end a claim.
-    pub ending: SortedMap<RequestId, oneshot::Sender<bool>>,
+    pub ending: BTreeMap<RequestId, oneshot::Sender<bool>>,
     /// The names that this peer holds, with their tokens. Removing one notifies its holder.
-    held: SortedMap<(Arc<str>, FencingToken), latest::Sender<Validity>>,
+    held: BTreeMap<(Arc<str>, FencingToken), latest::Sender<Validity>>,
     /// The machine reports this just before a grant. It waits here for that grant.
     inherited: Inherited,
 }

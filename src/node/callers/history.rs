@@ -3,9 +3,9 @@
 //!
 //! They stay in the peer's own list, so they cost no memory in a program that never subscribes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::{AGE_ERROR, MAX_AGE};
 use crate::proto::machine::delivery::{Audience, Delivered, Delivery};
@@ -18,7 +18,7 @@ type Topic = Option<Arc<str>>;
 pub(crate) struct History {
     /// The topics that have had a subscription, for as long as messages from before the join may be
     /// held.
-    taken: SortedSet<Topic>,
+    taken: BTreeSet<Topic>,
 }
 
 impl History {
@@ -51,7 +51,7 @@ impl History {
         let list = machine.rumors().list();
         let deliveries = machine.rumors().deliveries();
         // The origins that have a message in `earlier`.
-        let mut publishers = SortedSet::new();
+        let mut publishers = BTreeSet::new();
         let mut earlier = Vec::new();
         for (message, incomplete) in deliveries.with_history(list) {
             // `life` is the start time of the origin's process. The time of publication is counted

@@ -3,12 +3,12 @@
 //! tokio's wakes its receivers in a random order, so a test would not repeat itself. It also cannot
 //! be polled, as a `Stream` has to.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 use crate::proto::base::mutex::lock;
-use crate::proto::base::sorted::SortedMap;
 
 #[derive(Debug)]
 struct State<T> {
@@ -18,7 +18,7 @@ struct State<T> {
     is_closed: bool,
     receivers_made: u64,
     /// The receivers that wait, by their number.
-    waiting: SortedMap<u64, Waker>,
+    waiting: BTreeMap<u64, Waker>,
 }
 
 type Shared<T> = Arc<Mutex<State<T>>>;
@@ -38,7 +38,7 @@ pub(crate) struct Sender<T>(Shared<T>);
 
 impl<T: Clone> Sender<T> {
     pub(crate) fn new(value: T) -> Self {
-        let waiting = SortedMap::new();
+        let waiting = BTreeMap::new();
         let state = State { value, version: 0, is_closed: false, receivers_made: 0, waiting };
         Self(Arc::new(Mutex::new(state)))
     }

@@ -4,6 +4,7 @@
 //! A [`ChangeBacklog`] bounds what one subscriber has not read. A dropped subscription is removed
 //! at once, so it costs neither memory nor time.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, Weak};
@@ -11,7 +12,6 @@ use std::task::{Context, Poll, Waker, ready};
 
 use super::backlog::{Change, ChangeBacklog};
 use crate::proto::base::mutex::lock;
-use crate::proto::base::sorted::SortedMap;
 
 /// The state that the host shares with one subscriber.
 struct Shared<C: Change> {
@@ -32,7 +32,7 @@ fn update<C: Change>(shared: &Mutex<Shared<C>>, change: impl FnOnce(&mut Shared<
 }
 
 /// The subscriptions, by their number.
-type All<C> = Mutex<SortedMap<u64, Arc<Mutex<Shared<C>>>>>;
+type All<C> = Mutex<BTreeMap<u64, Arc<Mutex<Shared<C>>>>>;
 
 /// The host's side of all subscriptions of one kind. Dropping it ends them.
 pub struct Subscribers<C: Change> {

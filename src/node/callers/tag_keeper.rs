@@ -4,6 +4,7 @@
 // Only HTTP stores tags, or gives them a time to live.
 #![cfg_attr(not(feature = "http"), allow(dead_code))]
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +14,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::node::host::DISK_STALL;
 use crate::node::library::handle::{Handle, Stopped};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::commands::PeerCommand;
 use crate::proto::machine::config::{InvalidConfig, check_tags};
 use crate::proto::membership::tags::TagMap;
@@ -28,7 +28,7 @@ pub(crate) struct Lifetime {
 }
 
 /// The lifetimes of the tags that have one, by their names.
-type Ends = SortedMap<Arc<str>, Lifetime>;
+type Ends = BTreeMap<Arc<str>, Lifetime>;
 
 /// The tags that remain when those have ended for which `has_ended` holds.
 fn without_ended(
@@ -132,7 +132,7 @@ pub(crate) enum TagEdit {
     Replace(TagMap),
     /// Sets each tag with a value, for `ttl` if there is one, and removes the others.
     Patch {
-        patch: SortedMap<Arc<str>, Option<Arc<str>>>,
+        patch: BTreeMap<Arc<str>, Option<Arc<str>>>,
         ttl: Option<Duration>,
     },
     /// Sets the timed tags that this process had at an earlier address.
@@ -255,7 +255,7 @@ impl Handle<PeerMachine> {
         let expire = async move {
             sleep_until(end).await;
             // The edit gets a task of its own, because it replaces this one and so aborts it.
-            let nothing = TagEdit::Patch { patch: SortedMap::new(), ttl: None };
+            let nothing = TagEdit::Patch { patch: BTreeMap::new(), ttl: None };
             drop(peer.spawn_edit(nothing, Lasting::ThisRun));
         };
         Some(AbortOnDropHandle::new(self.spawn(expire)))

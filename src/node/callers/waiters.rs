@@ -4,6 +4,7 @@
 //! Each answer, message or event is sent only after the log lines about it are written. A program
 //! that does not take its messages delays no other.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -23,7 +24,6 @@ use crate::node::host::inbox::Hosted;
 use crate::node::host::log::HostLog;
 use crate::node::library::members::MemberValues;
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::earliest;
 use crate::proto::gossip::MAX_PAYLOAD;
@@ -51,15 +51,15 @@ type Published = Result<MessageId, PublishError>;
 #[derive(Default)]
 pub struct PeerWaiters {
     requests_made: u64,
-    pub published: SortedMap<RequestId, oneshot::Sender<Published>>,
+    pub published: BTreeMap<RequestId, oneshot::Sender<Published>>,
     /// The publishers that wait until the peer has room.
     pub(in crate::node) publishers: PublishLine,
     /// Whether the peer has got the command to stop, so that no publisher joins the line.
     pub is_stopping: bool,
     pub left: Option<oneshot::Sender<LeaveReport>>,
-    pub stored: SortedMap<RequestId, oneshot::Sender<Reply>>,
-    pub operated: SortedMap<RequestId, oneshot::Sender<OperatorReply>>,
-    pub replied: SortedMap<RequestId, oneshot::Sender<Result<request_queue::Reply, CallError>>>,
+    pub stored: BTreeMap<RequestId, oneshot::Sender<Reply>>,
+    pub operated: BTreeMap<RequestId, oneshot::Sender<OperatorReply>>,
+    pub replied: BTreeMap<RequestId, oneshot::Sender<Result<request_queue::Reply, CallError>>>,
     pub claims: ClaimWaiters,
     /// The messages that subscribers have not read.
     pub mailbox: Mailbox,
@@ -146,7 +146,7 @@ impl PeerWaiters {
 
 /// Answers the caller that waits for this request, after the log was written.
 fn answer<T>(
-    waiting: &mut SortedMap<RequestId, oneshot::Sender<T>>,
+    waiting: &mut BTreeMap<RequestId, oneshot::Sender<T>>,
     log: &mut HostLog,
     request: RequestId,
     with: T,

@@ -4,11 +4,12 @@
 //! The changes, here called items, are numbered. A stream that was not woken can move its position
 //! past them without reading any.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::latest;
-use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::prefixes::at_prefixes_of;
 
 /// Number of items after which all streams are woken, so that each sends its position. It is a
 /// sixteenth of the items that are kept, so a client that resumes at once has missed nothing.
@@ -21,7 +22,7 @@ pub(crate) const MAX_PASSED_BYTES: usize = 1 << 20;
 pub struct Wakers {
     /// For each prefix of keys, the number after that of the last item which it has matched. The
     /// empty one matches all items.
-    prefixes: SortedMap<Arc<str>, latest::Sender<u64>>,
+    prefixes: BTreeMap<Arc<str>, latest::Sender<u64>>,
     /// The number after that of the last item.
     end: Arc<AtomicU64>,
     /// Number of items since all streams were last woken.
@@ -43,7 +44,7 @@ impl Wakers {
 
     /// Wakes the streams of each prefix of a changed key.
     pub(crate) fn add_change(&mut self, key: &str, end: u64, bytes: usize) {
-        for streams in self.prefixes.at_prefixes_of(key) {
+        for streams in at_prefixes_of(&self.prefixes, key) {
             streams.set(end);
         }
         self.pass(end, bytes);

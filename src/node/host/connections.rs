@@ -1,5 +1,6 @@
 //! The table of a host's connections, and the encoding of what is sent over them.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use tokio::sync::mpsc;
@@ -17,7 +18,6 @@ use crate::net::handshake::{self, Established};
 use crate::net::secure::Security;
 use crate::net::transport::Transport;
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::Conn;
 use crate::proto::machine::interface::{DialLimits, Input, OpenFailure};
 use crate::proto::message::{Envelope, Hello, Purpose, Response, Role, Welcome};
@@ -43,9 +43,9 @@ pub(super) struct Conns<M: Hosted> {
     pub security: Option<Security>,
     /// Number of open connections above which only probes are accepted.
     max_open: usize,
-    pub open: SortedMap<Conn, Box<Connection<M>>>,
-    unanswered: SortedMap<Conn, Unanswered>,
-    dialling: SortedMap<Conn, AbortHandle>,
+    pub open: BTreeMap<Conn, Box<Connection<M>>>,
+    unanswered: BTreeMap<Conn, Unanswered>,
+    dialling: BTreeMap<Conn, AbortHandle>,
     last_incoming_number: Conn,
     /// Open connections to be flushed at the end of the turn.
     dirty: Vec<Conn>,
@@ -68,9 +68,9 @@ impl<M: Hosted> Conns<M> {
             transport,
             security,
             max_open,
-            open: SortedMap::new(),
-            unanswered: SortedMap::new(),
-            dialling: SortedMap::new(),
+            open: BTreeMap::new(),
+            unanswered: BTreeMap::new(),
+            dialling: BTreeMap::new(),
             // Incoming connections get odd numbers. The machine gives even ones to those that it
             // opens.
             last_incoming_number: 1,
@@ -96,7 +96,7 @@ impl<M: Hosted> Conns<M> {
     }
 
     /// Number of bytes in each open connection's send queue.
-    pub(crate) fn waiting(&self) -> SortedMap<Conn, usize> {
+    pub(crate) fn waiting(&self) -> BTreeMap<Conn, usize> {
         self.open.iter().map(|(conn, connection)| (*conn, connection.waiting())).collect()
     }
 

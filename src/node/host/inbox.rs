@@ -1,13 +1,14 @@
 //! The inbox of a host: the inputs from its connections, from its disk, and from the handles in
 //! this process. [`Hosted`] is the trait of a machine that takes them.
 
+use std::collections::BTreeMap;
+
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use super::connection_limits::ConnectionSlots;
 use super::log::HostLog;
 use crate::clock::Clock;
 use crate::net::handshake::Established;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::commands::AboutSeeds;
@@ -60,7 +61,7 @@ pub(crate) enum Inbound<M: Hosted> {
     Halt,
     /// A request for the size in bytes of each connection's send queue.
     #[cfg_attr(not(feature = "http"), allow(dead_code))] // only the HTTP API sends this
-    Waiting(oneshot::Sender<SortedMap<Conn, usize>>),
+    Waiting(oneshot::Sender<BTreeMap<Conn, usize>>),
     /// All batches up to this one are on disk.
     #[cfg_attr(not(feature = "durable"), allow(dead_code))] // only the disk writer sends this
     Durable(u64),

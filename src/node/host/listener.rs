@@ -7,6 +7,7 @@
 //! One port may serve links and another protocol, such as HTTP. A link begins with the length of
 //! its hello, whose first byte is 0. No text protocol begins with that byte.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -30,7 +31,6 @@ use crate::net::transport::Listener;
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::mutex::lock;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::log_dedup::LogDedup;
 use crate::proto::machine::network::Network;
@@ -377,7 +377,7 @@ pub(in crate::node) async fn run<M: Hosted>(
 /// Accepts connections, or closes them and logs the reason.
 struct Acceptor<M: Hosted> {
     /// Connections whose hello has not arrived, in the order in which they came.
-    half_open: Mutex<SortedMap<u64, AbortHandle>>,
+    half_open: Mutex<BTreeMap<u64, AbortHandle>>,
     network: Network,
     security: Option<Security>,
     inbox: mpsc::Sender<Inbound<M>>,

@@ -4,6 +4,7 @@
 //! machine, so any task of the process may have one.
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,7 +28,6 @@ use crate::node::host::place::Place;
 use crate::node::host::platform::Platform;
 use crate::proto::base::address::Addr;
 #[cfg(feature = "http")]
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 #[cfg(feature = "http")]
 use crate::proto::machine::Conn;
@@ -269,7 +269,7 @@ impl<M: Hosted> Handle<M> {
     ///
     /// If the node has stopped.
     #[cfg(feature = "http")]
-    pub(crate) async fn waiting(&self) -> Result<SortedMap<Conn, usize>, Stopped> {
+    pub(crate) async fn waiting(&self) -> Result<BTreeMap<Conn, usize>, Stopped> {
         self.call(Inbound::Waiting).await
     }
 

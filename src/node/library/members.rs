@@ -14,7 +14,6 @@ use super::handle::{Stopped, also_on_node};
 use super::peer::{Peer, PeerHandle};
 use crate::node::callers::latest;
 use crate::proto::base::address::{Addr, Incarnation};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::commands::PeerCommand;
 use crate::proto::machine::members::MemberDiff;
@@ -149,11 +148,11 @@ struct TagWait {
 struct MemberValue {
     listed: latest::Sender<Listed>,
     /// The members whose tags may be on their way.
-    awaited: SortedMap<Addr, TagWait>,
+    awaited: BTreeMap<Addr, TagWait>,
     me: Addr,
     /// Whether the peer has been ready. When it first is, all waits for tags end.
     was_whole: bool,
-    round_trips: SortedMap<Addr, Duration>,
+    round_trips: BTreeMap<Addr, Duration>,
     round_trips_due: Time,
 }
 
@@ -170,10 +169,10 @@ impl MemberValue {
         // `was_whole` is set once the list has shown all members of a ready peer.
         let mut value = Self {
             listed,
-            awaited: SortedMap::new(),
+            awaited: BTreeMap::new(),
             me: machine.address(),
             was_whole: false,
-            round_trips: SortedMap::new(),
+            round_trips: BTreeMap::new(),
             round_trips_due: now,
         };
 

@@ -13,7 +13,6 @@ use tokio::sync::mpsc;
 
 use super::store::{Store, Written};
 use crate::node::callers::recent::{BatchLimit, Follower, Missed};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::kv::request::{KeyChange, StoreError};
 use crate::proto::kv::store::Listing;
 use crate::proto::kv::value::{Cid, Value, ValueError};
@@ -134,7 +133,7 @@ impl Store {
             changes,
             // So the first items are the present values.
             must_read_all: true,
-            shown: SortedMap::new(),
+            shown: BTreeMap::new(),
         };
 
         self.peer.spawn(async move {
@@ -159,7 +158,7 @@ struct Watch {
     must_read_all: bool,
     /// The content id of the last item of each key, or None if it was absent. A prefix keeps no
     /// absent keys.
-    shown: SortedMap<Arc<str>, Option<Cid>>,
+    shown: BTreeMap<Arc<str>, Option<Cid>>,
 }
 
 impl Watch {
@@ -183,7 +182,7 @@ impl Watch {
     /// those keys with their present values.
     async fn next(&mut self) -> Result<Step, StoreError> {
         loop {
-            let mut present = SortedMap::new();
+            let mut present = BTreeMap::new();
             if self.must_read_all {
                 present = self.read_all().await?;
             } else if !self.changes.wait().await {
@@ -210,7 +209,7 @@ impl Watch {
 
     /// Reads all watched keys at one moment. That includes the keys shown so far, which may have
     /// been deleted.
-    async fn read_all(&mut self) -> Result<SortedMap<Arc<str>, Option<Value>>, StoreError> {
+    async fn read_all(&mut self) -> Result<BTreeMap<Arc<str>, Option<Value>>, StoreError> {
         if !self.is_prefix {
             return Ok([(Arc::clone(&self.name), self.store.first_value(&self.name).await?)].into());
         }
@@ -218,7 +217,7 @@ impl Watch {
         let listing = Listing { prefix: self.name.to_string(), values: true, ..Listing::default() };
         let (entries, _) = self.store.list(listing, None).await?;
         let shown = self.shown.keys().map(|key| (Arc::clone(key), None));
-        let mut all: SortedMap<_, _> = shown.collect();
+        let mut all: BTreeMap<_, _> = shown.collect();
         for (key, versions) in entries {
             all.insert(key, versions.into_iter().next().map(|version| version.value));
         }
@@ -228,8 +227,8 @@ impl Watch {
     /// Takes all changes so far, and returns the last value of each watched key among them. None if
     /// changes were missed. The peer reports a change before it answers a read that shows it, so no
     /// value is older than that of an earlier read.
-    fn take_changes(&mut self) -> Option<SortedMap<Arc<str>, Option<Value>>> {
-        let mut changed = SortedMap::new();
+    fn take_changes(&mut self) -> Option<BTreeMap<Arc<str>, Option<Value>>> {
+        let mut changed = BTreeMap::new();
         let mut has_gap = false;
 
         let end = self.changes.end();

@@ -4,6 +4,7 @@
 //! stream would not show when it catches up. So the members come from the stream itself, and a read
 //! of the key carries the stream's metadata.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use serde_json::Value;
@@ -15,7 +16,6 @@ use crate::client::{Client, ClientError, encoded};
 use crate::programs::config::attach_args::Filter;
 use crate::programs::console::fleet::parameters_of;
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::SortedMap;
 
 /// The state that a handler follows.
 pub(super) enum Subject<'a> {
@@ -28,7 +28,7 @@ pub(super) enum Subject<'a> {
 pub(super) struct Streamed {
     /// The last change of a member, or the last event that concerns the key.
     pub last: Value,
-    members: SortedMap<Addr, Value>,
+    members: BTreeMap<Addr, Value>,
 }
 
 /// The state as a command gets it.

@@ -10,7 +10,6 @@ use super::lock_args::{
     CLAIM_FENCE, CLAIM_INCOMPLETE, CLAIM_KEEPS_CHILDREN, CLAIM_LAST_HOLDER, CLAIM_OUTER,
     CLAIM_TOKEN,
 };
-use crate::proto::base::sorted::sort;
 
 /// Prefix of all variables.
 const START: &str = "RUMORMILL_";
@@ -53,7 +52,7 @@ fn unknown(commands: &[Command], set: impl Iterator<Item = (String, String)>) ->
 
     let mut unknown: Vec<String> =
         set.filter(|(name, value)| is_unknown(name, value, &known)).map(|(name, _)| name).collect();
-    sort(&mut unknown);
+    unknown.sort();
 
     unknown.iter().map(|name| format!("{name} is no option; {}", advice(name, &known))).collect()
 }

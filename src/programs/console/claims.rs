@@ -1,5 +1,6 @@
 //! The locks that a prompt holds while it is open.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
@@ -14,7 +15,6 @@ use super::fleet::{claim, claimed, release};
 use crate::client::{Client, encoded};
 use crate::http::json::printable;
 use crate::programs::config::attach_args::Command;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::claims::DEFAULT_LEASE;
 
 /// Time between two renewals. Several may fail before the lock is lost.
@@ -32,7 +32,7 @@ struct Grant {
 
 /// The locks that a prompt has claimed, by their names.
 #[derive(Default)]
-pub(crate) struct PromptClaims(SortedMap<String, Grant>);
+pub(crate) struct PromptClaims(BTreeMap<String, Grant>);
 
 impl PromptClaims {
     /// As [`execute()`]. But a claim needs no time to live here, and a release no token.

@@ -1,6 +1,7 @@
 //! The requests and answers of an operator's commands: for tags, queries, locks, links and network
 //! keys.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -10,7 +11,6 @@ use crate::client::{Client, ClientError, TIMED_OUT, encoded, with_query};
 use crate::http::json::printable;
 use crate::programs::config::attach_args::{Filter, Order, TagChange};
 use crate::programs::config::words::as_tag;
-use crate::proto::base::sorted::SortedMap;
 
 /// Time beyond the timeout of a query in which the peer has to begin its answer.
 const LATE_ANSWER: Duration = Duration::from_secs(2);
@@ -136,7 +136,7 @@ pub(super) fn unanswered(results: &Value) -> Option<String> {
             .then(|| "no member has these tags; members lists them".to_owned());
     }
 
-    let mut by_reason: SortedMap<String, Vec<String>> = SortedMap::new();
+    let mut by_reason: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for result in unanswered {
         by_reason.entry(plain(&result["reason"])).or_default().push(member_of(result));
     }

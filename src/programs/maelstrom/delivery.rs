@@ -21,11 +21,11 @@
 //! which forwards the gossip of all others. A *bare ack* is a body without frames, which is sent
 //! only for its ack.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::{Backoff, Time};
 
 /// A body counts as lost if it is still missing this long after a later one
@@ -79,7 +79,7 @@ pub(super) struct DeliveryHeader {
     /// Cumulative ack: all bodies of that run up to this number have arrived.
     up_to: u64,
     /// Selective acks: bodies after `up_to` that have arrived.
-    beyond: SortedSet<u64>,
+    beyond: BTreeSet<u64>,
 }
 
 impl DeliveryHeader {
@@ -170,7 +170,7 @@ struct Route {
     /// The sequence number of the last body that was sent.
     last_sent: u64,
     /// The sent bodies that wait for their ack, by sequence number.
-    unacked: SortedMap<u64, UnackedBody>,
+    unacked: BTreeMap<u64, UnackedBody>,
     /// The acks for the other node's bodies. Each body to that node carries them.
     received: DeliveryHeader,
     gap: Option<Gap>,
@@ -572,7 +572,7 @@ pub(super) struct Deliveries {
     others: Vec<String>,
     /// Number of nodes that are older than this one.
     older: usize,
-    routes: SortedMap<String, Route>,
+    routes: BTreeMap<String, Route>,
     /// The round trip to the other nodes. It rises at once, and falls slowly.
     round_trip: Option<Duration>,
 }
@@ -583,7 +583,7 @@ impl Deliveries {
     pub(crate) fn new(run_id: u64, others: Vec<String>, older: usize) -> Self {
         // Programs that transport these messages may read numbers as floating point, which keeps 53
         // bits.
-        Self { run_id: run_id >> 11, others, older, routes: SortedMap::new(), round_trip: None }
+        Self { run_id: run_id >> 11, others, older, routes: BTreeMap::new(), round_trip: None }
     }
 
     /// Returns the route to a node, which is created at its first use.

@@ -9,6 +9,7 @@
 //!
 //! All nodes run the same program, so they use its highest protocol version.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -18,7 +19,6 @@ use super::delivery::{Deliveries, Parcel};
 use super::sightings::{LostGossip, Sightings};
 use crate::net::codec::{self, HIGHEST, VersionRange};
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::interface::{Effect, Input, OpenFailure};
 use crate::proto::machine::{Conn, OpenError};
@@ -53,21 +53,21 @@ struct ConnName {
 pub(super) struct NodeLinks {
     me: Addr,
     /// Maelstrom's name of each node, by its synthetic address.
-    names: SortedMap<Addr, String>,
+    names: BTreeMap<Addr, String>,
     /// The reverse of `names`.
-    addresses: SortedMap<String, Addr>,
-    conn_names: SortedMap<Conn, ConnName>,
+    addresses: BTreeMap<String, Addr>,
+    conn_names: BTreeMap<Conn, ConnName>,
     /// The reverse of `conn_names`.
-    conns: SortedMap<ConnName, Conn>,
+    conns: BTreeMap<ConnName, Conn>,
     /// Connections that are being opened, with their deadlines.
-    opening: SortedMap<Conn, Time>,
+    opening: BTreeMap<Conn, Time>,
     /// Messages that have overtaken the answer which opens their connection, because its body was
     /// lost. The machine would ignore them, and their sender counts them as received.
-    early: SortedMap<Conn, Vec<Envelope>>,
+    early: BTreeMap<Conn, Vec<Envelope>>,
     /// The number of the last incoming connection.
     last_incoming: Conn,
     /// The frames that wait to be sent, by receiving node.
-    queues: SortedMap<String, FrameQueue>,
+    queues: BTreeMap<String, FrameQueue>,
     /// How long gossip to an older node, which may be the hub, is held for batching.
     hub_delay: Duration,
     delivery: Deliveries,
@@ -110,8 +110,8 @@ impl NodeLinks {
         hub_delay: Duration,
         has_hub: bool,
     ) -> Self {
-        let addresses: SortedMap<String, Addr> = all.collect();
-        let names: SortedMap<Addr, String> =
+        let addresses: BTreeMap<String, Addr> = all.collect();
+        let names: BTreeMap<Addr, String> =
             addresses.iter().map(|(name, addr)| (*addr, name.clone())).collect();
 
         // `names` is sorted by address, so the oldest node comes first.
@@ -123,13 +123,13 @@ impl NodeLinks {
             me,
             names,
             addresses,
-            conn_names: SortedMap::new(),
-            conns: SortedMap::new(),
-            opening: SortedMap::new(),
-            early: SortedMap::new(),
+            conn_names: BTreeMap::new(),
+            conns: BTreeMap::new(),
+            opening: BTreeMap::new(),
+            early: BTreeMap::new(),
             // Incoming connections get odd numbers.
             last_incoming: 1,
-            queues: SortedMap::new(),
+            queues: BTreeMap::new(),
             hub_delay,
             delivery: Deliveries::new(run_id, others, older_count),
             // A full mesh requests no acks, and detects lost gossip by other nodes' reports

@@ -20,7 +20,6 @@ use super::outbox::Outbox;
 use super::workload::{self, Counter, Elements, Workload};
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Drops;
-use crate::proto::base::sorted::sort_by;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::MAX_PAYLOAD;
 use crate::proto::machine::commands::{PeerCommand, ToHost};
@@ -292,7 +291,7 @@ impl Node {
         // The machine knows only addresses, so each node gets one by its place in the sorted list.
         // All nodes sort alike, by length first, so that n2 comes before n10.
         all.push(name.clone());
-        sort_by(&mut all, |one, other| (one.len(), one).cmp(&(other.len(), other)));
+        all.sort_by(|one, other| (one.len(), one).cmp(&(other.len(), other)));
         all.dedup();
         let addresses: Vec<Addr> = (1..).zip(&all).map(|(number, _)| address(number)).collect();
         let Some((_, &me)) = all.iter().zip(&addresses).find(|(other, _)| **other == name) else {

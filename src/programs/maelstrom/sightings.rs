@@ -1,9 +1,9 @@
 //! Detects lost gossip in a full mesh, where nodes request no acknowledgements.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 
 /// A message counts as lost if it is still missing this long after another node reported having it.
@@ -19,11 +19,11 @@ const LATE: Duration = Duration::from_millis(400);
 #[derive(Debug, Default)]
 pub(super) struct Sightings {
     /// For each origin, the number of the newest message that this node has.
-    held: SortedMap<Addr, u64>,
+    held: BTreeMap<Addr, u64>,
     /// For each origin, the number of the newest message that arrived directly.
-    direct: SortedMap<Addr, u64>,
+    direct: BTreeMap<Addr, u64>,
     /// For each origin, the first sighting of a message that is still missing here.
-    missing: SortedMap<Addr, Sighting>,
+    missing: BTreeMap<Addr, Sighting>,
 }
 
 /// Another node's report that it has received a message.

@@ -3,10 +3,11 @@
 //! Some workloads use the names `add` and `read` for different things. `--workload` selects one.
 //! Without it, the first request that belongs to only one workload decides.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::message::Gossip;
 
 /// A workload, as `--workload` names it.
@@ -54,7 +55,7 @@ impl SortKey {
 /// is in the set once, and equal sets have equal digests.
 #[derive(Debug, Default)]
 pub(super) struct Elements {
-    all: SortedMap<SortKey, Value>,
+    all: BTreeMap<SortKey, Value>,
     kind: Option<Workload>,
 }
 
@@ -140,7 +141,7 @@ pub(super) struct Counter {
     run_id: u64,
     mine: i64,
     /// The newest total of each other run.
-    others: SortedMap<u64, NewestTotal>,
+    others: BTreeMap<u64, NewestTotal>,
 }
 
 #[derive(Debug, Default)]
@@ -152,7 +153,7 @@ struct NewestTotal {
 
 impl Counter {
     pub(crate) fn new(run_id: u64) -> Self {
-        Self { run_id, mine: 0, others: SortedMap::new() }
+        Self { run_id, mine: 0, others: BTreeMap::new() }
     }
 
     /// Adds to this node's total. Returns the text to gossip, or `None` if the total would

@@ -9,6 +9,7 @@
 //! when the seed is dialled (`net::names`), which is why a process remembers the names.
 
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV4};
 use std::str::FromStr;
@@ -16,8 +17,6 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-
-use crate::proto::base::sorted::SortedMap;
 
 /// Identifies one run of a peer: its start time in Unix milliseconds. The peer raises it if another
 /// node already has a higher incarnation on record.
@@ -47,7 +46,7 @@ const LONGEST_NAME: usize = 253;
 const LONGEST_PART: usize = 63;
 
 /// Known host names, keyed by the last 64 bits of their synthetic addresses.
-static NAMES: RwLock<SortedMap<[u8; 8], Arc<str>>> = RwLock::new(SortedMap::new());
+static NAMES: RwLock<BTreeMap<[u8; 8], Arc<str>>> = RwLock::new(BTreeMap::new());
 
 /// The address that a process listens on and is identified by: `IP:PORT`, or `NAME:PORT` for a seed
 /// listed by host name.

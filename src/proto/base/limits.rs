@@ -8,10 +8,10 @@
 //!
 //! [`Event::OverLimit`]: crate::proto::machine::event::Event::OverLimit
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::time::Time;
-use crate::proto::base::sorted::SortedMap;
 
 /// Time after which the same kind is logged again.
 const REPEAT_AFTER: Duration = Duration::from_secs(3_600);
@@ -99,7 +99,7 @@ struct Tally {
 
 /// Counts of everything that was dropped.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Drops(SortedMap<Limit, Tally>);
+pub(crate) struct Drops(BTreeMap<Limit, Tally>);
 
 impl Drops {
     /// Counts drops. If a log line is due, returns the number of drops since the previous line.

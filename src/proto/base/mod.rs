@@ -17,12 +17,12 @@ pub(crate) mod mutex;
 pub mod planted;
 #[cfg(not(feature = "planted"))]
 pub(super) mod planted;
+pub(crate) mod prefixes;
 pub mod protocol_version;
 pub mod replica_name;
 pub(crate) mod round_trip;
 pub(crate) mod runs;
 pub mod signature;
-pub mod sorted;
 #[cfg(feature = "encryption")]
 pub(crate) mod text;
 pub mod time;

@@ -1,21 +1,22 @@
 //! The timers of a machine. Each has a name, and is set at most once. They fire in deadline order,
 //! with ties broken by name.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::time::Time;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 
 /// A set of named timers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Timers<T> {
     /// The timers in the order in which they fire.
-    order: SortedSet<(Time, T)>,
+    order: BTreeSet<(Time, T)>,
     /// The deadline of each timer, by which its entry in `order` is found.
-    at: SortedMap<T, Time>,
+    at: BTreeMap<T, Time>,
 }
 
 impl<T: Ord + Clone> Default for Timers<T> {
     fn default() -> Self {
-        Self { order: SortedSet::new(), at: SortedMap::new() }
+        Self { order: BTreeSet::new(), at: BTreeMap::new() }
     }
 }
 

@@ -5,6 +5,7 @@
 //! enough, because a replica receives the writes of each other replica in order. A client may also
 //! have seen [single writes](Seen::extra) out of sequence.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,7 +13,6 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::replica_name::{self, Name, Replica};
-use crate::proto::base::sorted::{SortedMap, sort};
 
 /// A *dot*: the identity of one write, which is its replica and its number there.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -426,7 +426,7 @@ impl Seen {
     /// floor.
     pub(crate) fn normalize(&mut self) {
         self.note = None;
-        sort(&mut self.extra);
+        self.extra.sort();
         self.extra.dedup();
         self.absorb(|clock, single| clock.get(&single.replica) + 1 >= single.count);
     }
@@ -580,7 +580,7 @@ fn first_of_run(run: &str, count: u64) -> Option<u64> {
 
 impl fmt::Display for VersionVector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let map: SortedMap<&str, u64> = self.iter().map(|(name, count)| (&**name, count)).collect();
+        let map: BTreeMap<&str, u64> = self.iter().map(|(name, count)| (&**name, count)).collect();
         write!(f, "{map:?}")
     }
 }

@@ -1,7 +1,7 @@
 //! The receiving sides of all links: the rate of each, its round trip, and the messages that are on
 //! their way over it. They decide whether a neighbour outruns a transfer (`transfer`).
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::average::{Average, MIN_SPAN};
@@ -9,7 +9,6 @@ use super::own_limit::OwnLimit;
 use super::transfer::{THIN_RATE, Terms, Transfer};
 use super::{LONG_FRAME, LONG_TRANSFER, MAX_DELAY, ROUND_TRIPS, SILENCE, rate_of};
 use crate::proto::base::round_trip::RoundTrip;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
@@ -139,7 +138,7 @@ impl Inflow {
 /// The receiving sides of all links.
 #[derive(Debug, Default)]
 pub(crate) struct Downlink {
-    pub(super) links: SortedMap<Conn, Inflow>,
+    pub(super) links: BTreeMap<Conn, Inflow>,
     /// Of all fetches together.
     rate: Average,
     own_limit: OwnLimit,

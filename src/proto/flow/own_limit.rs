@@ -8,12 +8,12 @@
 //! Large messages are too few to bring such copies for certain. So a peer is not limited either
 //! while one of its links is free of queues.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::average::Average;
 use super::transfer::Transfer;
 use super::{SILENCE, SLOW_FACTOR};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::message::signal::RateLimit;
@@ -39,7 +39,7 @@ struct Sample {
     began: Time,
     fetches: u32,
     all: Average,
-    by_link: SortedMap<Conn, Average>,
+    by_link: BTreeMap<Conn, Average>,
 }
 
 /// The result of a sample.

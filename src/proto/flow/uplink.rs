@@ -3,11 +3,11 @@
 //! Only a neighbour that understands signals has an `Outflow`. Of other links, only their
 //! congestion is known here.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::LARGE;
 use super::outflow::{OfferRoom, Outflow, Served, Traffic};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::message::signal::{Intake, RateLimit};
@@ -15,7 +15,7 @@ use crate::proto::message::signal::{Intake, RateLimit};
 /// The sending sides of all links, which gossip and the store share.
 #[derive(Debug, Default)]
 pub(crate) struct Uplink {
-    pub(super) links: SortedMap<Conn, Outflow>,
+    pub(super) links: BTreeMap<Conn, Outflow>,
     /// The links whose queues in the host are full, also those without signals.
     congested: Vec<Conn>,
     /// The links that get no offer and no owed payload, so that their round trips can be measured.

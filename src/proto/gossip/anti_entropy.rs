@@ -23,6 +23,7 @@
 //!
 //! A peer also compares with [guests](crate::proto::flow::LinkKind::Guest).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -37,7 +38,6 @@ use super::plumtree::{EXPIRE_INTERVAL, Plumtree};
 use super::reconcile::{self, Findings, PendingQuestion};
 use super::timers::PlumtreeTimer;
 use super::{MAX_AGE, SyncCounters};
-use crate::proto::base::sorted::{SortedMap, sort};
 use crate::proto::base::time::Time;
 use crate::proto::flow::LARGE;
 use crate::proto::flow::uplink::Uplink;
@@ -301,7 +301,7 @@ impl Plumtree {
         let mut lacking = repair.sendable(lacking, &question, max_age);
         self.counters.resent +=
             lacking.iter().filter(|position| link.sent.get(**position)).count() as u64;
-        sort(&mut lacking);
+        lacking.sort();
         lacking.dedup();
         let is_offered = repair.must_offer_lacking(&lacking, self.links.is_owing(conn));
 
@@ -479,7 +479,7 @@ impl Repair<'_> {
 
     /// For each origin, the lowest number among the unsent, ordered messages of `lacking` that are
     /// withheld from a guest.
-    fn first_withheld(&self, lacking: &[u64]) -> SortedMap<Tag, u64> {
+    fn first_withheld(&self, lacking: &[u64]) -> BTreeMap<Tag, u64> {
         let unsent =
             lacking.iter().filter(|position| self.link.guest && !self.link.sent.get(**position));
         let withheld = unsent
@@ -491,7 +491,7 @@ impl Repair<'_> {
     /// Whether a message that a comparison has found missing at the other side has to wait for a
     /// later round. `first_withheld` has each origin's lowest number among the ordered messages
     /// that are held back from this link.
-    fn has_to_wait(&self, entry: &HeldMessage<'_>, first_withheld: &SortedMap<Tag, u64>) -> bool {
+    fn has_to_wait(&self, entry: &HeldMessage<'_>, first_withheld: &BTreeMap<Tag, u64>) -> bool {
         // A guest (a link for one comparison) gets a large message only after the neighbours.
         if self.is_withheld(entry) {
             return true;

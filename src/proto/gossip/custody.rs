@@ -1,7 +1,7 @@
 //! Which messages other members are known to hold, and which ones a stop still has to pass on
 //! (`hand_over`).
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::MAX_AGE;
 use super::authenticity::KnownMembers;
@@ -9,7 +9,6 @@ use super::link::Links;
 use super::list::MessageList;
 use crate::proto::base::address::Addr;
 use crate::proto::base::runs::{BitWindow, gather};
-use crate::proto::base::sorted::{SortedMap, sort};
 use crate::proto::base::time::Time;
 use crate::proto::flow::Flow;
 use crate::proto::machine::Conn;
@@ -146,13 +145,13 @@ impl Custody {
 
     /// The messages that are not passed on yet, for a question to a neighbour.
     pub(crate) fn open_messages(&self, list: &MessageList) -> MessageNumbers {
-        let mut numbers: SortedMap<Tag, Vec<u64>> = SortedMap::new();
+        let mut numbers: BTreeMap<Tag, Vec<u64>> = BTreeMap::new();
         for entry in self.open(list).filter_map(|position| list.entry(position)) {
             numbers.entry(entry.origin.tag).or_default().push(entry.number());
         }
 
         let runs = numbers.into_iter().map(|(tag, mut numbers)| {
-            sort(&mut numbers);
+            numbers.sort();
             (tag, gather(numbers))
         });
         runs.collect()

@@ -4,13 +4,12 @@
 //! The peer decides when a message is delivered (`peer::order`). Gossip only reports its arrival,
 //! and forwards it at once.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
 use super::list::{HeldMessage, MessageList};
 use super::logged::Logged;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::Remote;
@@ -74,9 +73,9 @@ pub struct Deliveries {
     first: u64,
     messages: VecDeque<DeliveredMessage>,
     /// The audience of each delivery that is not for all subscribers, by its number.
-    audiences: SortedMap<u64, Audience>,
+    audiences: BTreeMap<u64, Audience>,
     /// The origins whose messages wait for their delivery.
-    pub(super) undelivered: SortedMap<Tag, Undelivered>,
+    pub(super) undelivered: BTreeMap<Tag, Undelivered>,
     /// The new messages that the part `order` has not taken yet.
     arrivals: VecDeque<Arrival>,
     pub(crate) logged: Logged,

@@ -5,13 +5,14 @@
 //! has answered that it holds it. Its arrival is not enough, because the neighbour may be unable to
 //! check it.
 
+use std::collections::BTreeSet;
+
 use super::authenticity::KnownMembers;
 use super::lazy_push::within_bounds;
 use super::link::owed::Debt;
 use super::list::{MAX_MESSAGES, MessageList};
 use super::plumtree::Plumtree;
 use crate::proto::base::runs::without;
-use crate::proto::base::sorted::SortedSet;
 use crate::proto::flow::Flow;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
@@ -54,7 +55,7 @@ impl Plumtree {
         // that they have reached it, but it cannot verify their origin.
         let positions = lacking.iter().flat_map(|(tag, runs)| self.list.positions_of(tag, runs));
         let is_wanted = |position: &u64| !evidence.was_refused(&self.list, *position, members);
-        let lacking: SortedSet<u64> = positions.filter(is_wanted).collect();
+        let lacking: BTreeSet<u64> = positions.filter(is_wanted).collect();
 
         // The answer shows nothing about the messages that came after the question, so those still
         // have to be passed on too.

@@ -4,6 +4,7 @@
 //! An announcement names messages by their origin and runs of numbers. Many announcements share one
 //! frame, so they stay far smaller than the messages. A message is never sent twice over a link.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -15,7 +16,6 @@ use super::timers::PlumtreeTimer;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::runs::{count_of, is_sane, lowest, without};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::flow::downlink::Downlink;
 use crate::proto::flow::uplink::Uplink;
@@ -150,7 +150,7 @@ impl Plumtree {
         flow.downlink.challenge_fetches(turn);
 
         // The requests of all origins are grouped by link, so that they share frames.
-        let mut wants: SortedMap<Conn, Vec<(Tag, Runs)>> = SortedMap::new();
+        let mut wants: BTreeMap<Conn, Vec<(Tag, Runs)>> = BTreeMap::new();
         for tag in tags {
             for (conn, runs) in self.take_due_requests(now, flow, tag, delay) {
                 self.counters.wants += count_of(&runs);

@@ -4,6 +4,7 @@
 pub(super) mod owed;
 pub(super) mod way;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +20,6 @@ use super::{Counters, MAX_AGE, MAX_STALL};
 use crate::proto::base::address::Addr;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::runs::{BitWindow, gather};
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::flow::uplink::Uplink;
 use crate::proto::flow::{Flow, LinkKind, MAX_DELAY, SILENCE};
@@ -64,7 +64,7 @@ pub(super) struct Link {
     pub synced_before: u64,
     pub owed: Owed,
     /// The origins whose offers over this link are left to the tree.
-    pub awaited: SortedMap<Tag, Awaited>,
+    pub awaited: BTreeMap<Tag, Awaited>,
     /// Messages received over the link that their origins did not sign.
     pub forged: u32,
     /// Messages received over the link that may be genuine, but that this peer can never check.
@@ -147,7 +147,7 @@ pub(super) struct Announcement {
 /// The links of this peer, with the messages and announcements that are queued for them.
 #[derive(Debug)]
 pub(crate) struct Links {
-    by_conn: SortedMap<Conn, Link>,
+    by_conn: BTreeMap<Conn, Link>,
     /// Batching delay for pushes to neighbours other than the parent.
     gather: Duration,
     /// Batching delay for the next announcements: `ANNOUNCE_INTERVAL` with jitter.
@@ -156,7 +156,7 @@ pub(crate) struct Links {
     /// none forwards.
     is_full_mesh: bool,
     /// The links to which messages are owed.
-    owing: SortedSet<Conn>,
+    owing: BTreeSet<Conn>,
     /// Time for which this peer waits for a neighbour that defers every offer.
     stall_limit: Duration,
     /// This peer's own history, with which each link begins.
@@ -166,11 +166,11 @@ pub(crate) struct Links {
 impl Links {
     pub(super) fn new(config: &PeerConfig) -> Self {
         Self {
-            by_conn: SortedMap::new(),
+            by_conn: BTreeMap::new(),
             gather: config.broadcast.gather,
             announce_interval: ANNOUNCE_INTERVAL,
             is_full_mesh: config.topology.overlay == Overlay::Full,
-            owing: SortedSet::new(),
+            owing: BTreeSet::new(),
             stall_limit: Duration::MAX,
             history: config.history,
         }
@@ -207,7 +207,7 @@ impl Links {
             announce: Vec::new(),
             synced_before: start,
             owed: Owed::new(list),
-            awaited: SortedMap::new(),
+            awaited: BTreeMap::new(),
             forged: 0,
             unprovable: 0,
             // A neighbour is assumed to check signatures until it reports otherwise. An unsigned

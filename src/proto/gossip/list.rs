@@ -17,6 +17,7 @@
 mod recent;
 
 use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +32,6 @@ use super::{AGE_ERROR, MAX_AGE, MAX_PAYLOAD};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::runs::{MAX_RUNS, RunSet};
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::flow::MAX_UNCONFIRMED;
@@ -240,7 +240,7 @@ pub struct MessageList {
     /// `fresh` and messages published before their origin's `compared_from`.
     index: IdIndex,
     /// IDs that are in `index` although their messages are not stored.
-    placeholders: SortedSet<MessageId>,
+    placeholders: BTreeSet<MessageId>,
     indexed: u64,
     fresh: Vec<u64>,
     /// Latest time of publication among the messages dropped for lack of room, by this peer's
@@ -252,7 +252,7 @@ pub struct MessageList {
     dropped: u64,
     /// For each origin with a [backlog](crate::proto::gossip::room::Room), the lowest number that
     /// is still needed.
-    needed: SortedMap<Tag, u64>,
+    needed: BTreeMap<Tag, u64>,
     substitute: Substitute,
     /// The indexes for links with a shorter history, the most recently used one first.
     recent: Vec<RecentIndex>,
@@ -387,7 +387,7 @@ impl MessageList {
     }
 
     /// The incarnations at an address whose messages were accepted, each with its highest number.
-    pub(crate) fn last_numbers_at(&self, addr: Addr) -> SortedMap<Incarnation, u64> {
+    pub(crate) fn last_numbers_at(&self, addr: Addr) -> BTreeMap<Incarnation, u64> {
         let origins = self.origins.iter().filter(|(_, origin)| origin.addr == addr);
         origins.filter_map(|(_, origin)| Some((origin.life, origin.seen.last()?))).collect()
     }
@@ -494,7 +494,7 @@ impl MessageList {
 
     /// Sets the lowest number of each origin that is still needed. Returns whether some origin is
     /// spared.
-    pub(super) fn set_needed(&mut self, needed: SortedMap<Tag, u64>) -> bool {
+    pub(super) fn set_needed(&mut self, needed: BTreeMap<Tag, u64>) -> bool {
         self.needed = needed;
         self.substitute = Substitute::default();
         !self.needed.is_empty()

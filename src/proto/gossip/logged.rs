@@ -1,11 +1,11 @@
 //! The messages that an earlier run of this peer has logged. It fetches them again, but they are
 //! not new to the member, so they get no second line.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
 use super::list::{HeldMessage, MessageList};
-use crate::proto::base::sorted::{SortedMap, sort};
 use crate::proto::base::time::Time;
 use crate::proto::message::Tag;
 
@@ -35,7 +35,7 @@ impl LoggedRun {
 pub(crate) struct Logged {
     /// The end of each run of numbers, by origin and first number. None for a peer that has no such
     /// file.
-    runs: Option<SortedMap<(Tag, u64), u64>>,
+    runs: Option<BTreeMap<(Tag, u64), u64>>,
     /// The earliest time at which the earlier run may have ended.
     ended: Time,
     pub started: Time,
@@ -82,7 +82,7 @@ impl Logged {
         }
 
         // Merge the runs that overlap or touch.
-        sort(&mut runs);
+        runs.sort();
         runs.dedup_by(|next, run| {
             let continues = next.tag == run.tag && next.first <= run.end;
             if continues {

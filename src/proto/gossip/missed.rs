@@ -10,6 +10,7 @@
 //! since its earlier run ended. The same holds for messages that arrive, and that it can never
 //! check.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::list::MessageList;
@@ -18,7 +19,6 @@ use super::{MAX_AGE, MAX_STALL};
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
 use crate::proto::base::runs::RunSet;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::event::Severity;
@@ -117,8 +117,8 @@ impl Unprovable {
 #[derive(Debug, Default)]
 pub(super) struct MissedMessages {
     /// Numbers of messages that could not be checked, and that are not reported yet.
-    unprovable: SortedMap<(Addr, Unprovable), u64>,
-    origins: SortedMap<Tag, Dropped>,
+    unprovable: BTreeMap<(Addr, Unprovable), u64>,
+    origins: BTreeMap<Tag, Dropped>,
     /// Number of messages that were reported.
     pub count: u64,
     /// The time since which this peer expects every message.

@@ -4,10 +4,10 @@
 //! Each neighbour is asked once for each message that it has named. If none of them sends it,
 //! anti-entropy does.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::proto::base::runs::{RunSet, without};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::flow::Flow;
 use crate::proto::machine::Conn;
@@ -42,9 +42,9 @@ struct Gaps {
 
 #[derive(Debug, Default)]
 pub(super) struct Missing {
-    origins: SortedMap<Tag, Gaps>,
+    origins: BTreeMap<Tag, Gaps>,
     /// Number of the runs of each link.
-    runs: SortedMap<Conn, usize>,
+    runs: BTreeMap<Conn, usize>,
 }
 
 impl Missing {

@@ -8,7 +8,7 @@
 //! publisher's bucket, which drains in real time. So a bucket is stored as the time at which it
 //! will be empty (`paid_until`).
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,6 @@ use super::{AGE_ERROR, MAX_AGE};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::runs::RunSet;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::message::burst::{Burst, stamp};
@@ -194,12 +193,12 @@ pub struct OriginState {
     pub(super) compared_from: Time,
     pub(super) evictions: Evictions,
     /// The checked bursts of the stored messages, by their first numbers.
-    bursts: SortedMap<u64, Arc<Burst>>,
+    bursts: BTreeMap<u64, Arc<Burst>>,
     /// The pasts of the stored messages. Each holds from its number up to the next entry.
-    pasts: SortedMap<u64, VersionVector>,
+    pasts: BTreeMap<u64, VersionVector>,
     /// The numbers of the stored messages that are unordered: their delivery waits for no other
     /// message or write.
-    pub(super) unordered: SortedSet<u64>,
+    pub(super) unordered: BTreeSet<u64>,
     /// The lowest missing number that a neighbour has last offered, and when.
     pub(super) offered: OfferedNumber,
     /// When message 1 was published, if this peer has had it.
@@ -226,9 +225,9 @@ impl OriginState {
             promptest: None,
             compared_from: Time::default(),
             evictions: Evictions::default(),
-            bursts: SortedMap::new(),
-            pasts: SortedMap::new(),
-            unordered: SortedSet::new(),
+            bursts: BTreeMap::new(),
+            pasts: BTreeMap::new(),
+            unordered: BTreeSet::new(),
             offered: OfferedNumber::default(),
             began: None,
             guest_paid_until: Time::default(),
@@ -503,10 +502,10 @@ pub(super) struct OriginTable {
     slots: Vec<Option<OriginState>>,
     free: Vec<usize>,
     by_name: HashMap<(Addr, Incarnation), usize>,
-    by_tag: SortedMap<Tag, usize>,
-    peers: SortedMap<Addr, PeerUsage>,
+    by_tag: BTreeMap<Tag, usize>,
+    peers: BTreeMap<Addr, PeerUsage>,
     /// Origins that were not members when their first message arrived.
-    non_members: SortedSet<usize>,
+    non_members: BTreeSet<usize>,
     /// Messages from before this time may be of an origin that has given way.
     known_since: Time,
 }
@@ -812,8 +811,8 @@ impl OriginTable {
 }
 
 /// The lowest number of each origin.
-pub(super) fn lowest_of(numbers: impl Iterator<Item = (Tag, u64)>) -> SortedMap<Tag, u64> {
-    let mut lowest: SortedMap<Tag, u64> = SortedMap::new();
+pub(super) fn lowest_of(numbers: impl Iterator<Item = (Tag, u64)>) -> BTreeMap<Tag, u64> {
+    let mut lowest: BTreeMap<Tag, u64> = BTreeMap::new();
     for (tag, number) in numbers {
         lowest.entry(tag).and_modify(|known| *known = number.min(*known)).or_insert(number);
     }

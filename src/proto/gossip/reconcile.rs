@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use super::index::{IdIndex, PLACEHOLDER, ShortId, print, short_id};
 use crate::proto::base::runs::BitWindow;
-use crate::proto::base::sorted::sort;
 use crate::proto::base::time::Time;
 use crate::proto::message::id::MessageId;
 use crate::proto::message::{Parts, Prefix, Print, Salt};
@@ -119,7 +118,7 @@ pub(super) fn answer_noting_placeholders(
     }
 
     findings.limit_lists();
-    sort(unshared);
+    unshared.sort();
     unshared.dedup();
     findings
 }

@@ -16,6 +16,7 @@
 //! | three quarters | it delivers waiting messages as incomplete (`peer::order`) |
 //! | all | a publisher is `Busy`, and the list drops messages |
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::MAX_PAYLOAD;
@@ -28,7 +29,6 @@ use super::list::{
 use super::origins::lowest_of;
 use super::plumtree::Plumtree;
 use super::timers::watch_backlogs;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::flow::{Flow, LARGE};
 use crate::proto::machine::Conn;
@@ -50,7 +50,7 @@ pub(crate) struct Room<'a> {
     own: Tag,
     list: &'a MessageList,
     links: &'a Links,
-    undelivered: &'a SortedMap<Tag, Undelivered>,
+    undelivered: &'a BTreeMap<Tag, Undelivered>,
 }
 
 impl Plumtree {
@@ -61,7 +61,7 @@ impl Plumtree {
 
     /// Sets the origins whose messages wait for their delivery. The list keeps those messages, and
     /// their senders are slowed.
-    pub(crate) fn set_undelivered(&mut self, now: Time, undelivered: SortedMap<Tag, Undelivered>) {
+    pub(crate) fn set_undelivered(&mut self, now: Time, undelivered: BTreeMap<Tag, Undelivered>) {
         if !undelivered.is_empty() {
             watch_backlogs(now, &mut self.timers);
         }

@@ -5,12 +5,12 @@
 //! [`Digest`]. If it differs, an *audit* compares their versions range by range. Each replica then
 //! *reissues* the versions that the other one lacks: it writes them again, under a dot of its own.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::checksums::{sum_of_dots, version_checksums};
 use super::store::{ListCursor, Listing, StoreState};
 use super::write::{Version, Write};
-use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::version_vector::Seen;
 use crate::proto::message::custody::{Checksum, Digest, KeyRange, VersionList};
 
@@ -57,7 +57,7 @@ impl StoreState {
     pub(super) fn lacked_by(&self, list: &VersionList) -> Vec<(Arc<str>, Version)> {
         debug_assert!(self.covers(&list.context), "a missing write may have removed a version");
         let seen = self.seals.view(&list.context);
-        let held: SortedSet<Checksum> = list.checksums.iter().copied().collect();
+        let held: BTreeSet<Checksum> = list.checksums.iter().copied().collect();
 
         let mut lacked = Vec::new();
         for (key, versions) in self.first_keys(&list.range).0 {

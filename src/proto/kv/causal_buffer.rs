@@ -4,12 +4,12 @@
 //! forged dependency may never arrive, so the buffer is bounded. The oldest entry is evicted first,
 //! because an honest write waits only while its dependency is in transit.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::write::Write;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::replica_name::Replica;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::version_vector::Dot;
 
 /// Maximum number of writes that wait for their causal past.
@@ -29,10 +29,10 @@ struct BufferedWrite {
 /// The waiting writes, with indexes by the write that they wait for and by age.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CausalBuffer {
-    writes: SortedMap<Dot, BufferedWrite>,
+    writes: BTreeMap<Dot, BufferedWrite>,
     /// Pairs of a missing write and a write that waits for it.
-    by_cause: SortedSet<(Dot, Dot)>,
-    by_arrival: SortedMap<u64, Dot>,
+    by_cause: BTreeSet<(Dot, Dot)>,
+    by_arrival: BTreeMap<u64, Dot>,
     arrivals: u64,
     bytes: usize,
 }

@@ -1,9 +1,10 @@
 //! The checksums of writes (`recap`), and of versions and contexts (`audit`).
 
+use std::collections::BTreeMap;
+
 use super::value::Value;
 use super::write::{Version, Write};
 use crate::proto::base::replica_name::{Replica, fnv, is_anchor_name, is_seal_name};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::message::custody::Checksum;
@@ -43,7 +44,7 @@ pub(super) struct LastWrite {
 /// The last write of each replica, which the log may have dropped. After a start or a snapshot it
 /// is the last one whose value is still in the store.
 #[derive(Clone, Debug, Default)]
-pub(super) struct LastWrites(SortedMap<Replica, LastWrite>);
+pub(super) struct LastWrites(BTreeMap<Replica, LastWrite>);
 
 impl LastWrites {
     pub(super) fn note_write(&mut self, write: &Write) {

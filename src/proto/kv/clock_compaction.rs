@@ -3,6 +3,7 @@
 //! ([`super::seal`]). A seal is a keyless write that stands for all writes of those incarnations.
 //! `replica::upkeep` decides when it is made.
 
+use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +14,6 @@ use super::write::{MAX_ENDED, Write};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::replica_name;
 use crate::proto::base::replica_name::Replica;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
 
@@ -41,7 +41,7 @@ impl StoreState {
     pub(super) fn ended_lives(&self, is_member: impl Fn(SocketAddr) -> bool) -> VersionVector {
         // Names of another form, such as those of seals, belong to no incarnation.
         let mut runs = Vec::new();
-        let mut newest: SortedMap<SocketAddr, u64> = SortedMap::new();
+        let mut newest: BTreeMap<SocketAddr, u64> = BTreeMap::new();
         for (replica, count) in self.context.iter() {
             let Some((addr, incarnation)) = replica_name::run_of(replica) else { continue };
             runs.push(Run { addr, incarnation, replica, count });

@@ -3,6 +3,7 @@
 //! A write replaces exactly the versions of its key that its client has seen, and carries some of
 //! the client's past. A client that reads the value has then seen that past too.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::session::WriterKnowledge;
@@ -11,7 +12,6 @@ use super::value::Value;
 use super::write::{Edit, Edited, MAX_WRITERS, Write, key_size};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::replica_name::is_anchor_name;
-use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, MAX_COUNT, MAX_EXTRA, Seen, VersionVector};
 
@@ -169,7 +169,7 @@ impl StoreState {
         // In the client's new metadata, its writes take the place of the versions that they have
         // replaced.
         let dots: Vec<Dot> = writes.iter().map(|write| write.dot.clone()).collect();
-        let replaced: SortedSet<&Dot> = writes.iter().flat_map(|write| &write.replaces).collect();
+        let replaced: BTreeSet<&Dot> = writes.iter().flat_map(|write| &write.replaces).collect();
         let saw_absence = edited.contains(&Edited::Absent);
         let seen =
             self.seen_after(seen, knowledge, &dots, |dot| replaced.contains(&dot), saw_absence);
@@ -195,7 +195,7 @@ impl StoreState {
         // are shown by default. So no delete removes it, and the key shows no other value in
         // between.
         let mut unnamed = self.seen_versions(&write.key, knowledge);
-        let named: SortedSet<&Dot> = write.replaces.iter().collect();
+        let named: BTreeSet<&Dot> = write.replaces.iter().collect();
         unnamed.retain(|dot| !named.contains(&dot));
 
         // Each delete takes over the write's dot and Lamport time, and the write gets the next

@@ -10,7 +10,7 @@
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::snapshot::{Merged, Snapshot};
@@ -20,7 +20,6 @@ use super::write::{Version, Write, size_of, sort_versions};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::cow_map::Cursor;
 use crate::proto::base::replica_name::Replica;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::message::Runs;
 
@@ -40,7 +39,7 @@ pub(super) struct Merge {
     ours: VersionVector,
     theirs: VersionVector,
     /// The dots of the versions that this replica had seen and the sender still holds, by replica.
-    standing: SortedMap<Replica, Runs>,
+    standing: BTreeMap<Replica, Runs>,
     /// The keys of the snapshot that are not merged yet.
     incoming: VecDeque<SharedEntry>,
     /// Number of further keys that may lose a version. Each such key needs its own overwrite or
@@ -268,7 +267,7 @@ impl StoreState {
         }
 
         // The same steps as those of a running replica, without pauses.
-        let keys: SortedMap<_, _> = std::mem::take(&mut snapshot.versions).into_iter().collect();
+        let keys: BTreeMap<_, _> = std::mem::take(&mut snapshot.versions).into_iter().collect();
         let mut incoming = keys.into_iter().map(|(key, versions)| (key, versions.into())).collect();
         let mut merge = Merge::begin(self, snapshot, &mut incoming)?;
         let mut changed = Vec::new();
@@ -331,7 +330,7 @@ fn count_unseen_writes(store: &StoreState, snapshot: &Snapshot) -> u64 {
 }
 
 /// Whether the sender of a snapshot has listed this dot among the versions that it still holds.
-fn is_standing(standing: &SortedMap<Replica, Runs>, dot: &Dot) -> bool {
+fn is_standing(standing: &BTreeMap<Replica, Runs>, dot: &Dot) -> bool {
     let Some(runs) = standing.get(&dot.replica) else { return false };
 
     // Only the last run that begins at or before the dot can contain it.

@@ -5,6 +5,8 @@
 //!
 //! Long metadata may also have a [`Note`].
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use sha2::{Digest, Sha256};
 
 use super::write::MAX_WRITERS;
@@ -12,7 +14,6 @@ use crate::proto::base::bound::Bound;
 use crate::proto::base::hex;
 use crate::proto::base::planted::StoreFlaw;
 use crate::proto::base::replica_name::{Fingerprint, Replica, fingerprint};
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::version_vector::{Dot, MAX_COUNT, MAX_SHOWN, Note, Seen, VersionVector};
 
 /// The key of the packed list. No replica has this name.
@@ -177,7 +178,7 @@ impl Bounds {
 struct Packer {
     bytes: Vec<u8>,
     /// The index of each replica that the list has named.
-    indexes: SortedMap<Replica, u64>,
+    indexes: BTreeMap<Replica, u64>,
     last: Option<Dot>,
 }
 
@@ -363,7 +364,7 @@ impl Packed {
         }
 
         // Release 0.1.8 spells the newest writes out as well, and they must not appear twice.
-        let listed: SortedSet<Dot> = seen.extra.iter().cloned().collect();
+        let listed: BTreeSet<Dot> = seen.extra.iter().cloned().collect();
         seen.extra.extend(spelled_out.into_iter().filter(|dot| !listed.contains(dot)));
 
         seen.note = self.key_note.map(Box::new);
@@ -376,8 +377,8 @@ impl Packed {
         &self,
         writer: impl Fn(&Fingerprint) -> Option<&'a Replica>,
         others: impl Iterator<Item = &'a Replica>,
-    ) -> SortedMap<Fingerprint, Option<&'a Replica>> {
-        let mut names: SortedMap<_, Option<&Replica>> =
+    ) -> BTreeMap<Fingerprint, Option<&'a Replica>> {
+        let mut names: BTreeMap<_, Option<&Replica>> =
             self.writes.iter().map(|write| (write.replica, writer(&write.replica))).collect();
 
         // Each of `others` has to be hashed, so the search ends once all names are known.

@@ -1,8 +1,8 @@
 //! Per-neighbour rate limits on the work and traffic that a neighbour can cause at this replica.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::log_dedup::RateLimit;
@@ -38,7 +38,7 @@ struct NeighbourState {
 
 /// The state of each neighbour.
 #[derive(Debug, Default)]
-pub(super) struct NeighbourLimits(SortedMap<Conn, NeighbourState>);
+pub(super) struct NeighbourLimits(BTreeMap<Conn, NeighbourState>);
 
 impl NeighbourLimits {
     fn of(&mut self, conn: Conn) -> &mut NeighbourState {

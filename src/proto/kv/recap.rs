@@ -4,12 +4,13 @@
 //! the numbers of its writes again. Version vectors cannot show that. So a new neighbour gives a
 //! peer a *recap*: the last writes that it has from that peer's address, each with a checksum.
 
+use std::collections::BTreeMap;
+
 use super::checksums::{checksum, checksum_of};
 use super::store::StoreState;
 use super::write::{Version, Write};
 use crate::proto::base::address::Addr;
 use crate::proto::base::replica_name::Replica;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::version_vector::Dot;
 use crate::proto::message::custody::{Checksum, MAX_RECAP};
 
@@ -18,7 +19,7 @@ use crate::proto::message::custody::{Checksum, MAX_RECAP};
 const LATEST_WRITES: usize = 16;
 
 /// The checksums of some writes of one replica, by their numbers.
-pub(super) type Checksums = SortedMap<u64, Checksum>;
+pub(super) type Checksums = BTreeMap<u64, Checksum>;
 
 impl StoreState {
     /// The last writes that this replica has of the replicas at an address.

@@ -24,6 +24,7 @@
 //! - The name of this replica: `renaming`, and `reverts` if it has used a dot twice.
 //! - Versions that differ between replicas with one context: `audits`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +43,6 @@ pub(crate) use super::write::Edit;
 use super::write::{Version, Write};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::replica_name::Replica;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
@@ -329,13 +329,13 @@ impl Replication {
         &mut self,
         turn: &mut PeerTurn<'_>,
         applied: &[Arc<Write>],
-    ) -> SortedSet<Arc<str>> {
+    ) -> BTreeSet<Arc<str>> {
         self.revision += 1;
         self.announcements.add(turn.now, &mut self.timers, applied);
 
         // The disk gets each write, and the versions that each changed key has now.
         let keys = applied.iter().filter(|write| write.has_key()).map(|write| write.key.clone());
-        let keys: SortedSet<Arc<str>> = keys.collect();
+        let keys: BTreeSet<Arc<str>> = keys.collect();
         let writes = applied.iter().cloned().map(StoreChange::Write);
         let versions = keys.iter().map(|key| versions_of(&self.store, key));
         self.disk.persist(turn, writes.chain(versions).collect());

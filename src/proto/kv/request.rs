@@ -1,5 +1,6 @@
 //! The requests of clients with their answers, and what a replica persists and counts.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,6 @@ use super::value::{Value, ValueError};
 pub use super::write::{Edit, Edited};
 use super::write::{Version, Write, size_of};
 use crate::proto::base::replica_name::Replica;
-use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
 use crate::proto::machine::claims::Fence;
 
@@ -361,7 +361,7 @@ fn check_edits<'a>(
         return Err(StoreError::TooManyEdits);
     }
 
-    let mut keys = SortedSet::new();
+    let mut keys = BTreeSet::new();
     for Edit { key, value } in edits {
         if let Some(value) = value {
             check_write(key, value, max_key).map_err(|error| error.of(key))?;

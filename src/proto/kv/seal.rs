@@ -13,13 +13,13 @@
 //! seals in dependency order.
 
 use std::cell::OnceCell;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::checksums::sum_of_dots;
 use super::write::Write;
 use crate::proto::base::replica_name::{self, Replica, SEAL_SIGN, fnv, format_name};
-use crate::proto::base::sorted::{SortedMap, sort, sort_by_key};
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
 
@@ -89,10 +89,10 @@ pub struct Seals {
     /// The seals in the order of their arrival. The *index* of a seal is its position here.
     records: Vec<SealRecord>,
     /// For each name `NAME!`, the indexes of the seals that were made under it, in order.
-    by_sealer: SortedMap<Replica, Vec<u32>>,
+    by_sealer: BTreeMap<Replica, Vec<u32>>,
     /// The ended incarnations of each address, in ascending order. This map never shrinks. To save
     /// memory, it holds incarnation numbers instead of full replica names.
-    ended: SortedMap<SocketAddr, Vec<EndedIncarnation>>,
+    ended: BTreeMap<SocketAddr, Vec<EndedIncarnation>>,
 }
 
 /// A view of a version vector that also includes the writes covered by its seals.
@@ -332,7 +332,7 @@ impl Seals {
         let lacking =
             self.records.iter().zip(0_u32..).filter(|(_, seal)| !view.covers_seal(*seal, None));
         let mut lacking: Vec<(&SealRecord, u32)> = lacking.collect();
-        sort_by_key(&mut lacking, |&(record, _)| (record.depth, &record.dot));
+        lacking.sort_by_key(|&(record, _)| (record.depth, &record.dot));
         lacking.into_iter().map(|(_, seal)| seal).collect()
     }
 
@@ -345,7 +345,7 @@ impl Seals {
     /// another replica. A seal lists the last writes of stopped incarnations. To save memory, it is
     /// not kept as a write.
     pub(super) fn writes(&self, seals: &[u32]) -> Vec<Arc<Write>> {
-        let mut ends: SortedMap<u32, Vec<Dot>> = seals.iter().map(|seal| (*seal, vec![])).collect();
+        let mut ends: BTreeMap<u32, Vec<Dot>> = seals.iter().map(|seal| (*seal, vec![])).collect();
         if ends.is_empty() {
             return Vec::new();
         }
@@ -365,7 +365,7 @@ impl Seals {
             let SealRecord { dot, past, lamport, at, .. } = self.records.get(*seal as usize)?;
             let mut replaces = ends.remove(seal)?;
             // Other replicas accept a seal only if its list is in the order of the names.
-            sort(&mut replaces);
+            replaces.sort();
             Some(Arc::new(Write {
                 own: dot.count.saturating_sub(1),
                 dot: dot.clone(),

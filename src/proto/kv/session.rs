@@ -6,6 +6,7 @@
 //! leaves their versions as siblings.
 
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::metadata::{Packed, key_note, prefix_note};
 use super::store::{Entry, Listing, StoreState};
@@ -13,7 +14,6 @@ use super::write::Version;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::planted::StoreFlaw;
 use crate::proto::base::replica_name::{is_anchor_name, is_seal_name};
-use crate::proto::base::sorted::{SortedMap, SortedSet, sort_by_key};
 use crate::proto::base::version_vector::{Dot, MAX_EXTRA, MAX_SHOWN, Note, Seen, VersionVector};
 
 /// Number of earlier writes that a client keeps if one answer shows more than its metadata can
@@ -44,7 +44,7 @@ pub(super) struct WriterKnowledge {
     /// replica has.
     pub seen: Option<Seen>,
     /// Versions of the written keys that the client has seen through an anchor or a note.
-    pub implied: SortedSet<Dot>,
+    pub implied: BTreeSet<Dot>,
     /// Whether `seen` has neither an anchor nor a note, so that any replica understands all of it.
     pub is_explicit: bool,
     /// Whether the writes restore a backup. The values were in a store already, so any number of
@@ -73,7 +73,7 @@ impl StoreState {
         let Some(sent) = sent else {
             return WriterKnowledge {
                 seen: None,
-                implied: SortedSet::new(),
+                implied: BTreeSet::new(),
                 is_explicit: true,
                 is_restore: false,
             };
@@ -96,7 +96,7 @@ impl StoreState {
         let is_explicit = anchored.is_empty() && note.is_none();
 
         // The versions of the written keys that the client has seen only through those entries.
-        let mut implied = SortedSet::new();
+        let mut implied = BTreeSet::new();
         if !is_explicit {
             for key in keys {
                 let dots = self.get(key).iter().map(|version| &version.dot);
@@ -135,7 +135,7 @@ impl StoreState {
         // If the metadata cannot list all versions, a note stands for those within its floor. Only
         // the others are listed.
         let Some(floor) = self.floor_for_note(&seen, &shown) else { return seen };
-        let noted: SortedSet<Dot> = self.versions_within(key, &floor).into_iter().collect();
+        let noted: BTreeSet<Dot> = self.versions_within(key, &floor).into_iter().collect();
         shown.retain(|dot| !noted.contains(dot));
         self.seen_with_note(key_note(key, &floor), floor, before, &shown)
     }
@@ -391,7 +391,7 @@ impl StoreState {
         // Highest rank first: seals and anchors, which each imply many writes, then the writes of
         // this request, then earlier ones. Tests may plant the opposite order as a bug.
         let mut entries = take_ranked(seen, before, used);
-        sort_by_key(&mut entries, |entry| Reverse(entry.clone()));
+        entries.sort_by_key(|entry| Reverse(entry.clone()));
         if self.bounds.flaw == StoreFlaw::ForgetsNewest {
             entries.reverse();
         }
@@ -440,7 +440,7 @@ fn take_ranked(seen: &mut Seen, before: Option<&Seen>, used: &[Dot]) -> Vec<Rank
     let used = used.iter().map(|dot| (dot.clone(), USED_NOW));
 
     // A write within the version vector gives its rank to the entry that includes it.
-    let mut ranks: SortedMap<Dot, usize> = SortedMap::new();
+    let mut ranks: BTreeMap<Dot, usize> = BTreeMap::new();
     for (dot, rank) in earlier.zip(1..).chain(used) {
         let count = seen.clock.get(&dot.replica).max(dot.count);
         ranks.insert(Dot { count, ..dot }, rank);

@@ -3,13 +3,14 @@
 //! A replica also has writes of other peers that no program here has read. Those are in no past, so
 //! no other program waits for them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::renumbering::Renumbering;
 use super::request::{KeyChange, Reply, seen_of};
 use super::store::StoreState;
 use super::write::Edited;
-use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::prefixes::at_prefixes_of;
 use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
 use crate::proto::message::order::SHORT_PAST;
 
@@ -23,7 +24,7 @@ pub(crate) struct Shown {
     confirmed: Option<Dot>,
     accepted: Option<Dot>,
     /// The prefixes of the watched keys, each with its number of watchers.
-    watched: SortedMap<Arc<str>, usize>,
+    watched: BTreeMap<Arc<str>, usize>,
 }
 
 impl Shown {
@@ -87,7 +88,7 @@ impl Shown {
     /// Notes changes that the host gets now. It shows only those of watched keys.
     pub(crate) fn add_changes(&mut self, changes: &[KeyChange]) {
         for change in changes {
-            if self.watched.at_prefixes_of(&change.key).next().is_some() {
+            if at_prefixes_of(&self.watched, &change.key).next().is_some() {
                 self.add_seen(&change.seen);
             }
         }

@@ -7,13 +7,13 @@
 //! A snapshot is the state of one moment, and is merged as a whole (`merge`), so nothing is ever
 //! shown without its causal past. It is sent part by part (`transfers`).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::store::{MAX_KEY, StoreState};
 use super::write::{Version, Write};
 use crate::proto::base::replica_name::Replica;
 use crate::proto::base::runs;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::version_vector::{MAX_COUNT, VersionVector};
 use crate::proto::message::Runs;
 
@@ -78,7 +78,7 @@ impl StoreState {
     pub(crate) fn snapshot_without_seals(&self, seen: &VersionVector) -> Snapshot {
         // For a version that the receiver has seen, the dot is enough to show that it is still
         // current (`standing`). The receiver removes those that are not listed.
-        let mut standing: SortedMap<&Replica, Vec<u64>> = SortedMap::new();
+        let mut standing: BTreeMap<&Replica, Vec<u64>> = BTreeMap::new();
         let mut versions = Vec::new();
         let theirs = self.seals.view(seen);
         for (key, current) in self.iter() {

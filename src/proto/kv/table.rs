@@ -3,7 +3,7 @@
 //! A copy of a table shares nearly all memory with its original. So a snapshot or an export keeps
 //! the state of one moment while writes continue.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::checksums::version_checksums;
@@ -11,7 +11,6 @@ use super::write::{Version, size_of};
 use crate::proto::base::cow_map::{CowMap, Cursor};
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::replica_name::{Fingerprint, Replica, fingerprint};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::Dot;
 
@@ -32,11 +31,11 @@ pub(super) struct Table {
     versions: CowMap<Arc<str>, Arc<[Version]>>,
     /// The dots of all current versions, by replica. Clients can read only these versions, so
     /// client metadata can omit all other dots.
-    live: SortedMap<Replica, CowMap<u64, ()>>,
+    live: BTreeMap<Replica, CowMap<u64, ()>>,
     /// The replicas in `live`.
     live_writers: CowMap<Fingerprint, Replica>,
     /// By the replica that wrote the value.
-    deadlines: SortedMap<Replica, Deadlines>,
+    deadlines: BTreeMap<Replica, Deadlines>,
     /// Number of versions with a time to live but no deadline.
     undated: usize,
     /// Bytes of the keys and their versions.
@@ -54,11 +53,11 @@ impl Table {
         &self.versions
     }
 
-    pub(crate) fn live(&self) -> &SortedMap<Replica, CowMap<u64, ()>> {
+    pub(crate) fn live(&self) -> &BTreeMap<Replica, CowMap<u64, ()>> {
         &self.live
     }
 
-    pub(crate) fn deadlines(&self) -> &SortedMap<Replica, Deadlines> {
+    pub(crate) fn deadlines(&self) -> &BTreeMap<Replica, Deadlines> {
         &self.deadlines
     }
 
@@ -206,7 +205,7 @@ impl Table {
 
 /// Removes an entry from an index by replica, and the replica with its last entry.
 fn remove<K: Clone + Ord, V: Clone>(
-    index: &mut SortedMap<Replica, CowMap<K, V>>,
+    index: &mut BTreeMap<Replica, CowMap<K, V>>,
     replica: &Replica,
     key: &K,
 ) {

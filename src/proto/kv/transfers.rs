@@ -4,7 +4,7 @@
 //! are never put together, and no part may be missing. A snapshot that is larger than it claims, or
 //! larger than any store, is refused.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +16,6 @@ use super::table::{Garbage, MAX_STEP, SharedEntry, Table};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::cow_map::Cursor;
 use crate::proto::base::replica_name::Replica;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::flow::downlink::{Challenge, Downlink};
@@ -82,7 +81,7 @@ struct SnapshotServe {
     context: VersionVector,
     lamport: u64,
     /// Number of writes that the receiver has seen of each replica with current versions.
-    known: SortedMap<Replica, u64>,
+    known: BTreeMap<Replica, u64>,
     /// Number of parts made.
     parts: u64,
     /// Seals that are still to be sent, by number.
@@ -107,12 +106,12 @@ pub(super) struct SnapshotTransfers {
     pub limit: Option<u64>,
     /// Number of fetches begun, which is the round of the latest one.
     rounds: u64,
-    serving: SortedMap<Conn, SnapshotServe>,
+    serving: BTreeMap<Conn, SnapshotServe>,
     /// Time at which the last snapshot was begun over each link.
-    begun: SortedMap<Conn, Time>,
+    begun: BTreeMap<Conn, Time>,
     /// The round of the last snapshot that was sent whole over each link. Requests for its parts
     /// may follow.
-    finished: SortedMap<Conn, u64>,
+    finished: BTreeMap<Conn, u64>,
     /// The data of ended transfers and merges.
     pub garbage: Garbage,
 }

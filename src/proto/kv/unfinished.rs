@@ -5,11 +5,11 @@
 //! them: it waits for their causal past, and they are applied with it. If their link ends
 //! before that, they are dropped.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::write::Write;
 use crate::proto::base::replica_name::Replica;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::version_vector::Dot;
 use crate::proto::machine::Conn;
 
@@ -21,10 +21,10 @@ const MAX_BYTES: usize = 32 << 20;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct UnfinishedBatches {
-    writes: SortedMap<Dot, Arc<Write>>,
+    writes: BTreeMap<Dot, Arc<Write>>,
     bytes: usize,
     /// For each writer, the link that has brought its last such write.
-    links: SortedMap<Replica, Conn>,
+    links: BTreeMap<Replica, Conn>,
 }
 
 impl UnfinishedBatches {

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use super::value::Value;
 use crate::proto::base::replica_name;
-use crate::proto::base::sorted::sort_by;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, MAX_COUNT, Seen, VersionVector};
 
@@ -222,7 +221,7 @@ pub(super) fn is_sane_seal(write: &Write) -> bool {
 
 /// Sorts versions by descending Lamport time, then dot. The first is the default to display.
 pub(super) fn sort_versions(versions: &mut [Version]) {
-    sort_by(versions, |one, other| {
+    versions.sort_by(|one, other| {
         let by_time = other.lamport.cmp(&one.lamport);
         by_time.then_with(|| other.dot.cmp(&one.dot))
     });

@@ -1,6 +1,7 @@
 //! The commands about claims, their errors, and the votes that a seed persists. A claim is a name
 //! that has at most one holder at any time (docs/design/claims.md).
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use super::RequestId;
 use super::config::MAX_WAIT;
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::message::claims::{FencingToken, MAX_NAME, MAX_NAMES, NamedClaim};
@@ -233,7 +233,7 @@ pub struct WaitingLine {
 }
 
 /// The line of each name that has waiters.
-pub type WaitingLines = SortedMap<Arc<str>, WaitingLine>;
+pub type WaitingLines = BTreeMap<Arc<str>, WaitingLine>;
 
 /// Why a name was not granted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]

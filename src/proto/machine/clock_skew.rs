@@ -10,13 +10,13 @@
 //! Skew is logged at most once an hour per process. Memory is bounded, however many senders report
 //! a wrong time.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
 use super::event::Event;
 use super::turn::Turn;
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 
 /// Skew below this is ignored. Networks delay messages, and not every clock is synchronised.
@@ -53,11 +53,11 @@ struct Offset {
 /// The measured clock skew of other processes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Clocks {
-    offsets: SortedMap<Addr, Offset>,
+    offsets: BTreeMap<Addr, Offset>,
     /// The last measurement of each clock that seemed a little behind in a handshake.
-    unconfirmed: SortedMap<Addr, i64>,
+    unconfirmed: BTreeMap<Addr, i64>,
     /// Processes whose clocks were within `TOLERANCE` in a handshake or ping, and when.
-    last_right: SortedMap<Addr, Time>,
+    last_right: BTreeMap<Addr, Time>,
     /// Nothing is measured before this time, because this process slept.
     unsure_until: Time,
 }

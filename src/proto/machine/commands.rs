@@ -1,6 +1,7 @@
 //! Commands to the peer and seed machines, their replies, and the changes that a seed persists.
 //! They fill in the associated types of [`StateMachine`](super::interface::StateMachine).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,7 +17,6 @@ pub use super::members::MemberEvent;
 use super::operator::{OperatorCommand, OperatorReply};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
-use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 #[cfg(any(test, feature = "planted"))]
 use crate::proto::base::version_vector::Seen;
@@ -247,7 +247,7 @@ pub struct ConfiguredSeeds {
 
 impl ConfiguredSeeds {
     pub(crate) fn of(listed: &[SeedEntry], written: u64) -> Self {
-        let seeds: SortedSet<Addr> = listed.iter().map(|seed| seed.addr).collect();
+        let seeds: BTreeSet<Addr> = listed.iter().map(|seed| seed.addr).collect();
         Self { seeds: seeds.into_iter().collect(), written }
     }
 }
@@ -274,7 +274,7 @@ impl KeptLists {
                     self.lists.retain(|kept| kept.number != list.number);
                     self.lists.push(list.clone());
                 }
-                crate::proto::base::sorted::sort_by_key(&mut self.lists, |list| list.number);
+                self.lists.sort_by_key(|list| list.number);
             }
             SeedChange::Vow(vow) => self.vow = vow.clone(),
             SeedChange::Config(written) => self.config = Some(*written),

@@ -5,10 +5,10 @@
 //! changes, and once a minute. Memory is bounded. If there is no room to remember a line, it is
 //! always written.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 
 /// Time after which the same line is written again.
@@ -34,7 +34,7 @@ struct LoggedLine {
 /// The last text about each peer for each event, and when it was logged.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogDedup {
-    logged: SortedMap<Subject, LoggedLine>,
+    logged: BTreeMap<Subject, LoggedLine>,
     /// When expired entries were last swept. Sweeping on every line is too slow with many peers.
     swept: Time,
 }

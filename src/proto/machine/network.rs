@@ -12,6 +12,8 @@ pub(crate) mod listed;
 pub mod notes;
 mod pins;
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::course::Course;
@@ -19,7 +21,6 @@ use self::course::LastConfig;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::membership::seed_list::{FORCED_STEP, SeedList};
 use crate::proto::message::{Hello, Purpose, Refused, Role};
 
@@ -38,7 +39,7 @@ pub struct Network {
     /// Its name. Networks with different names refuse each other.
     pub name: String,
     /// The lists by number. The last one is in force, unless this process lacks a later one.
-    lists: SortedMap<u64, DigestedList>,
+    lists: BTreeMap<u64, DigestedList>,
     in_force: DigestedList,
     /// Whether `in_force` is only assumed from CONFIG, because no seed has reported a list yet.
     assumed: bool,
@@ -47,11 +48,11 @@ pub struct Network {
     /// CONFIG as it was read last.
     config: Config,
     /// The identities of each seed, the present one first.
-    identities: SortedMap<Addr, Vec<Identity>>,
+    identities: BTreeMap<Addr, Vec<Identity>>,
     /// This process, if it is a seed with a key.
     own: Option<OwnPin>,
     /// Where each seed with a host name was last seen.
-    hints: SortedMap<Addr, Hint>,
+    hints: BTreeMap<Addr, Hint>,
     /// Set while it is unknown whether a peer's data is of this network.
     descent: Option<Box<notes::Descent>>,
     /// Rises with each change that the host has to write to disk.
@@ -107,14 +108,14 @@ impl Network {
         let first = DigestedList::of(SeedList::first(seeds));
         Self {
             name: name.into(),
-            lists: SortedMap::from([(first.list.number, first.clone())]),
+            lists: BTreeMap::from([(first.list.number, first.clone())]),
             config: Config { seeds: first.list.seeds.clone(), ..Config::default() },
             in_force: first,
             assumed: true,
             aside: Vec::new(),
-            identities: SortedMap::new(),
+            identities: BTreeMap::new(),
             own: None,
-            hints: SortedMap::new(),
+            hints: BTreeMap::new(),
             descent: None,
             revision: IgnoredInEq(0),
         }

@@ -1,10 +1,10 @@
 //! The members that have lately reported that they
 //! [limp](crate::proto::message::slowness::Slowness). Seeds and peers show them to operators.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::message::slowness::{SlowReport, Slowness};
 
@@ -27,7 +27,7 @@ struct KeptReport {
 /// The last report of each member.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SlowMembers {
-    reports: SortedMap<Addr, KeptReport>,
+    reports: BTreeMap<Addr, KeptReport>,
 }
 
 impl SlowMembers {

@@ -3,13 +3,13 @@
 //! A limit is its value for a local network, plus an allowance of [`ROUND_TRIPS`]. A probe timeout
 //! that is not the default is a fixed limit, and turns all allowances off.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::config::PROBE_TIMEOUT;
 use super::{Conn, OpenError};
 use crate::proto::base::address::Addr;
 use crate::proto::base::round_trip::LOCAL;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 
 /// Longest round trip that counts as distance. A later answer shows that a process has paused.
@@ -60,8 +60,8 @@ struct Dial {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TimeLimits {
     probe_timeout: Duration,
-    paths: SortedMap<Addr, Path>,
-    dials: SortedMap<Conn, Dial>,
+    paths: BTreeMap<Addr, Path>,
+    dials: BTreeMap<Conn, Dial>,
 }
 
 impl TimeLimits {

@@ -7,6 +7,7 @@
 //! arrived. A majority is needed to authorise a change, but not to order changes.
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 use std::ops::Deref;
@@ -23,7 +24,6 @@ use crate::proto::base::cow_map::CowMap;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::signature::Signature;
-use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 
 /// How far ahead of its clock a peer may raise its incarnation, in milliseconds: ten years. A peer
@@ -262,7 +262,7 @@ struct Contents {
     all: CowMap<Addr, Record>,
     /// Index from identity to address. A member that moved has two entries until its old record is
     /// no longer alive.
-    by_identity: SortedSet<(Identity, Addr)>,
+    by_identity: BTreeSet<(Identity, Addr)>,
     derived: IgnoredInEq<Derived>,
 }
 

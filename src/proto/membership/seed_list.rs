@@ -3,7 +3,7 @@
 //! A list differs from the one before it by at most one seed, so that quorums of the two
 //! always overlap (docs/design/seed-list.md).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -12,7 +12,6 @@ use super::registry::hash_addr;
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::signature::{Signature, Statement};
-use crate::proto::base::sorted::SortedSet;
 
 /// A list imposed by `--force-new-network` is numbered with the next multiple of this: 1,000
 /// follows 7. The gap exceeds the number of lists that the other seeds could have agreed on
@@ -67,7 +66,7 @@ impl Difference {
 impl SeedList {
     /// The first list of a network.
     pub fn first(seeds: impl IntoIterator<Item = Addr>) -> Self {
-        let distinct: SortedSet<Addr> = seeds.into_iter().collect();
+        let distinct: BTreeSet<Addr> = seeds.into_iter().collect();
         let seeds: Vec<Addr> = distinct.into_iter().collect();
         let names = names_of(&seeds);
 

@@ -3,13 +3,13 @@
 //! A link counts only if both ends report it, so no peer can invent links on its own. No decision
 //! depends on this graph (docs/design/overlay.md).
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use serde::Serialize;
 
 use super::registry::{Registry, Status};
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::{SortedMap, sort};
 
 /// A peer in the graph.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
@@ -48,10 +48,10 @@ impl Topology {
         }
 
         // A peer may report a neighbour several times. That is one link, and adds 1 to each degree.
-        sort(&mut links);
+        links.sort();
         links.dedup();
 
-        let mut degrees: SortedMap<Addr, usize> = SortedMap::new();
+        let mut degrees: BTreeMap<Addr, usize> = BTreeMap::new();
         for end in links.iter().flat_map(|(one, other)| [one, other]) {
             *degrees.entry(*end).or_default() += 1;
         }
@@ -103,7 +103,7 @@ mod tests {
             let record = Record::plain(1, status, 0, vec![0]);
             registry.merge(addr(port), record);
         }
-        let said: SortedMap<Addr, Vec<Addr>> = [
+        let said: BTreeMap<Addr, Vec<Addr>> = [
             (addr(1), vec![addr(2), addr(3), addr(4), addr(9), addr(2), addr(1)]),
             (addr(2), vec![addr(1)]),
             (addr(3), vec![addr(2)]),

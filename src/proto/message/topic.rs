@@ -3,11 +3,12 @@
 //!
 //! The topic is a prefix of the payload, so gossip knows nothing of topics.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::proto::base::sorted::{SortedMap, SortedSet};
+use crate::proto::base::prefixes::at_prefixes_of;
 
 /// Longest topic in bytes.
 pub(crate) const MAX_TOPIC: usize = 255;
@@ -46,8 +47,8 @@ pub(crate) fn split_topic(whole: &[u8]) -> Option<(&str, &[u8])> {
 /// prefixes.
 #[derive(Debug)]
 pub(crate) struct TopicFilter {
-    pub names: SortedSet<Arc<str>>,
-    pub prefixes: SortedMap<Arc<str>, ()>,
+    pub names: BTreeSet<Arc<str>>,
+    pub prefixes: BTreeMap<Arc<str>, ()>,
 }
 
 impl TopicFilter {
@@ -62,7 +63,7 @@ impl TopicFilter {
     #[cfg_attr(not(feature = "http"), allow(dead_code))]
     pub(crate) fn matches(&self, whole: &Bytes) -> bool {
         let Some((topic, _)) = topic_of(whole) else { return false };
-        self.names.contains(topic) || self.prefixes.at_prefixes_of(topic).next().is_some()
+        self.names.contains(topic) || at_prefixes_of(&self.prefixes, topic).next().is_some()
     }
 }
 

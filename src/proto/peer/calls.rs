@@ -9,7 +9,7 @@
 //! The links of the overlay are not used. Either side may close a link at any time, which would
 //! lose the requests in flight. Large replies would also delay gossip.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,7 +18,6 @@ use super::connections::{Dial, Session};
 use super::context::Context;
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Alarm, earliest};
 use crate::proto::base::version_vector::VersionVector;
@@ -98,13 +97,13 @@ pub(super) struct DirectCalls {
     /// Whether the program accepts requests.
     is_serving: bool,
     /// The requests that wait for a reply, by their number.
-    pending: SortedMap<u64, PendingCall>,
+    pending: BTreeMap<u64, PendingCall>,
     /// The number of pending requests for each member.
-    pending_at: SortedMap<Addr, usize>,
+    pending_at: BTreeMap<Addr, usize>,
     /// The connection for new requests to each member.
-    routes: SortedMap<Addr, Conn>,
+    routes: BTreeMap<Addr, Conn>,
     /// The connections that this peer has opened, including those that are no longer routes.
-    opened: SortedMap<Conn, CallConnection>,
+    opened: BTreeMap<Conn, CallConnection>,
     outbox: CallOutbox,
     alarm: Alarm,
 }
@@ -236,7 +235,7 @@ impl DirectCalls {
     }
 
     /// The connections on which a request waits for its reply.
-    fn busy(&self) -> SortedSet<Conn> {
+    fn busy(&self) -> BTreeSet<Conn> {
         self.pending.values().filter_map(|call| call.conn).collect()
     }
 
@@ -575,7 +574,7 @@ struct CallOutbox {
     /// When to send again, or to drop messages that have waited too long.
     alarm: Alarm,
     /// Connections that are still being opened, or are congested.
-    blocked: SortedSet<Conn>,
+    blocked: BTreeSet<Conn>,
     /// Unsent messages, oldest first.
     unsent: VecDeque<Outgoing>,
     /// Counted size of the unsent messages.
@@ -593,7 +592,7 @@ impl CallOutbox {
             return None;
         }
 
-        let mut sizes: SortedMap<Conn, usize> = SortedMap::new();
+        let mut sizes: BTreeMap<Conn, usize> = BTreeMap::new();
         for outgoing in &self.unsent {
             *sizes.entry(outgoing.conn).or_default() += outgoing.counted_size();
         }

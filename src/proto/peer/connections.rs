@@ -2,12 +2,12 @@
 //!
 //! A connection serves one purpose at a time.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::protocol_version::{LOWEST, ProtocolVersion};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
 use crate::proto::machine::{Conn, RequestId};
@@ -168,9 +168,9 @@ pub(super) struct Handshake {
 /// All connections: the open ones and those that are being opened.
 #[derive(Debug, Default)]
 pub(super) struct Connections {
-    open: SortedMap<Conn, Session>,
-    handshakes: SortedMap<Conn, Handshake>,
-    dials: SortedMap<Conn, Dial>,
+    open: BTreeMap<Conn, Session>,
+    handshakes: BTreeMap<Conn, Handshake>,
+    dials: BTreeMap<Conn, Dial>,
     last_number: Conn,
     /// When the oldest one-off session is overdue.
     overdue: Alarm,
@@ -288,7 +288,7 @@ impl Connections {
 
     /// The connections that are being opened.
     #[cfg(test)]
-    pub(crate) fn dials(&self) -> SortedMap<Conn, Dial> {
+    pub(crate) fn dials(&self) -> BTreeMap<Conn, Dial> {
         self.dials.clone()
     }
 }

@@ -20,7 +20,6 @@ use super::overlay::neighbours::Neighbours;
 use super::own_delay::OwnDelay;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::bound::Bound;
-use crate::proto::base::sorted::sort;
 use crate::proto::base::time::Time;
 use crate::proto::kv::request::StoreChange;
 use crate::proto::machine::clock_skew::Clocks;
@@ -219,7 +218,7 @@ impl Context {
     pub(crate) fn quorum_allowance(&self) -> Duration {
         let seeds = self.config.network.seeds().iter();
         let mut allowances: Vec<Duration> = seeds.map(|seed| self.limits.allowance(seed)).collect();
-        sort(&mut allowances);
+        allowances.sort();
         allowances.get(self.quorum().saturating_sub(1)).copied().unwrap_or_default()
     }
 

@@ -3,9 +3,10 @@
 //! Each neighbour announces its context a moment after a write, once that is on its disk. While a
 //! client waits for that (`copy_waits`), the neighbours are requested to confirm the write at once.
 
+use std::collections::BTreeMap;
+
 use super::context::Context;
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::kv::durability::DeferredAction;
@@ -39,10 +40,10 @@ struct Requested {
 #[derive(Debug, Default)]
 pub(super) struct KnownCopies {
     /// The writes of each neighbour, and of a few former ones.
-    held: SortedMap<Addr, Held>,
+    held: BTreeMap<Addr, Held>,
     /// The writes that replicas have had when they stopped.
     stopped: VersionVector,
-    requested: SortedMap<Conn, Requested>,
+    requested: BTreeMap<Conn, Requested>,
 }
 
 impl KnownCopies {

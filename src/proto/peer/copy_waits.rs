@@ -16,13 +16,13 @@
 //! takes long is [hurried](CopyWaits). The neighbour that has last ended a wait gets the next
 //! writes pushed, even if it is not on the tree.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::claims::PeerClaims;
 use super::context::Context;
 use super::copies::KnownCopies;
 use super::peer_states::PeerStates;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Alarm, Timers, earliest};
 use crate::proto::base::version_vector::{Dot, VersionVector};
@@ -86,7 +86,7 @@ struct Wait {
 #[derive(Debug, Default)]
 pub(super) struct CopyWaits {
     /// The waits by the tokens of their requests.
-    waiting: SortedMap<u64, Wait>,
+    waiting: BTreeMap<u64, Wait>,
     deadlines: Timers<u64>,
     /// The time at which the plain writes stop waiting, unless a candidate makes progress.
     stall: Alarm,

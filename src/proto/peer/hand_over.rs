@@ -6,6 +6,7 @@
 //! begun its own stop by then. Its stop will then cover the data, so the last peer of any such
 //! chain stays, or warns.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::context::Context;
@@ -14,7 +15,6 @@ use super::event::PeerEvent;
 use super::peer_states::PeerStates;
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
 use crate::proto::base::version_vector::VersionVector;
@@ -85,14 +85,14 @@ pub(super) struct HandOver {
     passed_writes: VersionVector,
     /// Number of messages that the program has posted, and that the host has not published yet.
     posted: u64,
-    questions: SortedMap<Conn, Question>,
+    questions: BTreeMap<Conn, Question>,
     /// The serial of the latest question.
     serial: u64,
     /// Number of writes and messages still to pass on at the last answer. None before the first
     /// one.
     last_remaining: Option<u64>,
     /// Number of all writes that each neighbour had at its last answer.
-    received: SortedMap<Conn, u64>,
+    received: BTreeMap<Conn, u64>,
     /// Whether a member that stays has given a sign of progress.
     has_progress: bool,
     /// The time waited since the last such sign, or else since the beginning.
@@ -100,9 +100,9 @@ pub(super) struct HandOver {
     /// The moment up to which `idle` is counted.
     counted: Time,
     /// The members that were dialled.
-    tried: SortedSet<Addr>,
+    tried: BTreeSet<Addr>,
     /// The members that stop or no longer run.
-    gone: SortedSet<Addr>,
+    gone: BTreeSet<Addr>,
     /// Whether the list of members had arrived at the stop.
     knows_members: bool,
     /// Whether the line `handing over` was logged.
@@ -131,15 +131,15 @@ impl HandOver {
             writes,
             passed_writes: VersionVector::new(),
             posted,
-            questions: SortedMap::new(),
+            questions: BTreeMap::new(),
             serial: 0,
             last_remaining: None,
-            received: SortedMap::new(),
+            received: BTreeMap::new(),
             has_progress: false,
             idle: Duration::ZERO,
             counted: cx.now(),
-            tried: SortedSet::new(),
-            gone: SortedSet::new(),
+            tried: BTreeSet::new(),
+            gone: BTreeSet::new(),
             knows_members,
             is_logged: false,
             next_step,

@@ -4,6 +4,7 @@
 //! Each request has a connection of its own, so that it does not wait behind other messages. The
 //! connection ends with the answer. Memory for answers is bounded.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,6 @@ use super::context::Context;
 use super::event::PeerEvent;
 use crate::proto::base::address::Addr;
 use crate::proto::base::frames::{frames, with_more};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::gossip::list::MessageList;
@@ -115,7 +115,7 @@ impl Question {
 /// The open questions, by the command that waits for each.
 #[derive(Debug, Default)]
 pub(super) struct Inspector {
-    open: SortedMap<RequestId, Question>,
+    open: BTreeMap<RequestId, Question>,
     deadlines: Timers<RequestId>,
     own_questions: u64,
 }

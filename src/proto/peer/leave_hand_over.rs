@@ -11,6 +11,7 @@
 //! B's leave has both. The last holder of such a chain stays, or has searched in vain for a member
 //! that does.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::connections::Dial;
@@ -20,7 +21,6 @@ use super::hand_over::{ASK_INTERVAL, SEARCH_AFTER};
 use super::membership::list_exchange::ListExchange;
 use super::peer_states::PeerStates;
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
 use crate::proto::machine::{Conn, Remote};
@@ -56,11 +56,11 @@ pub(super) struct LeaveHandOver {
     /// Whether a second signal demands the end.
     is_hurried: bool,
     /// The links over which the leave was sent.
-    announced: SortedSet<Conn>,
+    announced: BTreeSet<Conn>,
     /// The members that were linked or dialled.
-    tried: SortedSet<Addr>,
+    tried: BTreeSet<Addr>,
     /// The *holders*: the members that have confirmed the leave, and so have its record.
-    holders: SortedSet<Addr>,
+    holders: BTreeSet<Addr>,
     next_step: Alarm,
 }
 
@@ -75,9 +75,9 @@ impl LeaveHandOver {
             give_up_after: if is_cut_off { GIVE_UP_IF_CUT_OFF } else { GIVE_UP },
             is_group_stop: false,
             is_hurried: false,
-            announced: SortedSet::new(),
-            tried: SortedSet::new(),
-            holders: SortedSet::new(),
+            announced: BTreeSet::new(),
+            tried: BTreeSet::new(),
+            holders: BTreeSet::new(),
             next_step,
         }
     }

@@ -4,11 +4,11 @@
 //! The only need is that for signed messages. Neighbours report to each other one member that has
 //! it. That report ends with the member's incarnation, so it cannot circle for ever.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::context::Context;
 use crate::proto::base::advice;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::event::Severity;
@@ -25,7 +25,7 @@ pub(super) struct MemberNeeds {
     /// Whether this peer checks signatures.
     checks_signatures: bool,
     /// The last report of each neighbour.
-    reported: SortedMap<Conn, Vec<NeedyMember>>,
+    reported: BTreeMap<Conn, Vec<NeedyMember>>,
     /// The members that this peer reports.
     known: Vec<NeedyMember>,
     /// The needs that are still met although no member is known to have them.

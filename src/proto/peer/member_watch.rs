@@ -3,6 +3,7 @@
 //! It compares the records, tags and suspicions with those of its last report, at the end of each
 //! turn. So no part has to remember an event.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::context::Context;
@@ -11,7 +12,6 @@ use super::membership::member_list::MemberList;
 use super::tag_table::TagTable;
 use crate::proto::base::address::Addr;
 use crate::proto::base::cow_map::CowMap;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::members::{MemberDiff, MemberState};
@@ -29,7 +29,7 @@ pub(super) struct MemberWatch {
     records: CowMap<Addr, Record>,
     /// The rest of the last report, for the members that have tags or are suspected. Their records
     /// are left out.
-    states: SortedMap<Addr, MemberState>,
+    states: BTreeMap<Addr, MemberState>,
     /// The revision of the list of members at the last report. None before the first comparison,
     /// which reports nothing.
     revision: Option<u64>,
@@ -100,10 +100,10 @@ impl MemberWatch {
     fn changed_records(
         &mut self,
         members: &MemberList,
-        touched: SortedSet<Addr>,
-    ) -> SortedMap<Addr, RecordChange> {
+        touched: BTreeSet<Addr>,
+    ) -> BTreeMap<Addr, RecordChange> {
         // The records can differ only if the list has another revision.
-        let mut changed = SortedMap::new();
+        let mut changed = BTreeMap::new();
         if self.revision != Some(members.revision()) {
             self.revision = Some(members.revision());
             let reported = std::mem::replace(&mut self.records, members.records().clone());
@@ -116,10 +116,10 @@ impl MemberWatch {
         }
 
         for address in touched {
-            if !changed.contains_key(&address) {
+            changed.entry(address).or_insert_with(|| {
                 let record = members.get(&address).cloned();
-                changed.insert(address, RecordChange { before: record.clone(), after: record });
-            }
+                RecordChange { before: record.clone(), after: record }
+            });
         }
         changed
     }

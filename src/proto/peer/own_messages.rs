@@ -70,13 +70,14 @@ fn moment_of(port: u16, now: Time) -> Time {
 #[cfg(test)]
 mod tests {
 
+    use std::collections::BTreeSet;
+
     use super::*;
-    use crate::proto::base::sorted::SortedSet;
 
     #[test]
     fn a_timestamp_is_right_to_a_millisecond_and_differs_between_near_ports() {
         let now = 1_797_884_065_658_635;
-        let moments: SortedSet<u64> =
+        let moments: BTreeSet<u64> =
             (6000..7000).map(|port| moment_of(port, Time::from_micros(now)).micros()).collect();
         assert!(moments.into_iter().eq(now - 999..=now));
     }

@@ -1,10 +1,10 @@
 //! The state that neighbours report to each other: whether a peer stops, and whether its replica
 //! has the data of the network.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::context::Context;
-use crate::proto::base::sorted::SortedSet;
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::custody::ReplicaState;
 
@@ -18,11 +18,11 @@ struct OwnReport {
 #[derive(Debug, Default)]
 pub(super) struct PeerStates {
     /// The links to neighbours that stop.
-    stopping: SortedSet<Conn>,
+    stopping: BTreeSet<Conn>,
     /// The links to neighbours whose replicas have the data of the network.
-    synced: SortedSet<Conn>,
+    synced: BTreeSet<Conn>,
     /// The links to neighbours that hold no replica.
-    without_replica: SortedSet<Conn>,
+    without_replica: BTreeSet<Conn>,
     /// The state that the neighbours were last sent.
     sent: OwnReport,
 }

@@ -3,12 +3,12 @@
 //! All work that is due once in a ping interval runs with the round of pings, so that an idle peer
 //! rarely wakes up.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rand::RngExt;
 
 use super::context::{Context, seniority};
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
 use crate::proto::flow::Flow;
@@ -40,7 +40,7 @@ const MAX_DOUBT: Duration = Duration::from_millis(500);
 pub(super) struct Pings {
     next_round: Alarm,
     /// When each link was last pinged because a message took long to arrive.
-    reassured: SortedMap<Conn, Time>,
+    reassured: BTreeMap<Conn, Time>,
     /// When the wall clock was last set. Pings carry its time, so earlier ones measure nothing.
     clock_set: Time,
     /// Since when the links whose distance is in doubt wait for an empty uplink, to be pinged then.
@@ -48,8 +48,8 @@ pub(super) struct Pings {
     /// When those links were last pinged without any payload on its way.
     quiet_ping: Option<Time>,
     /// The neighbours that were busy when they sent their next pong.
-    busy: SortedSet<Conn>,
-    transits: SortedMap<Conn, Transit>,
+    busy: BTreeSet<Conn>,
+    transits: BTreeMap<Conn, Transit>,
 }
 
 /// The microseconds from the time in a neighbour's ping to its arrival. They include the difference

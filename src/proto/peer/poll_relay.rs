@@ -3,16 +3,17 @@
 //!
 //! Each peer passes a question to all of its neighbours once. The answer takes the same way back.
 
+use std::collections::BTreeMap;
+
 use super::PeerMachine;
 use crate::proto::base::address::{Addr, Incarnation};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::message::poll::{PollStep, RelayedPoll};
 use crate::proto::message::{Breach, Envelope};
 
 /// For each member that has asked: the way for the answers to its last question.
-pub(super) type WaysBack = SortedMap<Addr, WayBack>;
+pub(super) type WaysBack = BTreeMap<Addr, WayBack>;
 
 /// The last question of a member that this peer has passed on.
 #[derive(Clone, Copy, Debug)]

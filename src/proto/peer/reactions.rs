@@ -1,5 +1,6 @@
 //! Which parts of a peer act on each event.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::PeerMachine;
@@ -13,7 +14,6 @@ use super::pings::ping;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::protocol_version::VERSION_17;
-use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::flow::LinkKind;
 use crate::proto::kv::replica::upkeep::ANCHOR_MAKERS;
@@ -434,7 +434,7 @@ impl PeerMachine {
     /// Selects the changes about this peer, or about members that some part tracks. These are few,
     /// even when ten thousand members vanish.
     fn relevant<'a>(&self, changes: &'a Changes) -> Vec<&'a MemberChange> {
-        let mut known: SortedSet<Addr> = self.detector.known_peers().copied().collect();
+        let mut known: BTreeSet<Addr> = self.detector.known_peers().copied().collect();
         known.extend(self.overlay.avoided().chain(self.cx.neighbours.keys()));
         known.extend(self.copies.holders());
         known.insert(self.cx.me());

@@ -5,10 +5,10 @@
 //! and marks its end. This peer waits for all its first links, because one
 //! neighbour may have just started, too.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::context::Context;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
 use crate::proto::machine::Conn;
@@ -35,7 +35,7 @@ struct AwaitedLink {
 /// The progress of a starting peer towards the tags of all members.
 #[derive(Debug, Default)]
 pub(super) struct TagFetch {
-    awaited: SortedMap<Conn, AwaitedLink>,
+    awaited: BTreeMap<Conn, AwaitedLink>,
     first_answer: Option<Time>,
     is_complete: bool,
     next_check: Alarm,

@@ -5,6 +5,7 @@
 //! sides compare a sum of their tables, and then the sums of its parts. So a change that was lost
 //! arrives later, and a new member gets all tags.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,6 @@ use super::tag_fetch::TagFetch;
 use super::waiting_tags::WaitingTags;
 use crate::proto::base::address::{Addr, Incarnation, RESTART_RISE};
 use crate::proto::base::frames::frames;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Alarm, earliest};
 use crate::proto::base::version_vector::VersionVector;
@@ -52,19 +52,19 @@ struct FormerTags {
 
 /// For each link, the changes that were not pushed over it: the member, and the number of its
 /// entry. The pairs are those of `TagSync::Have`.
-type Unannounced = SortedMap<Conn, Vec<(Addr, u64)>>;
+type Unannounced = BTreeMap<Conn, Vec<(Addr, u64)>>;
 
 /// The tags that this peer knows, its own included.
 ///
 /// The *sum* of a table is its checksum.
 #[derive(Debug, Default)]
 pub(super) struct TagTable {
-    members: SortedMap<Addr, TaggedMember>,
+    members: BTreeMap<Addr, TaggedMember>,
     /// The order of each entry that has a past or [prompt](TagOrder::prompt) names, which wait for
     /// no writes.
-    orders: SortedMap<Addr, TagOrder>,
+    orders: BTreeMap<Addr, TagOrder>,
     /// The members whose latest tags wait for their past (`order`).
-    waiting: SortedMap<Addr, WaitingTags>,
+    waiting: BTreeMap<Addr, WaitingTags>,
     /// The sum of the hashes of all entries.
     sum: u64,
     /// The member whose tags were sent last after a comparison.
@@ -74,9 +74,9 @@ pub(super) struct TagTable {
     fetch: TagFetch,
     /// The last tags of former members. They are not sent to other peers, and are not part of the
     /// sum.
-    former: SortedMap<Addr, FormerTags>,
+    former: BTreeMap<Addr, FormerTags>,
     /// The members whose entries have changed since `take_changed`. None before its first call.
-    changed: Option<SortedSet<Addr>>,
+    changed: Option<BTreeSet<Addr>>,
     /// The changes for the next announcement.
     announce_next: Unannounced,
     /// The changes for the announcement after that. New changes begin here.
@@ -150,8 +150,8 @@ impl TagTable {
     }
 
     /// The members whose entries may have changed since the last call. The first call names all.
-    pub(crate) fn take_changed(&mut self) -> SortedSet<Addr> {
-        let changed = self.changed.replace(SortedSet::new());
+    pub(crate) fn take_changed(&mut self) -> BTreeSet<Addr> {
+        let changed = self.changed.replace(BTreeSet::new());
         changed.unwrap_or_else(|| self.members.keys().copied().collect())
     }
 

@@ -10,6 +10,7 @@
 //! distances are wrong or late. All paths end at the oldest member, the root, and a newcomer
 //! changes no other peer's path.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::context::{Context, older, seniority};
@@ -17,7 +18,6 @@ use super::event::PeerEvent;
 use super::membership::seed_reports::Changes;
 use super::overlay::neighbours::is_far;
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Backoff, Time};
 use crate::proto::base::timers::Alarm;
 use crate::proto::flow::Flow;
@@ -58,7 +58,7 @@ const MIN_CHANGE: Duration = Duration::from_micros(2_500);
 pub(super) struct Tree {
     choice: ParentChoice,
     /// The path through each link about which anything is known.
-    paths: SortedMap<Conn, RootDistance>,
+    paths: BTreeMap<Conn, RootDistance>,
     /// When a changed distance is announced.
     announcement: Alarm,
 }

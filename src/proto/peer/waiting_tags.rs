@@ -4,10 +4,10 @@
 //! A member always sends all its tags. A change without an order must not show the others early, so
 //! it is copied into the earlier tags.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::proto::base::address::RESTART_RISE;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::membership::tags::TagMap;
 use crate::proto::message::order::MAX_PROMPT;
 use crate::proto::message::tags::TaggedMember;
@@ -18,14 +18,14 @@ pub(super) struct WaitingTags {
     pub shown: TaggedMember,
     /// The names of those [prompt](crate::proto::message::order::TagOrder::prompt) changes, each
     /// with the number of the latest entry that has it.
-    prompt: SortedMap<Arc<str>, u64>,
+    prompt: BTreeMap<Arc<str>, u64>,
 }
 
 impl WaitingTags {
     /// Begins with the entry that was shown before `next`, if there was one.
     pub(crate) fn new(known: Option<&TaggedMember>, next: &TaggedMember) -> Self {
         let empty = || TaggedMember { number: 0, tags: TagMap::new(), ..*next };
-        Self { shown: known.cloned().unwrap_or_else(empty), prompt: SortedMap::new() }
+        Self { shown: known.cloned().unwrap_or_else(empty), prompt: BTreeMap::new() }
     }
 
     /// Shows the changes of an entry that wait for nothing.

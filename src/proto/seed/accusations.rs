@@ -4,12 +4,11 @@
 //! A decision has only the reports that led to its proposal, and the votes that made its quorum.
 //! The others arrive later, or at another seed. They are kept here.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::status::shorten_reason;
 use crate::proto::base::address::{Addr, MemberId};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::membership::change::{CastVote, ChangeKind, Decision};
 use crate::proto::message::seed::DeathVote;
@@ -50,7 +49,7 @@ pub(crate) struct Accusation {
 /// The latest accusations since this seed started.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Accusations {
-    of: SortedMap<MemberId, Accusation>,
+    of: BTreeMap<MemberId, Accusation>,
     /// The keys of `of`, oldest first.
     order: VecDeque<MemberId>,
 }

@@ -18,6 +18,7 @@
 //! A seed whose disk is intact also compares its registry before it votes, if it reaches the others
 //! soon enough.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::context::SeedContext;
@@ -26,7 +27,6 @@ use super::pending_writes::PendingWrite;
 use super::seed_connections::SeedStage;
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
-use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::OpenError;
@@ -84,7 +84,7 @@ pub(super) struct Bootstrap {
     next_stage: BootstrapStage,
     /// The *founder marks*: one unique number from each seed that founded this network, greater for
     /// a later founding. Seeds that share no mark belong to networks that were founded separately.
-    founders: SortedSet<u64>,
+    founders: BTreeSet<u64>,
     timers: Timers<BootstrapTimer>,
     /// Before this time, this seed founds a network only if it reaches all other seeds.
     needs_all_until: Time,
@@ -303,7 +303,7 @@ impl Bootstrap {
 
         // The mark is unique: each seed has its own index in the list, and no seed starts twice in
         // one microsecond.
-        let mut marks: SortedSet<u64> = SortedSet::new();
+        let mut marks: BTreeSet<u64> = BTreeSet::new();
         if stage == BootstrapStage::Founding {
             let at = cx.turn.wall().micros();
             let index = u64::from(cx.electorate.own_index());
@@ -326,7 +326,7 @@ impl Bootstrap {
     }
 
     /// Adds and persists the founder marks that are new, unless they would exceed [`MAX_FOUNDERS`].
-    fn add_founders(&mut self, cx: &mut SeedContext<'_>, marks: &SortedSet<u64>) {
+    fn add_founders(&mut self, cx: &mut SeedContext<'_>, marks: &BTreeSet<u64>) {
         let new: Vec<u64> = marks.difference(&self.founders).copied().collect();
         if !new.is_empty() && self.founders.len() + new.len() <= MAX_FOUNDERS {
             self.founders.extend(&new);

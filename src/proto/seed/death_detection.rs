@@ -10,6 +10,7 @@
 //! In the last two cases members are asked first (`inquiries`). Each seed still votes by its own
 //! probe, so no member that answers is removed.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::ballot::{ChangeKey, key};
@@ -20,7 +21,6 @@ use super::status::ReportedLinks;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::limits::Limit;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::event::{Event, Severity};
@@ -87,9 +87,9 @@ pub(super) struct DeathReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Reports {
     /// For each open case, the members that have reported the death.
-    reporters: SortedMap<MemberId, SortedSet<Addr>>,
+    reporters: BTreeMap<MemberId, BTreeSet<Addr>>,
     /// For each member, the number of undecided deaths that it has reported.
-    counts: SortedMap<Addr, usize>,
+    counts: BTreeMap<Addr, usize>,
     deadlines: Timers<MemberId>,
 }
 
@@ -157,8 +157,8 @@ struct MemberProbes {
     /// Members to probe as soon as there is room.
     waiting: Vec<Suspect>,
     /// Silent members. They are probed after all others, and only once.
-    silent: SortedMap<Addr, Incarnation>,
-    under_way: SortedMap<Conn, Suspect>,
+    silent: BTreeMap<Addr, Incarnation>,
+    under_way: BTreeMap<Conn, Suspect>,
     /// Members whose last probe got no answer.
     unanswered: Vec<Suspect>,
     /// Time at which the members without an answer are probed again.
@@ -200,27 +200,27 @@ impl MemberProbes {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Absences {
     /// For each silent member, the time from which its silence counts.
-    silent_since: SortedMap<Addr, Time>,
+    silent_since: BTreeMap<Addr, Time>,
     /// Members that fell silent over an open connection. A process that ends closes it, so a
     /// refused probe of these may come from a firewall.
-    cut_off: SortedSet<Addr>,
+    cut_off: BTreeSet<Addr>,
     /// Time of the last search for silent members.
     searched: Time,
     /// Members whose connection has ended, and the time to probe them.
-    closed: SortedSet<(Time, Addr)>,
+    closed: BTreeSet<(Time, Addr)>,
     /// Time of the last check whether such members have come back.
     closed_searched: Time,
 }
 
 /// The connected members. One is *present* if it has sent a message within [`PRESENT`].
 struct Present {
-    last_messages: SortedMap<Addr, Time>,
+    last_messages: BTreeMap<Addr, Time>,
 }
 
 impl Present {
     /// `messages` has an entry for each connection. The latest one of a member counts.
     fn new(messages: impl Iterator<Item = (Addr, Time)>) -> Self {
-        let mut latest: SortedMap<Addr, Time> = SortedMap::new();
+        let mut latest: BTreeMap<Addr, Time> = BTreeMap::new();
         for (peer, at) in messages {
             let known = latest.entry(peer).or_insert(at);
             *known = at.max(*known);
@@ -523,7 +523,7 @@ impl DeathDetector {
 
     /// Counts the members that have reported a death to this seed or to the proposer.
     pub(crate) fn evidence(&self, registry: &Registry, change: &Change) -> Evidence {
-        let mut reporters: SortedSet<Addr> = change.reporters.iter().copied().collect();
+        let mut reporters: BTreeSet<Addr> = change.reporters.iter().copied().collect();
         let member = MemberId { peer: change.peer, incarnation: change.incarnation };
         if let Some(here) = self.reports.reporters.get(&member) {
             reporters.extend(here.iter());

@@ -13,6 +13,7 @@
 //!
 //! Over plain links there are no identities. A record then counts if it lists a quorum of voters.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +25,6 @@ use crate::proto::base::identity::Identity;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::planted::Flaw;
 use crate::proto::base::signature::{Signature, Signer, Signing, Statement};
-use crate::proto::base::sorted::{SortedMap, SortedSet, sort_by_key};
 use crate::proto::machine::config::SeedConfig;
 use crate::proto::machine::network::Network;
 use crate::proto::membership::change::Change;
@@ -62,7 +62,7 @@ pub(super) struct Electorate {
     config: SeedConfig,
     signing: IgnoredInEq<Signing>,
     /// The seeds that vouch for each record that is not proven yet.
-    unproven: SortedMap<Transition, SortedSet<Addr>>,
+    unproven: BTreeMap<Transition, BTreeSet<Addr>>,
 }
 
 /// Returns what a seed of `list` signs when it accepts a change in `network`.
@@ -87,7 +87,7 @@ fn transition(change: &Change) -> Transition {
 
 impl Electorate {
     pub(crate) fn new(config: SeedConfig) -> Self {
-        Self { config, signing: IgnoredInEq::default(), unproven: SortedMap::new() }
+        Self { config, signing: IgnoredInEq::default(), unproven: BTreeMap::new() }
     }
 
     // The settings.
@@ -413,7 +413,7 @@ impl Electorate {
         record: &Record,
         list: Option<&SeedList>,
         enough: usize,
-    ) -> SortedSet<Addr> {
+    ) -> BTreeSet<Addr> {
         let mut vouchers = self.unproven.get(&transition).cloned().unwrap_or_default();
         vouchers.insert(*sender);
         let Some(list) = list else { return vouchers };
@@ -425,7 +425,7 @@ impl Electorate {
         // Signature checks dominate the cost, so stop at `enough`. Check this seed's own signature
         // first, because that is cheapest.
         let own = self.signing.as_ref().map(|signer| signer.identity());
-        sort_by_key(&mut signed, |(voter, _)| self.network().pin_of(voter) != own);
+        signed.sort_by_key(|(voter, _)| self.network().pin_of(voter) != own);
         for (voter, signature) in signed {
             // `usize::MAX` tries all identities that the voter has had, since the vote may be old.
             let is_needed = vouchers.len() < enough && !vouchers.contains(voter);
@@ -542,7 +542,7 @@ mod tests {
         };
         let networks =
             [network(5), Network::new("two", (0..5).map(seed)), Network::new("test", [seed(1)])];
-        let all: SortedSet<[u8; 32]> = networks.iter().flat_map(all_of).collect();
+        let all: BTreeSet<[u8; 32]> = networks.iter().flat_map(all_of).collect();
         assert_eq!(all.len(), 15);
     }
 

@@ -4,11 +4,11 @@
 //! One seed's CONFIG is enough for one change. For more, and for a new identity, the seeds first
 //! compare their [intents](Intent), which cover both their CONFIG and their pins.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::context::SeedContext;
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::network::Course;
 use crate::proto::membership::seed_list::Difference;
@@ -26,7 +26,7 @@ struct ReceivedIntent {
 /// The last intent of each other seed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Goals {
-    intents: SortedMap<Addr, ReceivedIntent>,
+    intents: BTreeMap<Addr, ReceivedIntent>,
 }
 
 /// This seed's intent. None if no other seed can need it.

@@ -1,13 +1,13 @@
 //! The hash tree by which two seeds find the records in which their registries differ.
 //! `registry_sync.rs` has the messages of such a comparison.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use sha2::{Digest, Sha256};
 
 use crate::proto::base::address::Addr;
 use crate::proto::base::frames::{frames, with_more};
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::membership::change::Fingerprint;
 use crate::proto::membership::registry::{Record, Registry, hash_addr};
 use crate::proto::message::Breach;
@@ -45,8 +45,8 @@ struct Leaf {
 /// Fingerprints are computed on demand, and cached until a record below them changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct HashTree {
-    leaves: SortedMap<u16, Leaf>,
-    branches: SortedMap<u16, Fingerprint>,
+    leaves: BTreeMap<u16, Leaf>,
+    branches: BTreeMap<u16, Fingerprint>,
     root: Option<[u8; 32]>,
 }
 
@@ -237,7 +237,7 @@ impl HashTree {
         let mut lacking = Vec::new();
         let mut wanted: Fingerprints = Vec::new();
         for (index, theirs) in theirs {
-            let mut unmatched: SortedSet<Fingerprint> = theirs.into_iter().collect();
+            let mut unmatched: BTreeSet<Fingerprint> = theirs.into_iter().collect();
             for (print, peer, record) in self.records(registry, index) {
                 let is_shared = unmatched.remove(&print);
                 if !is_shared {
@@ -256,7 +256,7 @@ impl HashTree {
     pub(crate) fn find(&self, registry: &Registry, wanted: &Fingerprints) -> Vec<(Addr, Record)> {
         let mut found = Vec::new();
         for (index, prints) in wanted {
-            let prints: SortedSet<&Fingerprint> = prints.iter().collect();
+            let prints: BTreeSet<&Fingerprint> = prints.iter().collect();
             let records = self.records(registry, *index);
             let records = records.filter(|(print, ..)| prints.contains(print));
             found.extend(records.map(|(_, peer, record)| (peer, record.clone())));

@@ -4,13 +4,13 @@
 //!
 //! Each such member has a [case](Case), which is examined in rounds.
 
-use std::collections::VecDeque;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::context::SeedContext;
 use super::event::SeedEvent;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::Conn;
@@ -51,7 +51,7 @@ struct Case {
 /// The open cases, and the members that can be asked about them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Inquiries {
-    cases: SortedMap<Addr, Case>,
+    cases: BTreeMap<Addr, Case>,
     /// The cases whose round waits for room.
     waiting: VecDeque<Addr>,
     /// Number of open rounds.
@@ -88,8 +88,8 @@ impl Inquiries {
     /// Opens a case, unless the member has one.
     pub(crate) fn open(&mut self, cx: &mut SeedContext<'_>, member: MemberId, has_ended: bool) {
         let MemberId { peer, incarnation } = member;
-        if !self.cases.contains_key(&peer) {
-            self.cases.insert(peer, Case { incarnation, has_ended, ..Case::default() });
+        if let Entry::Vacant(place) = self.cases.entry(peer) {
+            place.insert(Case { incarnation, has_ended, ..Case::default() });
             self.waiting.push_back(peer);
             self.ask_next(cx);
         }

@@ -8,7 +8,7 @@
 //! - A peer that leaves has to answer that it is leaving. A member that has moved to another
 //!   address must no longer answer at the old one.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::ballot::{Accept, BallotId, ChangeKey, Vote, key};
@@ -20,7 +20,6 @@ use super::probe_queue::{NextProbe, ProbeQueue};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::Flaw;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::event::Event;
@@ -59,7 +58,7 @@ const ACCEPT_LASTS: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct OpenVote {
     change: Change,
-    ballots: SortedSet<BallotId>,
+    ballots: BTreeSet<BallotId>,
     /// Whether this is the second, deciding probe. Two are needed when many members are reported
     /// dead at once.
     is_second_probe: bool,
@@ -105,23 +104,23 @@ pub(super) struct Judge {
     /// Proposals that wait until this seed may vote, oldest first.
     held: VecDeque<HeldProposal>,
     /// The votes that wait for a probe or a ping.
-    open: SortedMap<ChangeKey, OpenVote>,
+    open: BTreeMap<ChangeKey, OpenVote>,
     /// Number of deaths in `open`.
     open_deaths: usize,
     /// The probes that are under way, by their connections.
-    probes: SortedMap<Conn, ChangeKey>,
+    probes: BTreeMap<Conn, ChangeKey>,
     queue: ProbeQueue,
-    accepts: SortedMap<ChangeKey, RecentAccept>,
+    accepts: BTreeMap<ChangeKey, RecentAccept>,
     /// The keys of `accepts` with their times, oldest first.
     accepts_by_age: VecDeque<(Time, ChangeKey)>,
     /// Members that were recently reported dead, with the time of the latest report.
-    accused: SortedMap<Addr, Time>,
+    accused: BTreeMap<Addr, Time>,
     /// Time at which old reports were last dropped from `accused`.
     accused_swept: Time,
     /// Timers for the second probes that are needed when many members are reported dead at once.
     second_probes: Timers<ChangeKey>,
     /// The members whose probe has failed and whose ping is still open.
-    failed_probes: SortedMap<Addr, FailedProbe>,
+    failed_probes: BTreeMap<Addr, FailedProbe>,
     /// For each of these members, the end of the wait for its answer.
     ping_deadlines: Timers<Addr>,
 }
@@ -236,7 +235,7 @@ impl Judge {
         } else {
             return self.open_vote(cx, change, ballot);
         };
-        self.vote(cx, &change, SortedSet::from([ballot]), outcome);
+        self.vote(cx, &change, BTreeSet::from([ballot]), outcome);
     }
 
     /// Keeps a proposal until this seed may vote, for at most [`HOLD`]. Rejects it if too many
@@ -257,7 +256,7 @@ impl Judge {
             self.accused.insert(change.peer, cx.turn.now);
         }
 
-        let ballots = SortedSet::from([ballot]);
+        let ballots = BTreeSet::from([ballot]);
         self.insert(key, OpenVote { change, ballots, is_second_probe: false, pinged: None });
 
         // Deaths bypass the queue, which strangers can fill with requests to join.
@@ -557,7 +556,7 @@ impl Judge {
         &mut self,
         cx: &mut SeedContext<'_>,
         change: &Change,
-        ballots: SortedSet<BallotId>,
+        ballots: BTreeSet<BallotId>,
         outcome: Result<String, Objection>,
     ) {
         // The vote carries the peer's greatest known incarnation, so a denied peer can retry with a

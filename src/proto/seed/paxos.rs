@@ -7,6 +7,7 @@
 //!
 //! Each promise is on disk before it is sent.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
@@ -15,7 +16,6 @@ use rand::{RngExt, SeedableRng};
 use crate::proto::base::address::Addr;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::signature::Signature;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::message::Reconfiguration;
@@ -48,13 +48,13 @@ const RECENT: Duration = Duration::from_secs(60);
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct PaxosQuestion {
     pub request: Reconfiguration,
-    pub answered: SortedSet<Addr>,
+    pub answered: BTreeSet<Addr>,
 }
 
 impl PaxosQuestion {
     /// A request that no seed has answered yet.
     pub(crate) fn new(request: Reconfiguration) -> Self {
-        Self { request, answered: SortedSet::new() }
+        Self { request, answered: BTreeSet::new() }
     }
 }
 
@@ -70,9 +70,9 @@ struct Proposal {
     /// used instead.
     list: SeedList,
     /// The seeds that have promised, each with the list that it had accepted before.
-    promises: SortedMap<Addr, Option<(Round, SeedList)>>,
+    promises: BTreeMap<Addr, Option<(Round, SeedList)>>,
     /// The seeds that have accepted the list, once a quorum has promised.
-    accepts: Option<SortedMap<Addr, Option<Signature>>>,
+    accepts: Option<BTreeMap<Addr, Option<Signature>>>,
 }
 
 impl Proposal {
@@ -216,7 +216,7 @@ impl Paxos {
             began: now,
             is_durable: false,
             list,
-            promises: SortedMap::new(),
+            promises: BTreeMap::new(),
             accepts: None,
         });
         self.wake = Some(now + REPEAT);
@@ -306,7 +306,7 @@ impl Paxos {
             }
         }
 
-        attempt.accepts = Some(SortedMap::new());
+        attempt.accepts = Some(BTreeMap::new());
         Some(Reconfiguration::Accept { round, list: attempt.list.clone() })
     }
 
@@ -359,7 +359,7 @@ impl Paxos {
 }
 
 /// Whether the seeds that have accepted include a quorum of `list`.
-fn is_quorum_of(accepts: &SortedMap<Addr, Option<Signature>>, list: &SeedList) -> bool {
+fn is_quorum_of(accepts: &BTreeMap<Addr, Option<Signature>>, list: &SeedList) -> bool {
     accepts.keys().filter(|seed| list.contains(seed)).count() >= list.quorum()
 }
 

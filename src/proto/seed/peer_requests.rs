@@ -4,7 +4,7 @@
 //! that has missed updates requests only those. The list plus all later updates equals the
 //! registry, except for changes not sent yet.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +20,6 @@ use crate::proto::base::frames::{frames, with_more};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::limits::Limit;
-use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::membership::change::{BootstrapStage, Change, ChangeKind};
@@ -126,7 +125,7 @@ enum Known {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct PeerRequests {
     /// Peers whose records have changed since the last update.
-    changed: SortedSet<Addr>,
+    changed: BTreeSet<Addr>,
     update_at: Option<Time>,
     sent: IgnoredInEq<SentUpdates>,
 }
@@ -172,7 +171,7 @@ impl PeerRequests {
     /// `waiting` has the connections of the peers that wait to be registered. They are left out,
     /// because they get the full list later. In a mass join, updates to them would be most of the
     /// traffic.
-    pub(crate) fn send_update(&mut self, cx: &mut SeedContext<'_>, waiting: &SortedSet<Conn>) {
+    pub(crate) fn send_update(&mut self, cx: &mut SeedContext<'_>, waiting: &BTreeSet<Conn>) {
         cx.registry.update_sent();
         let digest = cx.registry.status_digest();
         self.update_at = None;

@@ -1,10 +1,10 @@
 //! The changes that wait for this seed's disk, and which records a quorum has on disk.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::ballot::BallotId;
 use crate::proto::base::address::{Addr, Incarnation};
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::machine::Conn;
 use crate::proto::machine::claims::{MissedHolders, StoredClaim};
 use crate::proto::machine::commands::SeedChange;
@@ -96,14 +96,14 @@ impl PendingWrite {
 /// undoes nothing that was ever granted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct PendingWrites {
-    batches: SortedMap<u64, Vec<PendingWrite>>,
+    batches: BTreeMap<u64, Vec<PendingWrite>>,
     last_batch: u64,
     /// Whether the records loaded at startup have yet to be confirmed by a quorum.
     has_recovered: bool,
     /// Peers whose records arrived since the start and are not settled.
-    unsettled: SortedSet<Addr>,
+    unsettled: BTreeSet<Addr>,
     /// Seeds whose registry has matched the local registry since its last change.
-    equal_seeds: SortedSet<Addr>,
+    equal_seeds: BTreeSet<Addr>,
     /// Whether the disk still has data from an earlier time as a seed, which has to be removed.
     is_outdated: bool,
     /// Whether this process is no longer a seed, and stops once that is on disk.

@@ -5,13 +5,12 @@
 //! wait in one queue for each IP, and the queues are served round-robin. When all slots are busy,
 //! the oldest probe is aborted to make room.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 use super::ballot::ChangeKey;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 
@@ -37,9 +36,9 @@ struct WaitingChange {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct ProbeQueue {
     /// Start of each probe. Connection numbers rise, so the first one is the oldest.
-    under_way: SortedMap<Conn, Time>,
+    under_way: BTreeMap<Conn, Time>,
     /// The waiting changes of each IP, oldest first.
-    waiting: SortedMap<IpAddr, VecDeque<WaitingChange>>,
+    waiting: BTreeMap<IpAddr, VecDeque<WaitingChange>>,
     waiting_count: usize,
     /// The IP whose queue was served last.
     last: Option<IpAddr>,

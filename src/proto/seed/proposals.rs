@@ -8,6 +8,7 @@
 //! unreachable seeds lowered the quorum, both halves of a partitioned network could decide on their
 //! own.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::ballot::{Accept, BallotId, ChangeKey, RequestId, Vote, key};
@@ -17,7 +18,6 @@ use super::judge::WAVE_PAUSE;
 use super::pending_writes::PendingWrite;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::limits::Limit;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::Conn;
@@ -43,11 +43,11 @@ const NO_QUORUM_TIMEOUT: Duration = Duration::from_millis(600);
 /// The open ballots by number, at most one for each change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Proposals {
-    ballots: SortedMap<u64, Ballot>,
-    by_change: SortedMap<ChangeKey, u64>,
+    ballots: BTreeMap<u64, Ballot>,
+    by_change: BTreeMap<ChangeKey, u64>,
     last_ballot: u64,
     /// Number of waiting requests of each connection.
-    requests: SortedMap<Conn, usize>,
+    requests: BTreeMap<Conn, usize>,
     deadlines: Timers<u64>,
 }
 
@@ -104,7 +104,7 @@ impl Proposals {
     /// Returns the connections of peers that wait to be registered. These peers are not sent
     /// registry changes. A grant brings the whole list, and after a denial the next poll brings
     /// them.
-    pub(crate) fn waiting_to_join(&self) -> SortedSet<Conn> {
+    pub(crate) fn waiting_to_join(&self) -> BTreeSet<Conn> {
         let joins = self.ballots.values().filter(|ballot| ballot.change.kind == ChangeKind::Join);
         joins.flat_map(|ballot| &ballot.requests).map(|request| request.conn).collect()
     }
@@ -451,7 +451,7 @@ impl Proposals {
         ballot.requests.insert(request);
         let voted = |voter| (voter, Accept { reason: "voted before".into(), signature: None });
         ballot.accepts = cx.electorate.voters(&record).map(voted).collect();
-        ballot.stage = Stage::Committing { record: record.clone(), durable: SortedSet::from([me]) };
+        ballot.stage = Stage::Committing { record: record.clone(), durable: BTreeSet::from([me]) };
 
         // `true` marks the decision as committed, for the history that the other seeds keep.
         let decision = Box::new(ballot.decision(cx.turn.wall(), me, true));
@@ -538,18 +538,18 @@ pub(crate) enum Stage {
     /// Seeds are voting.
     Voting,
     /// A quorum has accepted. `durable` are the seeds that have the record on disk.
-    Committing { record: Record, durable: SortedSet<Addr> },
+    Committing { record: Record, durable: BTreeSet<Addr> },
 }
 
 /// The votes on one change, and the requests that wait for the outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Ballot {
     pub change: Change,
-    pub accepts: SortedMap<Addr, Accept>,
-    pub rejects: SortedMap<Addr, String>,
+    pub accepts: BTreeMap<Addr, Accept>,
+    pub rejects: BTreeMap<Addr, String>,
     /// Greatest incarnation of the peer that any counted voter has a record of.
     pub known: Incarnation,
-    pub requests: SortedSet<RequestId>,
+    pub requests: BTreeSet<RequestId>,
     pub stage: Stage,
 }
 
@@ -569,10 +569,10 @@ impl Ballot {
     pub(crate) fn new(change: Change) -> Self {
         Self {
             change,
-            accepts: SortedMap::new(),
-            rejects: SortedMap::new(),
+            accepts: BTreeMap::new(),
+            rejects: BTreeMap::new(),
             known: 0,
-            requests: SortedSet::new(),
+            requests: BTreeSet::new(),
             stage: Stage::Voting,
         }
     }
@@ -608,7 +608,7 @@ impl Ballot {
 
         if self.accepts.len() >= quorum {
             let record = self.record(list);
-            self.stage = Stage::Committing { record: record.clone(), durable: SortedSet::new() };
+            self.stage = Stage::Committing { record: record.clone(), durable: BTreeSet::new() };
             return VoteEffect::Accepted(record);
         }
         let possible_accepts = list.seeds.len() - self.rejects.len();

@@ -7,6 +7,7 @@
 //! A seed accepts the next list only after it has compared its registry with a quorum under the
 //! present one. So every quorum of the list in force has all granted changes.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::adoption::{self, Adoption};
@@ -23,7 +24,6 @@ use crate::proto::base::identity::Identity;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::planted::Flaw;
 use crate::proto::base::signature::Signature;
-use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::{Time, track_since};
 use crate::proto::machine::Conn;
 use crate::proto::machine::commands::{ConfiguredSeeds, KeptLists};
@@ -84,7 +84,7 @@ pub(super) struct SeedListChanges {
     goals: Goals,
     adoption: Adoption,
     /// Processes that are connected as seeds, and are not in the list.
-    applicants: SortedSet<Addr>,
+    applicants: BTreeSet<Addr>,
     /// The seed that another one has last proposed to add.
     proposed: Option<Addr>,
     /// Time since which this seed has not reached a quorum.
@@ -106,7 +106,7 @@ impl SeedListChanges {
             paxos: Paxos::new(rng_seed),
             goals: Goals::default(),
             adoption: Adoption::default(),
-            applicants: SortedSet::new(),
+            applicants: BTreeSet::new(),
             proposed: None,
             alone_since: IgnoredInEq(None),
             unshared_since: IgnoredInEq(None),

@@ -17,6 +17,7 @@
 //! such a member as alive, it could bring the member back. So a record is removed only after all
 //! seeds have it on disk. A seed that is down prevents every removal.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::ballot::BallotId;
@@ -30,7 +31,6 @@ use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::frames::{frames, with_more};
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::machine::event::Severity;
 use crate::proto::membership::change::{BootstrapStage, Decision, Fingerprint};
@@ -57,7 +57,7 @@ struct Removal {
     /// The members whose records are removed, each with its incarnation.
     lives: Vec<(Addr, Incarnation)>,
     /// Seeds that have not acknowledged the records.
-    waiting: SortedSet<Addr>,
+    waiting: BTreeSet<Addr>,
 }
 
 /// The stage of a walk that has skipped a record. Its end confirms nothing, however often it
@@ -75,9 +75,9 @@ enum IncompleteWalk {
 pub(super) struct RegistrySync {
     tree: IgnoredInEq<HashTree>,
     /// The latest record count and root hash of each seed, including this one.
-    held: IgnoredInEq<SortedMap<Addr, Held>>,
+    held: IgnoredInEq<BTreeMap<Addr, Held>>,
     /// The seeds whose last walk has skipped a record, because its votes could not be verified.
-    incomplete: SortedMap<Addr, IncompleteWalk>,
+    incomplete: BTreeMap<Addr, IncompleteWalk>,
     removal: Option<Removal>,
     last_round: u64,
     remove_at: Option<Time>,

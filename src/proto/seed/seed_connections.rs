@@ -9,6 +9,7 @@
 //! Candidates are processes that may become seeds soon. They are sent the same messages as seeds,
 //! but have no vote.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
@@ -18,7 +19,6 @@ use super::electorate::Electorate;
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::{Backoff, Time};
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::event::Severity;
@@ -141,7 +141,7 @@ struct OtherSeed {
     last_message: Time,
     /// Connections from it, or from impostors, each with its identity. Messages to it are sent over
     /// all.
-    calls: SortedMap<Conn, Option<Identity>>,
+    calls: BTreeMap<Conn, Option<Identity>>,
     /// Number of failed attempts since the last connection, and the last error.
     failures: u32,
     failure: IgnoredInEq<Option<OpenError>>,
@@ -231,13 +231,13 @@ pub(super) enum DialResult {
 /// All connections of a seed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct SeedConnections {
-    open: SortedMap<Conn, SeedSession>,
+    open: BTreeMap<Conn, SeedSession>,
     /// The connections of peers, by the address that each claims.
-    of_peers: SortedSet<(Addr, Conn)>,
+    of_peers: BTreeSet<(Addr, Conn)>,
     last_conn: Conn,
     /// Time at which the present member list was last sent over each connection.
-    list_sent: SortedMap<Conn, Time>,
-    seeds: SortedMap<Addr, OtherSeed>,
+    list_sent: BTreeMap<Conn, Time>,
+    seeds: BTreeMap<Addr, OtherSeed>,
     /// Whether this process is a seed itself, and so counts for a quorum.
     is_listed: bool,
     is_disk_stalled: bool,
@@ -257,11 +257,11 @@ impl SeedConnections {
     ) -> Self {
         let seed = |seed| (seed, OtherSeed { is_seed: true, ..OtherSeed::default() });
         Self {
-            open: SortedMap::new(),
-            of_peers: SortedSet::new(),
+            open: BTreeMap::new(),
+            of_peers: BTreeSet::new(),
             last_conn: 0,
             limits: IgnoredInEq(TimeLimits::new(probe_timeout)),
-            list_sent: SortedMap::new(),
+            list_sent: BTreeMap::new(),
             seeds: seeds.map(seed).collect(),
             is_listed: true,
             is_disk_stalled: false,
@@ -354,8 +354,8 @@ impl SeedConnections {
     /// Closes all connections, and drops the reports of the other seeds.
     pub(crate) fn restart(&mut self, turn: &mut SeedTurn<'_>) {
         // Removing the other seeds and adding them again resets their state.
-        let others: SortedSet<Addr> = self.seeds().collect();
-        let none = SortedSet::new();
+        let others: BTreeSet<Addr> = self.seeds().collect();
+        let none = BTreeSet::new();
         let outgoing = self.replace_seeds(&none, &none, true).to_close;
         self.replace_seeds(&others, &none, true);
 
@@ -444,8 +444,8 @@ impl SeedConnections {
     /// ones.
     fn replace_seeds(
         &mut self,
-        seeds: &SortedSet<Addr>,
-        candidates: &SortedSet<Addr>,
+        seeds: &BTreeSet<Addr>,
+        candidates: &BTreeSet<Addr>,
         is_listed: bool,
     ) -> SeedsReplaced {
         self.is_listed = is_listed;
@@ -479,7 +479,7 @@ impl SeedConnections {
     pub(crate) fn set_seeds(&mut self, electorate: &Electorate) {
         let me = electorate.me();
         let others = electorate.seeds().iter().copied().filter(|seed| *seed != me).collect();
-        self.replace_seeds(&others, &SortedSet::new(), electorate.is_listed());
+        self.replace_seeds(&others, &BTreeSet::new(), electorate.is_listed());
     }
 
     /// Sets the other seeds from the list in force. Dials new seeds and `candidates`, and closes
@@ -489,10 +489,10 @@ impl SeedConnections {
         &mut self,
         turn: &mut SeedTurn<'_>,
         electorate: &Electorate,
-        mut candidates: SortedSet<Addr>,
+        mut candidates: BTreeSet<Addr>,
     ) {
         let me = electorate.me();
-        let mut seeds: SortedSet<Addr> = electorate.seeds().iter().copied().collect();
+        let mut seeds: BTreeSet<Addr> = electorate.seeds().iter().copied().collect();
         candidates.retain(|candidate| !seeds.contains(candidate) && *candidate != me);
         // `is_listed` only decides whether this process counts itself towards a quorum.
         let is_listed = seeds.remove(&me);

@@ -3,7 +3,7 @@
 //!
 //! Every change of a record goes through [`SeedRegistry`], which updates this data as well.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::ops::Deref;
 
@@ -12,7 +12,6 @@ use crate::proto::base::bound::Bound;
 use crate::proto::base::frames::{frames, with_more};
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::planted::Flaw;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::membership::change::{Change, ChangeKind};
 use crate::proto::membership::registry::{Merge, RETENTION, Record, Registry, Status};
@@ -62,7 +61,7 @@ struct DroppedLife {
 /// bring the member back.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct DroppedLives {
-    last: SortedMap<Addr, DroppedLife>,
+    last: BTreeMap<Addr, DroppedLife>,
     /// Expiry queue for `last`: when each peer's record was dropped, oldest first. A peer occurs
     /// once per dropped record.
     order: VecDeque<(Time, Addr)>,
@@ -101,12 +100,12 @@ pub(super) struct Added {
 pub(super) struct SeedRegistry {
     registry: Registry,
     /// Number of members per source (IPv4 address or IPv6 /64 prefix).
-    sources: SortedMap<SourceKey, usize>,
+    sources: BTreeMap<SourceKey, usize>,
     /// Cache of the member list for peers, in frames. Empty when invalidated.
     list: IgnoredInEq<Vec<(Records, bool)>>,
     dropped: DroppedLives,
     /// The members that still ran after another process had joined with their identity.
-    twins: SortedMap<Addr, Incarnation>,
+    twins: BTreeMap<Addr, Incarnation>,
 }
 
 impl Deref for SeedRegistry {

@@ -1,12 +1,11 @@
 //! Data for operators: the decisions about each member, and the links that peers report. No vote
 //! depends on either.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::proto::base::address::Addr;
 use crate::proto::base::frames::frames;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::membership::change::{Decision, LinkReport};
 use crate::proto::membership::registry::Registry;
@@ -38,7 +37,7 @@ pub(crate) struct Outcome {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct History {
     /// The decisions about each member, oldest first.
-    of: SortedMap<Addr, VecDeque<Outcome>>,
+    of: BTreeMap<Addr, VecDeque<Outcome>>,
     /// The member of each decision, oldest first. The oldest decision is dropped first.
     order: VecDeque<Addr>,
     /// The latest decisions about any member, oldest first.
@@ -139,9 +138,9 @@ pub(super) fn shorten_reason(reason: &mut String) {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct ReportedLinks {
     /// The latest report of each member's present incarnation.
-    reports: SortedMap<Addr, LinkReport>,
+    reports: BTreeMap<Addr, LinkReport>,
     /// Peers with a report that the other seeds lack.
-    unsent: SortedSet<Addr>,
+    unsent: BTreeSet<Addr>,
 }
 
 impl ReportedLinks {

@@ -3,7 +3,7 @@
 //! A snapshot from another replica is written in [pieces](Entry::Piece). They take effect together
 //! when the snapshot is [adopted](Entry::Adopt), so a crash never leaves a part of it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use super::siblings::{self, StoredTexts};
 use crate::proto::base::replica_name::Replica;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::kv::request::StoreChange;
@@ -161,8 +160,8 @@ pub(super) struct Bookkeeping {
 /// The latest versions of some keys.
 #[derive(Debug, Default)]
 pub(super) struct Keys {
-    written: SortedMap<Arc<str>, Vec<Version>>,
-    deleted: SortedSet<Arc<str>>,
+    written: BTreeMap<Arc<str>, Vec<Version>>,
+    deleted: BTreeSet<Arc<str>>,
     /// Approximate bytes that `written` takes in the database.
     bytes: u64,
 }
@@ -272,7 +271,7 @@ pub(super) struct Pending {
     adopted: u64,
     /// The keys that have changed while adopted pieces were left, each with the value of `adopted`
     /// then. The pieces of earlier snapshots must not overwrite them.
-    newer: SortedMap<Arc<str>, u64>,
+    newer: BTreeMap<Arc<str>, u64>,
 }
 
 /// Decodes the entries of one record of the journal.

@@ -3,13 +3,12 @@
 //! A line that does not parse fails the test that reads it. So every test here also tests the log's
 //! format.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
-
-use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
 
 /// The greatest length of a line in bytes, including the newline.
 const LINE_LIMIT: usize = 8_000;
@@ -218,9 +217,9 @@ impl Log {
     }
 
     /// The current neighbours of each of these peers, according to its own lines.
-    pub fn overlay(&self, peers: &[SocketAddr]) -> SortedMap<SocketAddr, SortedSet<SocketAddr>> {
-        let mut overlay: SortedMap<SocketAddr, SortedSet<SocketAddr>> =
-            peers.iter().map(|peer| (*peer, SortedSet::new())).collect();
+    pub fn overlay(&self, peers: &[SocketAddr]) -> BTreeMap<SocketAddr, BTreeSet<SocketAddr>> {
+        let mut overlay: BTreeMap<SocketAddr, BTreeSet<SocketAddr>> =
+            peers.iter().map(|peer| (*peer, BTreeSet::new())).collect();
         for line in self.lines.iter().filter(|line| line.who == "peer") {
             let Some(neighbours) = overlay.get_mut(&line.addr) else { continue };
             match line.event.as_str() {
@@ -239,8 +238,8 @@ impl Log {
     }
 
     /// How often each text was published.
-    pub fn messages_sent(&self) -> SortedMap<&str, usize> {
-        let mut count = SortedMap::new();
+    pub fn messages_sent(&self) -> BTreeMap<&str, usize> {
+        let mut count = BTreeMap::new();
         for line in self.events("gossip sent") {
             *count.entry(line.value("message")).or_default() += 1;
         }
@@ -248,8 +247,8 @@ impl Log {
     }
 
     /// How often each text reached a peer, including its own messages.
-    pub fn messages_at(&self, peer: SocketAddr) -> SortedMap<&str, usize> {
-        let mut count = SortedMap::new();
+    pub fn messages_at(&self, peer: SocketAddr) -> BTreeMap<&str, usize> {
+        let mut count = BTreeMap::new();
         for event in ["gossip sent", "gossip received"] {
             for line in self.of_node(peer, event) {
                 *count.entry(line.value("message")).or_default() += 1;

@@ -1,5 +1,6 @@
 //! Processes that are known by their addresses, and their shared log.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
 use std::io::ErrorKind;
@@ -7,8 +8,6 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
-
-use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
 
 use super::log::{Line, Log, PAGE};
 use super::{Running, Sandbox};
@@ -23,7 +22,7 @@ const SHOWN_LINES: usize = 60;
 
 /// The seeds and the peers that a test starts. None of them may write to stderr.
 pub struct Network {
-    running: SortedMap<SocketAddr, Running>,
+    running: BTreeMap<SocketAddr, Running>,
     pub sandbox: Sandbox,
     pub log: Log,
     /// The IP of the processes for which the test names no address.
@@ -51,7 +50,7 @@ impl Network {
 
     fn within(sandbox: Sandbox, host: Ipv4Addr) -> Self {
         let log = Log::of(sandbox.path("outputfile.txt"));
-        Self { running: SortedMap::new(), sandbox, log, host, started: 0, env: Vec::new() }
+        Self { running: BTreeMap::new(), sandbox, log, host, started: 0, env: Vec::new() }
     }
 
     /// Three running seeds that are connected and vote. A seed that is killed earlier has nothing
@@ -269,7 +268,7 @@ impl Network {
     pub fn wait_for_overlay(
         &mut self,
         peers: &[SocketAddr],
-    ) -> SortedMap<SocketAddr, SortedSet<SocketAddr>> {
+    ) -> BTreeMap<SocketAddr, BTreeSet<SocketAddr>> {
         let enough = 3.min(peers.len() - 1);
         self.wait_for("a connected overlay of links known at both ends", |log| {
             let overlay = log.overlay(peers);
@@ -309,8 +308,8 @@ impl Drop for Network {
     }
 }
 
-fn is_connected(overlay: &SortedMap<SocketAddr, SortedSet<SocketAddr>>) -> bool {
-    let mut reached = SortedSet::new();
+fn is_connected(overlay: &BTreeMap<SocketAddr, BTreeSet<SocketAddr>>) -> bool {
+    let mut reached = BTreeSet::new();
     let mut open: Vec<SocketAddr> = overlay.keys().next().copied().into_iter().collect();
     while let Some(peer) = open.pop() {
         if reached.insert(peer) {

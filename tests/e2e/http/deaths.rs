@@ -1,6 +1,6 @@
 //! A seed shows the reports of a death, and the votes on it.
 
-use rumormill::internals::proto::base::sorted::SortedSet;
+use std::collections::BTreeSet;
 
 use super::*;
 
@@ -38,7 +38,7 @@ fn member(seed: &Node, peer: SocketAddr) -> Value {
 }
 
 /// The addresses in one field of the items of a list.
-fn addresses(list: &Value, field: &str) -> SortedSet<SocketAddr> {
+fn addresses(list: &Value, field: &str) -> BTreeSet<SocketAddr> {
     let items = list.as_array().into_iter().flatten();
     items.map(|item| item[field].as_str().unwrap().parse().unwrap()).collect()
 }
@@ -57,9 +57,9 @@ fn each_seed_shows_all_reporters_and_votes_of_the_log() {
     for seed in &seeds {
         network.wait_for("the reporters and votes of the log", |log| {
             let reports = log.lines().iter().filter(|line| line.raw.contains(" Dead Node:"));
-            let reporters: SortedSet<_> = reports.map(|line| line.addr).collect();
+            let reporters: BTreeSet<_> = reports.map(|line| line.addr).collect();
             let votes = log.about(dead, "vote").filter(|line| line.value("on") == "dead-node");
-            let voters: SortedSet<_> = votes.map(|line| line.addr).collect();
+            let voters: BTreeSet<_> = votes.map(|line| line.addr).collect();
 
             let shown = member(seed, dead);
             let has_voters = addresses(&last_decision(&shown)?["votes"], "seed") == voters;
@@ -85,7 +85,7 @@ fn a_seed_without_a_quorum_shows_a_suspect_and_the_reason() {
     for (path, list) in [("/members", "members"), ("/topology", "nodes")] {
         let mut members = get(seed, path).1[list].take();
         members.as_array_mut().unwrap().retain(|member| member["status"] == "suspect");
-        assert_eq!(addresses(&members, "address"), SortedSet::from([dead]), "{path}");
+        assert_eq!(addresses(&members, "address"), BTreeSet::from([dead]), "{path}");
     }
 }
 
@@ -108,7 +108,7 @@ fn a_false_accusation_waits_for_a_second_one_and_is_then_voted_down() {
     assert_eq!(accuse(&peers[1], &accused.to_string()), 202);
     network
         .wait_for("a rejection", |log| log.about(accused, "dead-node rejected").next().map(drop));
-    let accusers = SortedSet::from([peers[0].addr, peers[1].addr]);
+    let accusers = BTreeSet::from([peers[0].addr, peers[1].addr]);
     for seed in &seeds {
         until(|| {
             let shown = member(seed, accused);

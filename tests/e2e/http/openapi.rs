@@ -1,11 +1,11 @@
 //! Checks the API's description against real answers. All other tests of this program pass each of
 //! their answers to it.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::sync::LazyLock;
 
 use rumormill::http::description;
-use rumormill::internals::proto::base::sorted::SortedSet;
 use rumormill::internals::proto::message::Role;
 use serde_json::{Value, json};
 
@@ -155,13 +155,13 @@ fn fits(document: &Value, schema: &Value, value: &Value) -> Result<(), String> {
 }
 
 /// The paths of all routes in the code.
-fn routes() -> SortedSet<String> {
+fn routes() -> BTreeSet<String> {
     let list =
         |dir: &str| fs::read_dir(format!("{}/src/{dir}", env!("CARGO_MANIFEST_DIR"))).unwrap();
     let files = ["http", "http/routes", "http/store"].into_iter().flat_map(list);
     let files = files.map(|file| file.unwrap().path()).filter(|file| file.is_file());
     let files = files.map(fs::read_to_string);
-    let mut paths = SortedSet::new();
+    let mut paths = BTreeSet::new();
     for text in files.map(Result::unwrap) {
         for call in text.split(".route(").skip(1) {
             paths.extend(
@@ -235,7 +235,7 @@ fn the_openapi_document_is_consistent() {
             assert!(document.pointer(pointer).is_some(), "{pointer}");
         }
         let paths = document["paths"].as_object().unwrap();
-        let mut names = SortedSet::new();
+        let mut names = BTreeSet::new();
         for (path, operations) in paths {
             for operation in operations.as_object().unwrap().values() {
                 let name = operation["operationId"].as_str().unwrap();

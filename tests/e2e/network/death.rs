@@ -1,6 +1,7 @@
 //! A peer dies, hangs or comes back: suspicion, witnesses, votes of the seeds, and repair of the
 //! overlay.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -8,8 +9,6 @@ use crate::harness::Network;
 use crate::harness::log::{Log, between};
 use crate::support::ports::Reserved;
 use crate::support::wait::NEVER;
-
-use rumormill::internals::proto::base::sorted::SortedSet;
 
 /// Allowance in microseconds for the difference between a machine's clock and the system's. A machine
 /// follows the system's clock only in steps of 10 ms.
@@ -65,7 +64,7 @@ fn a_killed_peer_is_voted_out_before_any_timeout_and_its_links_are_replaced() {
     let seeds = network.seeds();
     let left: Vec<SocketAddr> = peers.iter().copied().filter(|peer| *peer != victim).collect();
     network.wait_for("the confirmation at every reporter", |log| {
-        let reporters: SortedSet<_> =
+        let reporters: BTreeSet<_> =
             log.about(victim, "peer-level consensus").map(|line| line.addr).collect();
         let confirmed = |peer| log.of_node(peer, "dead node confirmed").count() == 1;
         (reporters.len() >= 2 && reporters.into_iter().all(confirmed)).then_some(())
@@ -108,11 +107,11 @@ fn a_killed_peer_is_voted_out_before_any_timeout_and_its_links_are_replaced() {
     }
     assert!(log.about(victim, "dead-node proposed").count() >= 1);
     for line in log.about(victim, "dead-node proposed") {
-        let reporters: SortedSet<SocketAddr> = line.list("reporters").into_iter().collect();
+        let reporters: BTreeSet<SocketAddr> = line.list("reporters").into_iter().collect();
         assert!(reporters.len() >= 2, "{:?}", line.raw);
         assert!(reporters.iter().all(|reporter| left.contains(reporter)), "{:?}", line.raw);
     }
-    let voters: SortedSet<SocketAddr> = log
+    let voters: BTreeSet<SocketAddr> = log
         .about(victim, "vote")
         .filter(|line| line.value("on") == "dead-node" && line.value("accept") == "true")
         .map(|line| line.addr)

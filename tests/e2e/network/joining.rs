@@ -1,11 +1,10 @@
 //! Registration, links and gossip in a network without faults.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use crate::harness::Network;
 use crate::harness::log::Log;
-
-use rumormill::internals::proto::base::sorted::SortedSet;
 
 /// Checks that every seed has logged the registration of each of these peers once, with a quorum.
 pub fn assert_each_committed_once(log: &Log, seeds: &[SocketAddr], peers: &[SocketAddr]) {
@@ -43,7 +42,7 @@ fn a_peer_is_registered_by_a_quorum_and_each_seed_commits_it_once() {
         let registered: Vec<_> = log.of_node(*peer, "registered").collect();
         let counts: Vec<_> = registered.iter().map(|line| line.fraction("count")).collect();
         assert_eq!(counts, [(1, 2), (2, 2)], "up to the quorum, at {peer}");
-        let by: SortedSet<&str> = registered.iter().map(|line| line.value("seed")).collect();
+        let by: BTreeSet<&str> = registered.iter().map(|line| line.value("seed")).collect();
         assert_eq!(by.len(), 2, "by two seeds, at {peer}");
         assert!(log.about(*peer, "registration proposed").count() >= 1);
         let votes: Vec<_> =

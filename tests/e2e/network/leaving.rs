@@ -1,12 +1,11 @@
 //! A peer that leaves in order is not reported dead, and the log continues after it was renamed.
 
+use std::collections::BTreeMap;
 use std::fs;
 
 use crate::harness::Network;
 use crate::harness::log::Log;
 use crate::support::wait::NEVER;
-
-use rumormill::internals::proto::base::sorted::SortedMap;
 
 /// The other peers publish messages while one leaves. The messages show that enough time has passed
 /// for all of them.
@@ -116,9 +115,9 @@ fn log_rotation_loses_no_line() {
 
 /// The messages in both files.
 fn both<'a>(
-    mut one: SortedMap<&'a str, usize>,
-    other: SortedMap<&'a str, usize>,
-) -> SortedMap<&'a str, usize> {
+    mut one: BTreeMap<&'a str, usize>,
+    other: BTreeMap<&'a str, usize>,
+) -> BTreeMap<&'a str, usize> {
     for (message, count) in other {
         *one.entry(message).or_default() += count;
     }

@@ -1,12 +1,12 @@
 //! Members and seeds of an encrypted network that have true identities, and send false data.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use rumormill::internals::proto::base::address::Addr;
-use rumormill::internals::proto::base::sorted::SortedMap;
 use rumormill::internals::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
 use rumormill::internals::proto::membership::registry::{Record, Status};
 use rumormill::internals::proto::message::{
@@ -49,7 +49,7 @@ fn get(network: &mut Network, process: SocketAddr, path: &str) -> Value {
 }
 
 /// The state and incarnation of each member at a process.
-fn members(network: &mut Network, process: SocketAddr) -> SortedMap<String, (String, u64)> {
+fn members(network: &mut Network, process: SocketAddr) -> BTreeMap<String, (String, u64)> {
     let http = network.http_of(process);
     poll(|| ask(http, "GET /members", "").0.starts_with("http/1.1 200").then_some(()));
     let known = get(network, process, "/members");
@@ -65,7 +65,7 @@ fn lives(
     network: &mut Network,
     processes: &[SocketAddr],
     peers: &[SocketAddr],
-) -> SortedMap<String, (String, u64)> {
+) -> BTreeMap<String, (String, u64)> {
     let agreed = poll(|| {
         let known = processes.iter().map(|process| members(network, *process));
         let known: Vec<_> = known.collect();
@@ -191,7 +191,7 @@ fn false_links_and_referrals_add_no_invented_member() {
 }
 
 /// False records: invented members that are alive, and real peers that are dead.
-fn lies(number: usize, victims: &SortedMap<String, (String, u64)>) -> Vec<(Addr, Record)> {
+fn lies(number: usize, victims: &BTreeMap<String, (String, u64)>) -> Vec<(Addr, Record)> {
     let record =
         |incarnation, status| Record::plain(incarnation, status, incarnation, vec![0, 1, 2]);
     let alive = (ghost(number).into(), record(1_700_000_000_000, Status::Alive));
@@ -204,7 +204,7 @@ fn lies(number: usize, victims: &SortedMap<String, (String, u64)>) -> Vec<(Addr,
 }
 
 /// Grants every request and answers with false data.
-async fn lie(mut line: Line, victims: SortedMap<String, (String, u64)>, told: &AtomicUsize) {
+async fn lie(mut line: Line, victims: BTreeMap<String, (String, u64)>, told: &AtomicUsize) {
     for number in 0.. {
         let Ok(message) = line.hear().await else { return };
         let records = lies(number, &victims);

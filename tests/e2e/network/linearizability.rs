@@ -5,6 +5,7 @@
 //! A list counts as answered when two seeds return the same, as a quorum read without a write-back
 //! must.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -13,7 +14,6 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rumormill::internals::proto::base::address::Addr;
-use rumormill::internals::proto::base::sorted::SortedMap;
 use rumormill::internals::proto::machine::network::{DEFAULT_NETWORK, Network as Net};
 use rumormill::internals::proto::message::{Message, ToSeed};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester};
@@ -58,7 +58,7 @@ impl Recorder {
 
     /// Checks whether the history of each peer fits a single registry. Returns the number of
     /// operations of each kind.
-    fn judge(&self) -> SortedMap<Kind, usize> {
+    fn judge(&self) -> BTreeMap<Kind, usize> {
         let (_, steps) = &*self.0.lock().unwrap();
         let answered: Vec<Requester> = steps
             .iter()
@@ -67,9 +67,9 @@ impl Recorder {
                 Step::Asked(..) => None,
             })
             .collect();
-        let mut histories: SortedMap<Addr, LinearizabilityTester<Requester, Membership>> =
-            SortedMap::new();
-        let mut counts: SortedMap<Kind, usize> = SortedMap::new();
+        let mut histories: BTreeMap<Addr, LinearizabilityTester<Requester, Membership>> =
+            BTreeMap::new();
+        let mut counts: BTreeMap<Kind, usize> = BTreeMap::new();
         for step in steps {
             match step {
                 // A read of the list without an answer has no effect.

@@ -1,5 +1,6 @@
 //! Seeds are killed again and again, and no confirmed change is lost.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -9,7 +10,6 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rumormill::Peer;
 use rumormill::internals::proto::base::address::Addr;
-use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::internals::proto::machine::config::PeerConfig;
 use rumormill::internals::proto::machine::network::{DEFAULT_NETWORK, Network as Net};
 use rumormill::internals::proto::membership::registry::{Record, Status};
@@ -40,7 +40,7 @@ fn net(network: &Network) -> Net {
 }
 
 /// The registry of each seed, or `None` if one of them does not answer.
-async fn lists(stub: &Stub, seeds: &[SocketAddr]) -> Option<Vec<SortedMap<Addr, Record>>> {
+async fn lists(stub: &Stub, seeds: &[SocketAddr]) -> Option<Vec<BTreeMap<Addr, Record>>> {
     let mut all = Vec::new();
     for seed in seeds {
         all.push(stub.call(*seed).await.ok()?.list().await.ok()?.into_iter().collect());
@@ -56,7 +56,7 @@ fn no_answered_registration_is_lost_when_all_seeds_are_killed_under_load() {
     let runtime = Runtime::new().unwrap();
     let mut rng = SmallRng::seed_from_u64(1);
     let mut stubs: Vec<Stub> = Vec::new();
-    let mut answered: SortedSet<Addr> = SortedSet::new();
+    let mut answered: BTreeSet<Addr> = BTreeSet::new();
     let rounds = from_env("RUMORMILL_ROUNDS").unwrap_or(quick_or_deep(QUICK_ROUNDS, DEEP_ROUNDS));
     for round in 0..rounds {
         let (sender, mut granted) = mpsc::unbounded_channel();
@@ -102,7 +102,7 @@ fn no_answered_registration_is_lost_when_all_seeds_are_killed_under_load() {
         let held = poll(|| {
             let known = runtime.block_on(lists(&stubs[0], &seeds))?;
             seen = known;
-            let alive = |list: &SortedMap<Addr, Record>, peer: &Addr| {
+            let alive = |list: &BTreeMap<Addr, Record>, peer: &Addr| {
                 list.get(peer).is_some_and(|record| record.status == Status::Alive)
             };
             let all = seen.iter().all(|list| answered.iter().all(|peer| alive(list, peer)));
@@ -121,7 +121,7 @@ fn no_answered_registration_is_lost_when_all_seeds_are_killed_under_load() {
 /// The time in which seeds are killed, and peers come and go.
 struct Storm {
     end: Instant,
-    registered: Mutex<SortedSet<Addr>>,
+    registered: Mutex<BTreeSet<Addr>>,
 }
 
 impl Storm {
@@ -183,7 +183,7 @@ fn seeds_killed_at_random_converge_to_the_correct_registry() {
     }
     let peers: Vec<Peer> =
         peers.into_iter().filter_map(|peer| runtime.block_on(peer).unwrap()).collect();
-    let right: SortedSet<Addr> = peers.iter().map(Peer::address).collect();
+    let right: BTreeSet<Addr> = peers.iter().map(Peer::address).collect();
     let stub = runtime.block_on(Stub::start(&net));
     let mut seen = Vec::new();
     // The killed peers are reported dead by their neighbours or by a restarted seed.
@@ -198,7 +198,7 @@ fn seeds_killed_at_random_converge_to_the_correct_registry() {
         settled.is_some(),
         "after {kills} kills members are {:?}, and should be {right:?}; the seeds differ in {:?}",
         seen.iter().map(members).collect::<Vec<_>>(),
-        seen.iter().flat_map(SortedMap::keys).filter(differ).map(told).collect::<Vec<_>>()
+        seen.iter().flat_map(BTreeMap::keys).filter(differ).map(told).collect::<Vec<_>>()
     );
     println!("{kills} seeds killed, {} records, {} members", seen[0].len(), right.len());
     assert!(seen[0].len() > STORM_PEERS);
@@ -209,7 +209,7 @@ fn seeds_killed_at_random_converge_to_the_correct_registry() {
     });
 }
 
-fn members(list: &SortedMap<Addr, Record>) -> SortedSet<Addr> {
+fn members(list: &BTreeMap<Addr, Record>) -> BTreeSet<Addr> {
     let alive = list.iter().filter(|(_, record)| record.status == Status::Alive);
     alive.map(|(addr, _)| *addr).collect()
 }

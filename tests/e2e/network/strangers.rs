@@ -1,10 +1,10 @@
 //! Connections that do not speak the protocol cause one log line each, and have no other effect.
 
+use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use rumormill::internals::net::codec::{self, VersionRange};
-use rumormill::internals::proto::base::sorted::SortedMap;
 use rumormill::internals::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
 use rumormill::internals::proto::message::{Purpose, Role};
 
@@ -101,7 +101,7 @@ fn foreign_connections_cost_one_log_line_each_and_no_memory() {
     let so_far = network.log.len();
 
     // The system uses ports again, so several connections may have come from one.
-    let mut visitors: SortedMap<(SocketAddr, SocketAddr), Vec<&str>> = SortedMap::new();
+    let mut visitors: BTreeMap<(SocketAddr, SocketAddr), Vec<&str>> = BTreeMap::new();
     let mut silent = Vec::new();
     for target in targets {
         for _ in 0..SILENT {
@@ -130,7 +130,7 @@ fn foreign_connections_cost_one_log_line_each_and_no_memory() {
             log.lines()[so_far..].iter().filter(|l| l.get("reason") == Some("no hello in time"));
         (lines.count() >= 2 * SILENT).then_some(())
     });
-    let mut told: SortedMap<(SocketAddr, SocketAddr), Vec<&str>> = SortedMap::new();
+    let mut told: BTreeMap<(SocketAddr, SocketAddr), Vec<&str>> = BTreeMap::new();
     let mut without_address = 0;
     for line in &network.log.lines()[so_far..] {
         match line.get("from").and_then(|from| from.parse().ok()) {

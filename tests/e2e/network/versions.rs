@@ -5,6 +5,7 @@
 //! These tests have only one build. An environment variable limits the versions of a process: one
 //! supports only the oldest version, another a version that no real process has.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -14,7 +15,6 @@ use std::time::Duration;
 
 use rumormill::internals::net::codec::LOWEST;
 use rumormill::internals::proto::base::address::Addr;
-use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::internals::proto::machine::config::{PeerConfig, SeedConfig};
 use rumormill::internals::proto::machine::event::Event;
 use rumormill::internals::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
@@ -90,7 +90,7 @@ struct Clients {
     /// The number of requests.
     asked: Arc<AtomicUsize>,
     /// The written keys and the published messages.
-    asking: JoinHandle<(SortedSet<String>, SortedSet<String>)>,
+    asking: JoinHandle<(BTreeSet<String>, BTreeSet<String>)>,
 }
 
 impl Clients {
@@ -100,7 +100,7 @@ impl Clients {
         let asked = Arc::new(AtomicUsize::new(0));
         let (all, over, count) = (peers.clone(), stop.clone(), asked.clone());
         let asking = std::thread::spawn(move || {
-            let (mut keys, mut messages) = (SortedSet::new(), SortedSet::new());
+            let (mut keys, mut messages) = (BTreeSet::new(), BTreeSet::new());
             for number in 0.. {
                 if over.load(Ordering::Relaxed) {
                     break;
@@ -140,7 +140,7 @@ impl Clients {
         self.peers.lock().unwrap().push(peer);
     }
 
-    fn stop(self) -> (SortedSet<String>, SortedSet<String>) {
+    fn stop(self) -> (BTreeSet<String>, BTreeSet<String>) {
         self.stop.store(true, Ordering::Relaxed);
         self.asking.join().unwrap()
     }
@@ -181,9 +181,9 @@ fn wait_until_back(network: &mut Network, process: SocketAddr, so_far: usize) {
 
 /// The number of connections in each version, and the processes that have used the later one. Only
 /// two upgraded processes can.
-fn versions_spoken(log: &Log) -> (SortedMap<u64, usize>, SortedSet<SocketAddr>) {
-    let (mut lives, mut later) = (SortedMap::<SocketAddr, usize>::new(), SortedSet::new());
-    let mut spoken = SortedMap::new();
+fn versions_spoken(log: &Log) -> (BTreeMap<u64, usize>, BTreeSet<SocketAddr>) {
+    let (mut lives, mut later) = (BTreeMap::<SocketAddr, usize>::new(), BTreeSet::new());
+    let mut spoken = BTreeMap::new();
     for line in log.lines() {
         match line.event.as_str() {
             "listening" => *lives.entry(line.addr).or_default() += 1,
@@ -219,9 +219,9 @@ fn restart(network: &mut Network, process: SocketAddr) {
 }
 
 /// Waits until a seed has exactly these members.
-fn check_members(runtime: &Runtime, stub: &Stub, seed: SocketAddr, expected: &SortedSet<Addr>) {
+fn check_members(runtime: &Runtime, stub: &Stub, seed: SocketAddr, expected: &BTreeSet<Addr>) {
     let list = || runtime.block_on(async { stub.call(seed).await.ok()?.list().await.ok() });
-    let alive = |list: Vec<(Addr, Record)>| -> SortedSet<Addr> {
+    let alive = |list: Vec<(Addr, Record)>| -> BTreeSet<Addr> {
         let alive = list.into_iter().filter(|(_, record)| record.status == Status::Alive);
         alive.map(|(member, _)| member).collect()
     };
@@ -230,8 +230,8 @@ fn check_members(runtime: &Runtime, stub: &Stub, seed: SocketAddr, expected: &So
 }
 
 /// Waits until a peer has all these keys and messages.
-fn check_replica(peer: SocketAddr, keys: &SortedSet<String>, messages: &SortedSet<String>) {
-    let has = |path: &str, list: &str, name: fn(&Value) -> &Value| -> SortedSet<String> {
+fn check_replica(peer: SocketAddr, keys: &BTreeSet<String>, messages: &BTreeSet<String>) {
+    let has = |path: &str, list: &str, name: fn(&Value) -> &Value| -> BTreeSet<String> {
         let (_, body) = ask(peer, &format!("GET {path}"), "");
         let body: Value = serde_json::from_str(&body).unwrap();
         let all = body[list].as_array().unwrap().iter();
@@ -248,7 +248,7 @@ fn check_replica(peer: SocketAddr, keys: &SortedSet<String>, messages: &SortedSe
 
 /// Waits until all processes use the later version, and checks that none was refused, suspected or
 /// misunderstood. Returns the number of connections in each version.
-fn check_log(network: &mut Network, everybody: &SortedSet<SocketAddr>) -> SortedMap<u64, usize> {
+fn check_log(network: &mut Network, everybody: &BTreeSet<SocketAddr>) -> BTreeMap<u64, usize> {
     let spoken = network.wait_for("the later version, spoken by all", |log| {
         let (spoken, later) = versions_spoken(log);
         (later == *everybody).then_some(spoken)
@@ -477,7 +477,7 @@ fn a_peer_of_the_oldest_supported_version_is_registered_and_understood() {
         Event::Note { what: "link closed", keys, .. } => Some(keys.last().unwrap().1.clone()),
         _ => None,
     });
-    let reasons: SortedSet<String> = closed.collect();
-    assert_eq!(reasons, SortedSet::from(["message not allowed on this link".to_owned()]));
+    let reasons: BTreeSet<String> = closed.collect();
+    assert_eq!(reasons, BTreeSet::from(["message not allowed on this link".to_owned()]));
     runtime.block_on(seed.stop());
 }

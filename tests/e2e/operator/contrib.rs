@@ -1,7 +1,7 @@
 //! Checks the files in `contrib` against the programs: names of metrics and options, and when a
 //! service counts as started.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
@@ -15,8 +15,6 @@ use crate::support::reference::check;
 use crate::support::require::require;
 use crate::support::wait::{TIMEOUT, until};
 
-use rumormill::internals::proto::base::sorted::SortedSet;
-
 /// The text of all files below a directory.
 fn texts(dir: &Path) -> String {
     let read =
@@ -26,7 +24,7 @@ fn texts(dir: &Path) -> String {
 
 /// The words in a text that begin with `start` and continue with letters for which `is_part` is
 /// true.
-fn words(text: &str, start: &str, is_part: impl Fn(char) -> bool) -> SortedSet<String> {
+fn words(text: &str, start: &str, is_part: impl Fn(char) -> bool) -> BTreeSet<String> {
     let rest = text.split(start).skip(1);
     let words = rest.map(|rest| rest.split(|c| !is_part(c)).next().unwrap_or_default());
     words.filter(|word| !word.is_empty()).map(|word| format!("{start}{word}")).collect()

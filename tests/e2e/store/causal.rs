@@ -17,7 +17,7 @@
 //! The second and third rule include the session guarantees (a client reads its own writes and
 //! never reads backwards), since a client's earlier operations are part of the past.
 
-use rumormill::internals::proto::base::sorted::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// An operation of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub enum Op {
     Put(u64),
     Delete,
     /// Read these values, or none if there is no such key.
-    Get(SortedSet<u64>),
+    Get(BTreeSet<u64>),
 }
 
 /// An operation with its place in the history.
@@ -70,7 +70,7 @@ impl Bits {
 
 /// Returns an error if a history is not causally consistent.
 pub fn judge(events: &[Event]) -> Option<String> {
-    let mut wrote = SortedMap::new();
+    let mut wrote = BTreeMap::new();
     for (place, event) in events.iter().enumerate() {
         if let Op::Put(value) = event.op
             && wrote.insert((event.key, value), place).is_some()
@@ -91,10 +91,10 @@ pub fn judge(events: &[Event]) -> Option<String> {
 
 fn judge_read(
     events: &[Event],
-    wrote: &SortedMap<(usize, u64), usize>,
+    wrote: &BTreeMap<(usize, u64), usize>,
     past: &[Bits],
     place: usize,
-    values: &SortedSet<u64>,
+    values: &BTreeSet<u64>,
 ) -> Option<String> {
     let read = &events[place];
     let shown: Vec<usize> =
@@ -144,9 +144,9 @@ fn judge_read(
 /// The direct predecessors of each event, and an order in which no event comes before its past.
 type Direct = (Vec<Vec<usize>>, Vec<usize>);
 
-fn direct_past(events: &[Event], wrote: &SortedMap<(usize, u64), usize>) -> Result<Direct, String> {
+fn direct_past(events: &[Event], wrote: &BTreeMap<(usize, u64), usize>) -> Result<Direct, String> {
     let mut direct: Vec<Vec<usize>> = vec![Vec::new(); events.len()];
-    let mut last: SortedMap<usize, usize> = SortedMap::new();
+    let mut last: BTreeMap<usize, usize> = BTreeMap::new();
     let mut by_time: Vec<usize> = (0..events.len()).collect();
     by_time.sort_by_key(|place| events[*place].asked);
     for place in by_time {

@@ -5,13 +5,13 @@
 //! half of them reads. Latency is the time from the answer to a broadcast until the last node has
 //! the value.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use rumormill::internals::maelstrom::{DEFAULT_BATCH, Node, Options, Out};
-use rumormill::internals::proto::base::sorted::SortedMap;
 use rumormill::internals::proto::base::time::Time;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -60,7 +60,7 @@ pub struct Network {
     /// The time of each node's next timer.
     wakes: Vec<Option<Time>>,
     /// By their time of arrival, and then by the order in which they were sent.
-    lines: SortedMap<(Time, u64), InFlight>,
+    lines: BTreeMap<(Time, u64), InFlight>,
     /// The number of lines that were not lost.
     sequence: u64,
     latency: Duration,
@@ -68,7 +68,7 @@ pub struct Network {
     /// Loses each line between two nodes whose number is a multiple of this; 0 loses none.
     pub every: u64,
     /// The number of lines from each node to each other one.
-    sent: SortedMap<(usize, usize), u64>,
+    sent: BTreeMap<(usize, usize), u64>,
     pub groups: Option<Groups>,
     /// Positions of the nodes in a ring in which each one reaches only the nearest quarter on
     /// each side. For some sizes that is no majority.
@@ -77,7 +77,7 @@ pub struct Network {
     /// Messages between nodes.
     pub messages: u64,
     /// By value.
-    spread: SortedMap<u64, Spread>,
+    spread: BTreeMap<u64, Spread>,
     /// The values that each node had at its last read, in order.
     seen: Vec<Vec<u64>>,
     /// The lines for clients that have not been taken yet.
@@ -100,17 +100,17 @@ impl Network {
             nodes: (0..many as u64).map(|seed| Node::new(options.clone(), seed)).collect(),
             added: vec![false; many],
             wakes: vec![None; many],
-            lines: SortedMap::new(),
+            lines: BTreeMap::new(),
             sequence: 0,
             latency,
             loss: 0.0,
             every: 0,
-            sent: SortedMap::new(),
+            sent: BTreeMap::new(),
             groups: None,
             ring: None,
             rng: SmallRng::seed_from_u64(number),
             messages: 0,
-            spread: SortedMap::new(),
+            spread: BTreeMap::new(),
             seen: vec![Vec::new(); many],
             replies: Vec::new(),
         };

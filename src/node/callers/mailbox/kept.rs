@@ -3,6 +3,7 @@
 //! A [`Delivered`] takes three times as much memory as a short payload. So the facts that
 //! consecutive messages of a publisher have in common are stored once.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -11,7 +12,6 @@ use bytes::Bytes;
 
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::signature::{SIGNATURE, Signature};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::delivery::{Audience, Delivered, Delivery, Incomplete};
 use crate::proto::message::id::{MessageId, published, tag};
@@ -192,7 +192,7 @@ impl Drop for KeptMessage {
 #[derive(Default)]
 pub(super) struct Packer {
     /// The common part of each publisher's last message.
-    last: SortedMap<Addr, Arc<Common>>,
+    last: BTreeMap<Addr, Arc<Common>>,
     packed_bytes: Arc<AtomicUsize>,
 }
 

@@ -1,10 +1,10 @@
 //! Finds deliveries in the message list by their topic or their time, without a walk for each
 //! stream.
 
+use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 
 use super::selector::Selector;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::list::MAX_MESSAGES;
 use crate::proto::machine::delivery::{Audience, Delivered};
@@ -55,7 +55,7 @@ pub(super) struct ListIndex {
     /// The positions that were visited.
     covered: Range<u64>,
     /// The positions of each topic's messages, in ascending order.
-    by_topic: SortedMap<Box<str>, Vec<u64>>,
+    by_topic: BTreeMap<Box<str>, Vec<u64>>,
     /// In ascending order of both time and position.
     latest: Vec<Latest>,
     /// The deliveries for all subscribers whose messages were gone at the visit, in ascending order.
@@ -90,7 +90,7 @@ impl ListIndex {
             Selector::Prefix(prefix) if prefix.is_empty() => Bound::Excluded(NO_TOPIC),
             Selector::Topic(text) | Selector::Prefix(text) => Bound::Included(&**text),
         };
-        let topics = self.by_topic.range::<str>((first, Bound::Unbounded));
+        let topics = self.by_topic.range::<str, _>((first, Bound::Unbounded));
         let topics = topics.take_while(|(topic, _)| has_key(selector, topic));
         topics.flat_map(|(_, of_topic)| within(of_topic, &positions)).copied().collect()
     }

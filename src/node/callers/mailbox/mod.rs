@@ -42,7 +42,7 @@ mod selector;
 #[cfg(feature = "http")]
 mod tests;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker, ready};
@@ -65,7 +65,6 @@ pub(crate) use self::resuming::{Resumed, Resumption};
 use self::selector::QueueId;
 pub(crate) use self::selector::Selector;
 use crate::proto::base::mutex::lock;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::machine::delivery::Delivered;
 use crate::proto::machine::log_dedup::RateLimit;
@@ -126,7 +125,7 @@ struct Absent {
 struct State {
     queues: Queues,
     gaps: Gaps,
-    readers: SortedMap<SubscriberId, Box<Reader>>,
+    readers: BTreeMap<SubscriberId, Box<Reader>>,
     ids_used: u64,
     /// The readers whose streams have ended, in that order.
     absent: VecDeque<Absent>,
@@ -269,7 +268,7 @@ impl State {
         readers.retain(|(_, reader)| !reader.is_spared(&self.queues, newest));
 
         // The readers of one queue share its messages, so only the longest backlog there counts.
-        let mut longest = SortedMap::<QueueId, u64>::new();
+        let mut longest = BTreeMap::<QueueId, u64>::new();
         for (queue, bytes) in readers.iter().flat_map(|(_, reader)| reader.backlogs(&self.queues)) {
             let known = longest.entry(queue).or_default();
             *known = bytes.max(*known);
@@ -283,7 +282,7 @@ impl State {
         let level = furthest - furthest.div_ceil(CUT_PART);
 
         // Most absent readers never return, so their gaps are no loss yet.
-        let absent: SortedSet<SubscriberId> = self.absent.iter().map(|absent| absent.id).collect();
+        let absent: BTreeSet<SubscriberId> = self.absent.iter().map(|absent| absent.id).collect();
         for ((id, reader), lag) in readers.into_iter().zip(lags) {
             if lag > level {
                 reader.skip_oldest(&mut self.queues);

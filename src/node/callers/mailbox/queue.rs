@@ -1,12 +1,11 @@
 //! The kept messages of one selector, and how far its subscribers have read them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::SubscriberId;
 use super::kept::KeptMessage;
 use super::selector::Selector;
-use crate::proto::base::sorted::{SortedMap, SortedSet, sort_by_key};
 
 /// Bytes that a message takes in each queue that has it.
 pub(super) const ENTRY_BYTES: usize = size_of::<Entry>();
@@ -48,9 +47,9 @@ pub(super) struct Queue {
     /// Bytes of the read messages, as of the last [`Queue::settle`].
     read_bytes: u64,
     /// The subscribers that have read all its messages.
-    pub idle: SortedSet<SubscriberId>,
+    pub idle: BTreeSet<SubscriberId>,
     /// For the other subscribers: how many of them read on at each position.
-    readers_at: SortedMap<u64, usize>,
+    readers_at: BTreeMap<u64, usize>,
     /// Number of its subscribers that can resume.
     pub resumable: usize,
     /// The position from which it has got each delivery as that was made.
@@ -73,8 +72,8 @@ impl Queue {
             entries: VecDeque::new(),
             bytes_added: 0,
             read_bytes: 0,
-            idle: SortedSet::new(),
-            readers_at: SortedMap::new(),
+            idle: BTreeSet::new(),
+            readers_at: BTreeMap::new(),
             resumable: 0,
             opened,
             filled_from: opened,
@@ -125,7 +124,7 @@ impl Queue {
     }
 
     /// Appends a new delivery. Returns the subscribers that were idle, and now read on there.
-    pub(crate) fn push(&mut self, item: Positioned) -> SortedSet<SubscriberId> {
+    pub(crate) fn push(&mut self, item: Positioned) -> BTreeSet<SubscriberId> {
         if !self.idle.is_empty() {
             *self.readers_at.entry(item.position).or_default() += self.idle.len();
         }
@@ -149,7 +148,7 @@ impl Queue {
         }
 
         items.extend(self.entries.drain(..).map(|entry| entry.item));
-        sort_by_key(&mut items, |item| item.position);
+        items.sort_by_key(|item| item.position);
         items.dedup_by_key(|item| item.position);
 
         for item in items {

@@ -1,18 +1,18 @@
 //! All queues of a mailbox, and the memory that they take.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::kept::{KeptMessage, Packer};
 use super::queue::{ENTRY_BYTES, Positioned, Queue};
 use super::selector::{QueueId, Selector, SelectorIndex};
 use super::{CUT_PART, SubscriberId};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::delivery::Delivered;
 
 /// A queue for each selector that has a subscriber.
 #[derive(Default)]
 pub(super) struct Queues {
-    queues: SortedMap<QueueId, Box<Queue>>,
+    queues: BTreeMap<QueueId, Box<Queue>>,
     index: SelectorIndex,
     ids_used: u64,
     packer: Packer,

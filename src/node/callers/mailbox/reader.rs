@@ -1,5 +1,6 @@
 //! The messages and gaps that one subscriber has not read yet.
 
+use std::collections::BTreeMap;
 use std::task::Waker;
 
 use super::gaps::Gaps;
@@ -7,7 +8,6 @@ use super::queue::{Positioned, Queue};
 use super::queues::Queues;
 use super::selector::QueueId;
 use super::{CUT_PART, SubscriberId};
-use crate::proto::base::sorted::SortedMap;
 
 /// Bytes that each subscription of the library may be behind, whatever the others take. That is
 /// enough for 65,536 messages with 32 MiB of payload.
@@ -52,7 +52,7 @@ pub(super) struct Reader {
     pub queues: Vec<QueueId>,
     /// The queues in which it is behind, by the position of its first unread or skipped message
     /// there. It is `idle` in the others, so a read costs nothing for a quiet topic.
-    unread: SortedMap<u64, Unread>,
+    unread: BTreeMap<u64, Unread>,
     /// The total of the [`Gaps`] that it has been notified of, or that were before its start.
     unfetched: u64,
     pub is_resumable: bool,
@@ -74,7 +74,7 @@ impl Reader {
         let mut reader = Self {
             id,
             queues,
-            unread: SortedMap::new(),
+            unread: BTreeMap::new(),
             unfetched: gaps.total(),
             is_resumable,
             has_successor: false,
@@ -92,7 +92,7 @@ impl Reader {
 
     /// Removes the subscriber from its queues.
     pub(crate) fn leave(&self, all: &mut Queues) {
-        let held: SortedMap<QueueId, u64> =
+        let held: BTreeMap<QueueId, u64> =
             self.unread.values().map(|unread| (unread.queue, unread.next)).collect();
 
         for queue_id in &self.queues {

@@ -3,6 +3,7 @@
 //! A client that returns in time finds its messages in its queues. For any other one, the queues
 //! are first filled with what the message list still has. Then it reads like each other subscriber.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -11,7 +12,6 @@ use super::queue::Positioned;
 use super::selector::{QueueId, Selector};
 use super::{Clocks, Mailbox, SWEEP_INTERVAL, State, Subscriber, SubscriberId};
 use crate::proto::base::mutex::lock;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 
 /// The start of a subscriber that can resume.
@@ -39,7 +39,7 @@ pub struct Resumed {
 }
 
 /// Earlier deliveries for each queue that lacks them.
-type Found = SortedMap<QueueId, Vec<Positioned>>;
+type Found = BTreeMap<QueueId, Vec<Positioned>>;
 
 impl Mailbox {
     /// Adds a subscriber that stays for a while after it is dropped.

@@ -1,8 +1,9 @@
 //! The parts of a subscriber's filter, and the search for those that match a topic.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::prefixes::at_prefixes_of;
 use crate::proto::message::topic::{TopicFilter, split_topic};
 
 /// A *selector*: a set of messages by their topics, such as the topic `alerts` or the prefix
@@ -21,7 +22,7 @@ impl Selector {
     /// The selectors of a filter. No message matches two of them, because a topic or a prefix is
     /// left out if a shorter prefix covers it.
     pub(crate) fn all_of(filter: &TopicFilter) -> Vec<Self> {
-        let covering = |text: &str| filter.prefixes.at_prefixes_of(text).count();
+        let covering = |text: &str| at_prefixes_of(&filter.prefixes, text).count();
         let names = filter.names.iter().filter(|name| covering(name) == 0);
         let prefixes = filter.prefixes.keys().filter(|prefix| covering(prefix) == 1);
         names.cloned().map(Self::Topic).chain(prefixes.cloned().map(Self::Prefix)).collect()
@@ -56,8 +57,8 @@ pub(super) type QueueId = u64;
 pub(super) struct SelectorIndex {
     all: Option<QueueId>,
     without_topic: Option<QueueId>,
-    topics: SortedMap<Arc<str>, QueueId>,
-    prefixes: SortedMap<Arc<str>, QueueId>,
+    topics: BTreeMap<Arc<str>, QueueId>,
+    prefixes: BTreeMap<Arc<str>, QueueId>,
 }
 
 impl SelectorIndex {
@@ -87,7 +88,7 @@ impl SelectorIndex {
             Some(topic) => self.topics.get(topic).copied(),
             None => self.without_topic,
         };
-        let by_prefix = topic.into_iter().flat_map(|topic| self.prefixes.at_prefixes_of(topic));
+        let by_prefix = topic.into_iter().flat_map(|topic| at_prefixes_of(&self.prefixes, topic));
         self.all.into_iter().chain(exact).chain(by_prefix.copied())
     }
 }

@@ -55,7 +55,7 @@ struct Host {
     mailbox: Mailbox,
     now: Time,
     /// The payloads that the message list has, by their position.
-    listed: SortedMap<u64, Bytes>,
+    listed: BTreeMap<u64, Bytes>,
     /// Number of positions that were looked up in the message list.
     lookups: Cell<u64>,
     room: fn() -> usize,
@@ -69,7 +69,7 @@ impl Host {
         Self {
             mailbox: Mailbox::default(),
             now,
-            listed: SortedMap::new(),
+            listed: BTreeMap::new(),
             lookups: Cell::new(0),
             room: || usize::MAX,
             wants_added_past: true,

@@ -6,13 +6,13 @@
 //! subscribers that want only new messages: while it lacks old ones too, every second batch has the
 //! new ones.
 
+use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::time::Duration;
 
 use super::Link;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::runs::{BitWindow, count_of, gather, is_sane};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Backoff, Time};
 use crate::proto::flow::outflow::OfferRoom;
 use crate::proto::flow::{GOSSIP_BYTES, LARGE, WINDOW};
@@ -105,7 +105,7 @@ impl OwedRange {
 pub(crate) struct Owed {
     /// Log positions of the messages. Those that the neighbour is known to have no longer count.
     positions: BitWindow,
-    origins: SortedMap<Tag, OwedRange>,
+    origins: BTreeMap<Tag, OwedRange>,
     /// The origin of the last batch.
     last_origin: Tag,
     /// The first log position after the link came up.
@@ -120,7 +120,7 @@ impl Owed {
     pub(crate) fn new(list: &MessageList) -> Self {
         Self {
             positions: BitWindow::starting(list.first_position()),
-            origins: SortedMap::new(),
+            origins: BTreeMap::new(),
             last_origin: Tag::default(),
             first_due: list.next_position(),
             new_since: None,
@@ -161,7 +161,7 @@ impl Owed {
         self.positions.set(position);
     }
 
-    pub(crate) fn origins(&self) -> &SortedMap<Tag, OwedRange> {
+    pub(crate) fn origins(&self) -> &BTreeMap<Tag, OwedRange> {
         &self.origins
     }
 

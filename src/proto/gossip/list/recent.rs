@@ -4,10 +4,10 @@
 //! It is built once. After that each message enters it once and leaves it once, however many steps
 //! are compared.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{HeldMessage, MAX_COMPARED_AGE, MessageList, step_before};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::index::{IdIndex, PLACEHOLDER};
 use crate::proto::message::id::MessageId;
@@ -27,7 +27,7 @@ pub(super) struct RecentIndex {
     indexed: u64,
     fresh: Vec<u64>,
     /// For each origin's index: the lowest number that may be in `index`.
-    lowest: SortedMap<usize, u64>,
+    lowest: BTreeMap<usize, u64>,
 }
 
 impl RecentIndex {

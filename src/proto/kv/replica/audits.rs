@@ -3,7 +3,7 @@
 //! A replica whose digest differs from a neighbour's sends a list of its first versions. The
 //! neighbour answers with its list for the same keys, and the next range follows.
 
-use super::{Conn, DeferredAction, PeerTurn, Replication, Severity, SortedMap};
+use super::{BTreeMap, Conn, DeferredAction, PeerTurn, Replication, Severity};
 use crate::proto::message::custody::{Custody, Digest, KeyRange, VersionList};
 
 /// Approximate bytes that are reissued for one list, because they go to the disk in one batch. The
@@ -13,9 +13,9 @@ const MAX_REISSUED_BYTES: usize = 8 << 20;
 #[derive(Debug, Default)]
 pub(super) struct Audits {
     /// The last digest that each neighbour was sent.
-    sent: SortedMap<Conn, Digest>,
+    sent: BTreeMap<Conn, Digest>,
     /// The last list of each neighbour, until this replica has the writes of its context.
-    waiting: SortedMap<Conn, VersionList>,
+    waiting: BTreeMap<Conn, VersionList>,
 }
 
 impl Audits {

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::{
-    Breach, Conn, Exchange, Limit, PeerTurn, ReplicaMessage, SortedSet, StoreSync, Time, Write,
+    BTreeSet, Breach, Conn, Exchange, Limit, PeerTurn, ReplicaMessage, StoreSync, Time, Write,
 };
 use crate::proto::base::bound::Bound;
 
@@ -42,7 +42,7 @@ pub(super) struct Backlog {
     /// Number of writes that that turn has applied or buffered.
     applied: usize,
     /// Links on which a waiting message was invalid. Their next message closes them.
-    breached: SortedSet<Conn>,
+    breached: BTreeSet<Conn>,
 }
 
 /// Approximate bytes of a message that may have to wait. None for those of snapshots, which have

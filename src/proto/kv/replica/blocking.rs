@@ -2,9 +2,8 @@
 //! them.
 
 use super::{
-    PeerTurn, ReplicaTimer, ReplicaTimers, Request, Seen, SortedMap, StoreError, StoreState,
+    BTreeMap, PeerTurn, ReplicaTimer, ReplicaTimers, Request, Seen, StoreError, StoreState,
 };
-use crate::proto::base::sorted::sort;
 use crate::proto::kv::request::ClientRequest;
 
 /// Maximum number of requests that wait for writes at the same time: as many as there may be HTTP
@@ -17,7 +16,7 @@ const MAX_BLOCKED: usize = 1_024;
 /// all writes that the client's metadata names, for at most `causal_wait`. All requests are blocked
 /// while the replica is [on hold](super::Replication::hold_requests).
 #[derive(Debug, Default)]
-pub(super) struct Blocked(SortedMap<u64, ClientRequest>);
+pub(super) struct Blocked(BTreeMap<u64, ClientRequest>);
 
 impl Blocked {
     pub(crate) fn is_empty(&self) -> bool {
@@ -53,7 +52,7 @@ impl Blocked {
             };
             in_order.push((place, *token));
         }
-        sort(&mut in_order);
+        in_order.sort();
         in_order.into_iter().map(|(_, token)| token).collect()
     }
 

@@ -10,8 +10,8 @@ use super::blocking::has_past;
 use super::client_view::ClientView;
 use super::expiry;
 use super::{
-    DeferredAction, DurableQueue, KeyChange, Limit, OpenPaths, PeerTurn, ReplicaTimer, Replication,
-    Request, Seen, Severity, SortedSet, StoreError, Value, VersionVector, Write,
+    BTreeSet, DeferredAction, DurableQueue, KeyChange, Limit, OpenPaths, PeerTurn, ReplicaTimer,
+    Replication, Request, Seen, Severity, StoreError, Value, VersionVector, Write,
 };
 use crate::proto::kv::durability::Uncopied;
 use crate::proto::kv::request::{ClientRequest, Copies, Done, Reply, seen_in};
@@ -421,7 +421,7 @@ impl Replication {
     pub(super) fn notify_follower(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        keys: SortedSet<Arc<str>>,
+        keys: BTreeSet<Arc<str>>,
         missed: u64,
     ) {
         if !self.is_followed || (keys.is_empty() && missed == 0) {

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Dot, PeerTurn, Replication, SortedMap, SortedSet, StoreState, Time, VersionVector};
+use super::{BTreeMap, BTreeSet, Dot, PeerTurn, Replication, StoreState, Time, VersionVector};
 use crate::proto::kv::value::MAX_TTL;
 use crate::proto::machine::Conn;
 use crate::proto::message::Breach;
@@ -31,9 +31,9 @@ pub(super) struct Downtime {
     /// The values about which the neighbours are asked.
     samples: Samples,
     /// The open questions, by their links.
-    questions: SortedMap<Conn, Samples>,
+    questions: BTreeMap<Conn, Samples>,
     /// The links whose answers the deletes wait for.
-    awaited: SortedSet<Conn>,
+    awaited: BTreeSet<Conn>,
     is_synced: bool,
 }
 
@@ -164,7 +164,7 @@ impl Replication {
     fn take_back(&mut self, turn: &mut PeerTurn<'_>, time: Duration) {
         self.downtime.counted -= time;
 
-        let keys: SortedSet<Arc<str>> =
+        let keys: BTreeSet<Arc<str>> =
             self.downtime.values(&self.store).map(|(_, key, _)| Arc::clone(key)).collect();
         let recovered = &self.downtime.recovered;
         let mut changes = Vec::new();

@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{
-    Dot, DurableQueue, PeerTurn, Replica, ReplicaTimer, ReplicaTimers, Request, STEP_PAUSE, Seen,
-    SortedMap, StoreState, Time, Value, Write,
+    BTreeMap, Dot, DurableQueue, PeerTurn, Replica, ReplicaTimer, ReplicaTimers, Request,
+    STEP_PAUSE, Seen, StoreState, Time, Value, Write,
 };
 use crate::proto::base::cow_map::Cursor;
 use crate::proto::kv::clock_compaction::spread_of;
@@ -48,7 +48,7 @@ const FRESH: Duration = Duration::from_millis(50);
 #[derive(Debug, Default)]
 pub(super) struct Expiries {
     /// By writer: the last time at which an earlier replica in the order deleted an expired value.
-    deleted_elsewhere: SortedMap<Replica, Time>,
+    deleted_elsewhere: BTreeMap<Replica, Time>,
     /// Time at which this replica began to serve. Others may have begun at the same time.
     serving_since: Time,
     /// Time at which a transfer last made progress: bytes of a fetch arrived, or a snapshot's merge

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::repairs::Repaired;
 use super::{
-    ANNOUNCE_DELAY, Conn, DurableQueue, Exchange, FRAME, OpenPaths, PeerTurn, SortedMap, StoreSync,
+    ANNOUNCE_DELAY, BTreeMap, Conn, DurableQueue, Exchange, FRAME, OpenPaths, PeerTurn, StoreSync,
     Time, Uplink, VersionVector, Write,
 };
 use crate::proto::flow::outflow::Traffic;
@@ -95,7 +95,7 @@ impl Feed {
 /// One `Feed` for each neighbour, from the start of its link to the end.
 #[derive(Debug, Default)]
 pub(crate) struct Feeds {
-    links: SortedMap<Conn, Feed>,
+    links: BTreeMap<Conn, Feed>,
 }
 
 impl Feeds {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::shortage::Attempt;
-use super::{DurableQueue, PeerTurn, SortedSet, StoreChange, StoreState, WriteError};
+use super::{BTreeSet, DurableQueue, PeerTurn, StoreChange, StoreState, WriteError};
 use crate::proto::kv::merge::Merge;
 use crate::proto::kv::table::Garbage;
 
@@ -110,7 +110,7 @@ impl Merging {
         store: &mut StoreState,
         disk: &mut DurableQueue,
         garbage: &mut Garbage,
-    ) -> (SortedSet<Arc<str>>, u64) {
+    ) -> (BTreeSet<Arc<str>>, u64) {
         let seals = self.merge.finish(store, garbage);
 
         // Earlier steps may have written their changes to the disk provisionally. They take effect

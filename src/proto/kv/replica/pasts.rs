@@ -8,7 +8,6 @@ use std::net::SocketAddr;
 
 use super::{Replication, StoreState, VersionVector};
 use crate::proto::base::replica_name;
-use crate::proto::base::sorted::sort_by_key;
 use crate::proto::message::order::MAX_OWN_PAST;
 
 impl Replication {
@@ -53,7 +52,7 @@ pub(super) fn last_own_runs(store: &StoreState, next: &str) -> VersionVector {
     }
 
     // The latest runs are kept. One place stays free for the run under the next name.
-    sort_by_key(&mut runs, |(name, _)| replica_name::run_of(name).map(|(_, started)| started));
+    runs.sort_by_key(|(name, _)| replica_name::run_of(name).map(|(_, started)| started));
     let latest = runs.into_iter().rev().take(MAX_OWN_PAST - 1);
     latest.map(|(name, count)| (name.clone(), count)).collect()
 }

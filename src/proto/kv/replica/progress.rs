@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::{
-    ANNOUNCE_DELAY, Conn, ReplicaTimer, ReplicaTimers, SortedMap, StoreState, Time, VersionVector,
+    ANNOUNCE_DELAY, BTreeMap, Conn, ReplicaTimer, ReplicaTimers, StoreState, Time, VersionVector,
     Write,
 };
 
@@ -23,7 +23,7 @@ struct Missing {
 pub(super) struct Announcements {
     /// The entries that have changed since the last announcement.
     raised: VersionVector,
-    missing: SortedMap<Conn, Missing>,
+    missing: BTreeMap<Conn, Missing>,
 }
 
 impl Announcements {

@@ -7,7 +7,7 @@
 //! replica then continues under a new name, and moves the new writes to that name.
 
 use super::{
-    Dot, PeerTurn, Replica, Replication, Seen, SortedMap, StoreChange, VersionVector, versions_of,
+    BTreeMap, Dot, PeerTurn, Replica, Replication, Seen, StoreChange, VersionVector, versions_of,
 };
 use crate::proto::base::replica_name::{address_prefix, is_anchor_name, is_usual};
 use crate::proto::kv::recap::Checksums;
@@ -45,7 +45,7 @@ impl Replication {
         turn: &mut PeerTurn<'_>,
         recap: &[(Dot, Checksum)],
     ) -> Option<Renumbering> {
-        let mut by_name: SortedMap<Replica, Checksums> = SortedMap::new();
+        let mut by_name: BTreeMap<Replica, Checksums> = BTreeMap::new();
         let mut theirs = VersionVector::new();
         for (dot, checksum) in recap.iter().filter(|(dot, _)| self.is_own_name(&dot.replica)) {
             by_name.entry(dot.replica.clone()).or_default().insert(dot.count, *checksum);

@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use super::{
-    ANNOUNCE_DELAY, Conn, Dot, Downlink, Exchange, FETCH_TIMEOUT, PeerTurn, ReplicaTimer,
-    Replication, SortedMap, StoreState, Time, VersionVector,
+    ANNOUNCE_DELAY, BTreeMap, Conn, Dot, Downlink, Exchange, FETCH_TIMEOUT, PeerTurn, ReplicaTimer,
+    Replication, StoreState, Time, VersionVector,
 };
 use crate::proto::flow::downlink::Challenge;
 use crate::proto::flow::transfer::{Terms, Transfer};
@@ -16,9 +16,9 @@ use crate::proto::flow::transfer::{Terms, Transfer};
 /// The neighbours that offer writes to this replica, and the fetches from them.
 #[derive(Debug, Default)]
 pub(crate) struct Sources {
-    suppliers: SortedMap<Conn, Supplier>,
+    suppliers: BTreeMap<Conn, Supplier>,
     /// The neighbours whose offers are accepted, and whose writes have not all arrived.
-    active: SortedMap<Conn, Source>,
+    active: BTreeMap<Conn, Source>,
     /// Time at which a pushed write was last applied.
     last_push: Time,
 }

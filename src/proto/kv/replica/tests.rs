@@ -34,7 +34,7 @@ fn make_offers(
     replica: &mut Replication,
     turn: &mut PeerTurn<'_>,
     flow: &mut Flow,
-    busy: &SortedSet<Conn>,
+    busy: &BTreeSet<Conn>,
 ) {
     let due = replica.feeds.owing_links().filter(|link| link.not_before <= turn.now);
     let conns: Vec<Conn> = due.map(|link| link.conn).filter(|conn| !busy.contains(conn)).collect();
@@ -96,7 +96,7 @@ impl TestReplica {
     fn is_asked_for_all(&mut self) {
         assert!(self.hear(StoreSync::Context { context: VersionVector::new(), answer: true }));
         let turn = &mut PeerTurn { now: self.now, ahead: 0, effects: &mut self.effects };
-        make_offers(&mut self.replica, turn, &mut self.flow, &SortedSet::default());
+        make_offers(&mut self.replica, turn, &mut self.flow, &BTreeSet::default());
         assert!(self.hear(Envelope::Exchange(Exchange::Accept(VersionVector::new()))));
     }
 
@@ -212,7 +212,7 @@ fn reordered_relayed_writes_are_all_applied() {
             Effect::Reply(ToHost::Stored { token, reply: Ok(_) }) => Some(*token),
             _ => None,
         };
-        let answered: SortedSet<u64> = stage.effects.iter().filter_map(answered).collect();
+        let answered: BTreeSet<u64> = stage.effects.iter().filter_map(answered).collect();
         assert_eq!(answered, (1..=count).collect());
     }
 }
@@ -673,7 +673,7 @@ fn replicas_at_unused_addresses_are_sealed() {
         ended,
         (9..14)
             .map(|port| format!("127.0.0.1:{port}@1"))
-            .collect::<SortedSet<_>>()
+            .collect::<BTreeSet<_>>()
             .into_iter()
             .collect::<Vec<_>>()
     );

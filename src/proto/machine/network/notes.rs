@@ -1,5 +1,7 @@
 //! What a node keeps about its seeds across a restart.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::course::LastConfig;
@@ -7,7 +9,6 @@ use super::{Config, Hint, Network, course};
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 #[cfg(feature = "durable")]
-use crate::proto::base::sorted::SortedSet;
 use crate::proto::membership::seed_list::SeedList;
 
 /// Maximum number of seeds in all lists that a peer keeps or teaches. That is about 80 changes of
@@ -47,7 +48,7 @@ impl SeedNotes {
     /// The seeds of CONFIG and of all lists, in sorted order.
     pub(crate) fn all_seeds(&self) -> Vec<Addr> {
         let listed = self.lists.iter().flat_map(|list| &list.seeds);
-        let seeds: SortedSet<Addr> = listed.chain(&self.config.seeds).copied().collect();
+        let seeds: BTreeSet<Addr> = listed.chain(&self.config.seeds).copied().collect();
         seeds.into_iter().collect()
     }
 }

@@ -2,10 +2,11 @@
 //! host keys: its identity becomes the *pin*, which this node expects of that seed. Only an edit of
 //! CONFIG or a list replaces a pin.
 
+use std::collections::BTreeMap;
+
 use super::{Network, OwnPin};
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::{OpenError, OpenResult};
 use crate::proto::message::{Refusal, Refused, Role};
 
@@ -109,7 +110,7 @@ impl Network {
     /// The seeds in force whose present identity no list has yet, although they had another one.
     pub(crate) fn undecided_pins(&self) -> Vec<Addr> {
         let steps = self.known_lists().zip(self.known_lists().skip(1));
-        let decided: SortedMap<Addr, Identity> =
+        let decided: BTreeMap<Addr, Identity> =
             steps.flat_map(|(before, list)| list.decided_identities(before)).collect();
 
         let undecided = self.seeds().iter().copied().filter(|seed| match decided.get(seed) {

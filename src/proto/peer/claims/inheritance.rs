@@ -1,7 +1,8 @@
 //! Combines the seeds' records of a name's last holders (docs/design/order.md).
 
+use std::collections::BTreeMap;
+
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::claims::LastHolder;
 use crate::proto::message::claims::FencingToken;
@@ -28,7 +29,7 @@ struct Record {
 /// The records that the seeds have sent with their votes for one token.
 #[derive(Debug, Default)]
 pub(super) struct Records {
-    of_seeds: SortedMap<Addr, Record>,
+    of_seeds: BTreeMap<Addr, Record>,
 }
 
 impl Records {

@@ -7,12 +7,12 @@
 //! The lease counts from the moment at which the request was sent. So it is over here before any
 //! seed votes for another holder, as long as no clock runs 5 % faster than another one.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::to_seeds::send_to_all;
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::{SortedMap, SortedSet, sort};
 use crate::proto::base::time::Time;
 use crate::proto::machine::time_limits::ROUND_TRIPS;
 use crate::proto::message::claims::{
@@ -76,11 +76,11 @@ pub(super) struct Lease {
     /// Number of the seed list to which the votes belong.
     list: u64,
     /// The requests that a seed may still grant: when each was sent, and up to when it would count.
-    requests: SortedMap<Time, Time>,
+    requests: BTreeMap<Time, Time>,
     last_sent: Time,
-    granted: SortedMap<Addr, SeedVote>,
+    granted: BTreeMap<Addr, SeedVote>,
     /// The seeds whose last answer was a refusal.
-    refused: SortedSet<Addr>,
+    refused: BTreeSet<Addr>,
     unconfirmed: Option<UnconfirmedVotes>,
     valid_until: Time,
     /// Whether a quorum has ever confirmed the votes.
@@ -108,10 +108,10 @@ impl Lease {
         Self {
             token,
             list: cx.config.network.told_number(),
-            requests: SortedMap::new(),
+            requests: BTreeMap::new(),
             last_sent: Time::default(),
-            granted: SortedMap::new(),
-            refused: SortedSet::new(),
+            granted: BTreeMap::new(),
+            refused: BTreeSet::new(),
             unconfirmed: None,
             valid_until: Time::default(),
             was_valid: false,
@@ -219,9 +219,9 @@ impl Lease {
     /// Drops all votes and makes a request due. Votes under one seed list never count with the
     /// quorum of another.
     fn restart_under_new_list(&mut self, cx: &Context) {
-        self.requests = SortedMap::new();
-        self.granted = SortedMap::new();
-        self.refused = SortedSet::new();
+        self.requests = BTreeMap::new();
+        self.granted = BTreeMap::new();
+        self.refused = BTreeSet::new();
         self.unconfirmed = None;
         self.list = cx.config.network.told_number();
         self.next = cx.now();
@@ -306,7 +306,7 @@ impl Lease {
     /// The latest time that the votes of a quorum all reach. None if too few seeds have voted.
     fn reached_by_quorum(&self, cx: &Context, time_of: fn(&SeedVote) -> Time) -> Option<Time> {
         let mut times: Vec<Time> = self.granted.values().map(time_of).collect();
-        sort(&mut times);
+        times.sort();
         times.into_iter().nth_back(cx.quorum().saturating_sub(1))
     }
 }

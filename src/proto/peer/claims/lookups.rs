@@ -4,13 +4,13 @@
 //! open, it is reported only if its peer has renewed a vote as the holder. So no mere candidate is
 //! reported.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::to_seeds::{answer_time, send};
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
-use crate::proto::base::sorted::{SortedMap, sort};
 use crate::proto::base::time::{Time, track_since};
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::RequestId;
@@ -54,9 +54,9 @@ struct Lookup {
     /// None for all names.
     name: Option<Arc<str>>,
     watches: bool,
-    reports: SortedMap<Addr, SeedReport>,
+    reports: BTreeMap<Addr, SeedReport>,
     /// The lines that each seed has sent with its report on all names.
-    lines: SortedMap<Addr, Vec<ReportedLine>>,
+    lines: BTreeMap<Addr, Vec<ReportedLine>>,
     /// Time at which the lookup fails without a quorum.
     deadline: Time,
     /// Time since which the result depends on seeds that have not reported.
@@ -72,7 +72,7 @@ impl Lookup {
     /// result is undecided if the seeds without a report could still give a claim its quorum.
     /// `flaw` is a bug that only tests plant.
     fn holders(&self, cx: &Context, flaw: ClaimFlaw) -> Holders {
-        let mut tallies = SortedMap::new();
+        let mut tallies = BTreeMap::new();
         for ReportedVote { claim, is_renewed } in
             self.reports.values().flat_map(|report| &report.votes)
         {
@@ -83,7 +83,7 @@ impl Lookup {
         }
 
         let silent = cx.config.network.seeds().len().saturating_sub(self.reports.len());
-        let mut claims = SortedMap::new();
+        let mut claims = BTreeMap::new();
         let mut is_undecided = false;
         for Tally { claim, votes, is_renewed } in tallies.into_values() {
             let has_quorum = votes >= cx.quorum();
@@ -133,7 +133,7 @@ impl Lookup {
             return None;
         }
 
-        let mut by_name: SortedMap<&Arc<str>, Vec<&ReportedLine>> = SortedMap::new();
+        let mut by_name: BTreeMap<&Arc<str>, Vec<&ReportedLine>> = BTreeMap::new();
         for line in self.lines.values().flatten() {
             by_name.entry(&line.name).or_default().push(line);
         }
@@ -184,13 +184,13 @@ impl Lookup {
 /// Merges the lines that several seeds have for one name.
 fn merge(lines: &[&ReportedLine]) -> WaitingLine {
     // A seed may still have an earlier ticket of a peer.
-    let mut tickets: SortedMap<Addr, Ticket> = SortedMap::new();
+    let mut tickets: BTreeMap<Addr, Ticket> = BTreeMap::new();
     for (ticket, peer) in lines.iter().flat_map(|line| line.first.iter().take(MAX_SHOWN_WAITERS)) {
         let latest = tickets.entry(*peer).or_default();
         *latest = (*latest).max(*ticket);
     }
     let mut order: Vec<_> = tickets.iter().map(|(peer, ticket)| (*ticket, *peer)).collect();
-    sort(&mut order);
+    order.sort();
 
     let length = lines.iter().map(|line| line.length).fold(order.len() as u64, u64::max);
     let first = order.into_iter().take(MAX_SHOWN_WAITERS).map(|(_, peer)| peer).collect();
@@ -200,7 +200,7 @@ fn merge(lines: &[&ReportedLine]) -> WaitingLine {
 /// All open lookups, by the number of their requests.
 #[derive(Debug, Default)]
 pub(super) struct Lookups {
-    open: SortedMap<u64, Lookup>,
+    open: BTreeMap<u64, Lookup>,
     timers: Timers<u64>,
 }
 
@@ -221,8 +221,8 @@ impl Lookups {
             command,
             name,
             watches,
-            reports: SortedMap::new(),
-            lines: SortedMap::new(),
+            reports: BTreeMap::new(),
+            lines: BTreeMap::new(),
             deadline: now + answer_time(cx),
             undecided_since: None,
             next: now,

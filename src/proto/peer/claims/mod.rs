@@ -66,6 +66,7 @@ mod ticket;
 mod to_program;
 mod to_seeds;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -78,7 +79,6 @@ use super::context::Context;
 use super::order::grants::Inherited;
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Timers, earliest};
 use crate::proto::kv::replica::Replication;
@@ -93,7 +93,7 @@ use crate::proto::message::claims::{
 /// All claims of this peer. A *claim* is a program's request for the lock with a certain name.
 #[derive(Debug, Default)]
 pub(super) struct PeerClaims {
-    names: SortedMap<Arc<str>, NameClaims>,
+    names: BTreeMap<Arc<str>, NameClaims>,
     /// The next step of each name.
     timers: Timers<Arc<str>>,
     common: Common,

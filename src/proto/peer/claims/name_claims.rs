@@ -6,7 +6,7 @@
 //! A free name needs neither ticket nor line. So a lone claim also tries for the votes at once, and
 //! a seed grants that if nobody waits there.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +23,6 @@ use super::to_program::{EXPIRED, GRANTED, LOST, LogLine, RELEASED, log, reply};
 use super::to_seeds::{answer_time, send_to_all};
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::earliest;
 use crate::proto::base::version_vector::VersionVector;
@@ -133,7 +132,7 @@ pub(super) struct NameClaims {
     /// Oldest first.
     waiting: VecDeque<Waiter>,
     /// The number of the last request for its last ticket that each seed has answered.
-    answered: SortedMap<Addr, u64>,
+    answered: BTreeMap<Addr, u64>,
     /// Time of the next such request.
     next_request: Time,
     ticket: OwnTicket,
@@ -157,7 +156,7 @@ impl NameClaims {
             name,
             held: None,
             waiting: VecDeque::new(),
-            answered: SortedMap::new(),
+            answered: BTreeMap::new(),
             next_request: Time::default(),
             ticket: OwnTicket::default(),
             attempt: None,

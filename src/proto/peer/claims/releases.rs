@@ -1,13 +1,13 @@
 //! The releases of this peer that some seed has not acknowledged. Each is sent again over a new
 //! connection with that seed. Until a quorum has it, the peer also keeps dialling the seeds.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::lease::Lease;
 use super::to_seeds::send;
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::base::version_vector::VersionVector;
@@ -38,18 +38,18 @@ struct OpenRelease {
     /// None if a mere request is withdrawn.
     held: Option<Release>,
     lease: Duration,
-    acknowledged: SortedSet<Addr>,
+    acknowledged: BTreeSet<Addr>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Releases {
-    open: SortedMap<Key, OpenRelease>,
+    open: BTreeMap<Key, OpenRelease>,
     /// The releases that no quorum has acknowledged.
-    unconfirmed: SortedSet<Key>,
+    unconfirmed: BTreeSet<Key>,
     /// The time at which each release is dropped.
     expiries: Timers<Key>,
     /// For each name the last release, if it has to be repeated when writes reach the disk.
-    early: SortedMap<Arc<str>, EarlyRelease>,
+    early: BTreeMap<Arc<str>, EarlyRelease>,
     /// Time of the next repetition.
     next: Time,
 }
@@ -133,7 +133,7 @@ impl Releases {
         // starts, and would keep the name taken for that long.
         self.expiries.set(key.clone(), cx.now() + lease + LONGEST_LEASE);
 
-        let release = OpenRelease { held, lease, acknowledged: SortedSet::new() };
+        let release = OpenRelease { held, lease, acknowledged: BTreeSet::new() };
         self.open.insert(key.clone(), release);
         self.send(cx, &key, None);
     }

@@ -3,13 +3,13 @@
 //! The peer stands in a line only while it could get the name there. Otherwise a waiter that cannot
 //! win would be first for ever, and block all others. It keeps its ticket while it stands aside.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::to_seeds::send;
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::{Time, track_since};
 use crate::proto::machine::claims::ClaimError;
 use crate::proto::message::claims::{FencingToken, LineState, REPEAT, Ticket, ToVoter};
@@ -54,11 +54,11 @@ enum Weight {
 pub(super) struct OwnTicket {
     ticket: Option<Ticket>,
     /// The time of the last answer of each seed that is ready.
-    last_answers: SortedMap<Addr, Time>,
+    last_answers: BTreeMap<Addr, Time>,
     /// The last answer of each seed for this ticket.
-    states: SortedMap<Addr, LineState>,
+    states: BTreeMap<Addr, LineState>,
     /// The seeds in whose lines this peer stands.
-    stands_at: SortedSet<Addr>,
+    stands_at: BTreeSet<Addr>,
     /// Time since which the name is free at some seeds, but not at a quorum.
     stuck_since: Option<Time>,
     /// Time at which the ticket was last sent to all seeds.

@@ -5,10 +5,10 @@
 //! the data, and a replica that finds no synced one needs an answer from each of its contacts: a
 //! report, or a refused connection. Until then it has a [`Doubt`] about that address.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::machine::{OpenError, OpenResult};
 use crate::proto::message::{Purpose, Refused};
@@ -34,11 +34,11 @@ pub(super) enum Doubt {
 /// The addresses for which a starting replica without seeds may have to wait.
 #[derive(Debug, Default)]
 pub(super) struct Contacts {
-    doubts: SortedMap<Addr, Doubt>,
+    doubts: BTreeMap<Addr, Doubt>,
     /// The members that had reported writes, and have died by silence.
-    lost: SortedSet<Addr>,
+    lost: BTreeSet<Addr>,
     /// The addresses and host names for which an operator has ended the wait.
-    given_up: SortedSet<Addr>,
+    given_up: BTreeSet<Addr>,
     /// Whether this peer is one of its own contacts. Then it may be the first of a network whose
     /// others never start.
     names_itself: bool,
@@ -62,8 +62,8 @@ impl Contacts {
         let others = named(cx).iter().filter(|peer| **peer != cx.me() && !peer.is_of_name());
         Self {
             doubts: others.map(|peer| (*peer, Doubt::Untried)).collect(),
-            lost: SortedSet::new(),
-            given_up: SortedSet::new(),
+            lost: BTreeSet::new(),
+            given_up: BTreeSet::new(),
             names_itself: named(cx).contains(&cx.me()),
             has_one_closed: false,
             is_new,

@@ -1,7 +1,8 @@
 //! The [data disks](DataDisks) that the seeds list, and this peer's reports to them.
 
+use std::collections::BTreeMap;
+
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::data_disks::{DataDisks, MAX_DISKS};
 use crate::proto::message::{Breach, Envelope};
@@ -26,7 +27,7 @@ impl SeedList {
 
 #[derive(Debug, Default)]
 pub(in crate::proto::peer) struct Disks {
-    lists: SortedMap<Addr, SeedList>,
+    lists: BTreeMap<Addr, SeedList>,
     /// Whether this peer is a data disk.
     has_data: bool,
     /// Whether this peer was a data disk when it last corrected the lists. None if that is due.

@@ -13,6 +13,7 @@ mod contacts;
 mod disks;
 mod reports;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use self::contacts::{Contacts, Doubt};
@@ -23,7 +24,6 @@ use super::context::{Context, older, seniority};
 use super::event::PeerEvent;
 use crate::proto::base::address::Addr;
 use crate::proto::base::bound::Bound;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
 use crate::proto::base::version_vector::VersionVector;
@@ -120,11 +120,11 @@ struct Starting {
     /// Whether a peer without seeds has the members already, although it is not synced.
     has_list: bool,
     contacts: Contacts,
-    questions: SortedMap<Addr, Question>,
+    questions: BTreeMap<Addr, Question>,
     /// The members that have last reported that they are not synced either.
-    unsynced: SortedSet<Addr>,
+    unsynced: BTreeSet<Addr>,
     /// The members that have last reported that their disks take no writes.
-    blocked: SortedSet<Addr>,
+    blocked: BTreeSet<Addr>,
     /// When the wait for an older neighbour began.
     waits_since: Option<Time>,
     /// The writes of runs that ended before these had arrived.
@@ -245,7 +245,7 @@ impl DataState {
         let Some(starting) = &self.starting else { return Some(Lack::Answer(Vec::new())) };
 
         if starting.awaits_disks {
-            let absent: SortedSet<Addr> = self.absent_disks(cx).collect();
+            let absent: BTreeSet<Addr> = self.absent_disks(cx).collect();
             return Some(Lack::OnDisks(absent.into_iter().collect()));
         }
         if let Some((contact, peer)) = starting.contacts.unreached(cx) {
@@ -265,7 +265,7 @@ impl DataState {
         let asked = starting.questions.iter().filter(|(peer, question)| {
             **question != Question::Absent && cx.has_peer(peer) && !self.has_answered(peer)
         });
-        let mut awaited: SortedSet<Addr> = asked.map(|(peer, _)| *peer).collect();
+        let mut awaited: BTreeSet<Addr> = asked.map(|(peer, _)| *peer).collect();
         awaited.extend(contacts().map(|(peer, _)| peer));
         if awaited.is_empty() {
             awaited.extend(self.older_starting(cx, starting));
@@ -328,9 +328,9 @@ impl DataState {
             was_probed: false,
             has_list: false,
             contacts: Contacts::new(cx, is_new),
-            questions: SortedMap::new(),
-            unsynced: SortedSet::new(),
-            blocked: SortedSet::new(),
+            questions: BTreeMap::new(),
+            unsynced: BTreeSet::new(),
+            blocked: BTreeSet::new(),
             waits_since: None,
             abandoned: VersionVector::new(),
             awaits_disks: false,

@@ -1,10 +1,10 @@
 //! The writes that other members have reported, and whether they arrive.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::replica_name::run_of;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::kv::store::StoreState;
@@ -66,7 +66,7 @@ fn is_cut_off(cx: &Context, store: &StoreState, report: &Report) -> bool {
     // The name of a replica contains the address of its peer.
     let writers =
         lacked.filter_map(|dot| run_of(&dot.replica)).map(|(address, _)| Addr::from(address));
-    let side: SortedSet<Addr> = writers.chain([cx.me()]).collect();
+    let side: BTreeSet<Addr> = writers.chain([cx.me()]).collect();
     side.len() > 1 && 2 * side.len() > cx.members.size()
 }
 
@@ -84,10 +84,10 @@ pub(super) enum ReportKind {
 /// The report of each member.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
-    present: SortedMap<Addr, Report>,
+    present: BTreeMap<Addr, Report>,
     /// The reports with missing writes whose members have a new incarnation. They count for
     /// nothing.
-    ended: SortedMap<Addr, Report>,
+    ended: BTreeMap<Addr, Report>,
 }
 
 impl Reports {

@@ -26,6 +26,7 @@ mod notices;
 mod probes;
 mod watch;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -36,7 +37,6 @@ use super::context::Context;
 use super::event::PeerEvent;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::limits::Limit;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::{Backoff, Time};
 use crate::proto::base::timers::{Timers, earliest};
 use crate::proto::machine::event::{Event, Severity};
@@ -75,7 +75,7 @@ struct Suspicion {
     /// Whether this peer probed only because of a notice.
     is_from_notice: bool,
     /// The other peers that have probed the member without an answer.
-    witnesses: SortedSet<Addr>,
+    witnesses: BTreeSet<Addr>,
     /// The `Dead Node:` text of the report, once this peer has reported the death.
     reported: Option<String>,
     /// Number of follow-ups so far. Each probes the suspect again.
@@ -94,7 +94,7 @@ impl Suspicion {
             failed_outright,
             has_ended: failed_outright,
             is_from_notice,
-            witnesses: SortedSet::new(),
+            witnesses: BTreeSet::new(),
             reported: None,
             follow_ups: 0,
             renewed: None,
@@ -141,20 +141,20 @@ enum Timer {
 #[derive(Debug, Default)]
 pub(super) struct FailureDetector {
     probes: Probes,
-    suspicions: SortedMap<Addr, Suspicion>,
+    suspicions: BTreeMap<Addr, Suspicion>,
     /// Members that only this peer does not reach.
-    rests: SortedMap<Addr, Rest>,
+    rests: BTreeMap<Addr, Rest>,
     /// Members that announced their leave.
-    departing: SortedMap<Addr, Departure>,
+    departing: BTreeMap<Addr, Departure>,
     /// When the last two records of leaves have arrived, the earlier one first.
     last_leaves: [Option<Time>; 2],
     /// Members for whose leave no verdict waits, until they answer again.
-    without_leave: SortedSet<Addr>,
+    without_leave: BTreeSet<Addr>,
     /// Peers that were found dead before a record of their registration arrived.
-    unregistered_dead: SortedSet<Addr>,
+    unregistered_dead: BTreeSet<Addr>,
     /// Configured peers that have never been seen, and when the wait for each began. They get one
     /// suspect timeout to start up.
-    expected: SortedMap<Addr, Time>,
+    expected: BTreeMap<Addr, Time>,
     notice_lines: RateLimit,
     timers: Timers<Timer>,
 }

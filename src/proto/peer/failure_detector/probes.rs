@@ -7,13 +7,13 @@
 //! A timeout counts only if this process was not suspended during the probe. Without other
 //! evidence, a member becomes a suspect only after timeouts that span the suspect timeout.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rand::RngExt;
 
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::limits::Limit;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::{Conn, OpenError, OpenResult};
@@ -86,7 +86,7 @@ impl Finding {
 pub(super) struct Probe {
     pub peer: Addr,
     pub incarnation: Incarnation,
-    pub reasons: SortedSet<Reason>,
+    pub reasons: BTreeSet<Reason>,
     started: Time,
     /// Whether this is the second attempt, after a first one that proved nothing.
     is_second_attempt: bool,
@@ -169,12 +169,12 @@ enum Timer {
 /// The probes of a peer.
 #[derive(Debug, Default)]
 pub(super) struct Probes {
-    under_way: SortedMap<Conn, Probe>,
+    under_way: BTreeMap<Conn, Probe>,
     /// Members whose link was lost and that this peer will probe after a delay, with the
     /// incarnation that was linked.
-    lost: SortedMap<Addr, Incarnation>,
+    lost: BTreeMap<Addr, Incarnation>,
     /// Members whose probes timed out, each with the start time of its first unanswered probe.
-    unanswered: SortedMap<Addr, Time>,
+    unanswered: BTreeMap<Addr, Time>,
     /// Silence and failures that began before this time prove nothing, because this process slept.
     awake_since: Time,
     timers: Timers<Timer>,
@@ -220,7 +220,7 @@ impl Probes {
             return;
         }
 
-        self.open(cx, MemberId { peer, incarnation }, SortedSet::from([reason]), false);
+        self.open(cx, MemberId { peer, incarnation }, BTreeSet::from([reason]), false);
     }
 
     /// Probes a neighbour whose link has been silent `since` this time. That silence counts towards
@@ -251,7 +251,7 @@ impl Probes {
         &mut self,
         cx: &mut Context,
         MemberId { peer, incarnation }: MemberId,
-        reasons: SortedSet<Reason>,
+        reasons: BTreeSet<Reason>,
         is_second_attempt: bool,
     ) {
         let probe = Probe { peer, incarnation, reasons, started: cx.now(), is_second_attempt };
@@ -427,7 +427,7 @@ mod tests {
         Probe {
             peer,
             incarnation: 1,
-            reasons: SortedSet::from([reason]),
+            reasons: BTreeSet::from([reason]),
             started,
             is_second_attempt,
         }
@@ -478,7 +478,7 @@ mod tests {
         for incarnation in 2..1_000 {
             assert!(probes.join(&peer, notice(1, incarnation)) && probes.join(&peer, notice(3, 1)));
         }
-        let expected = SortedSet::from([Reason::Drawn, notice(1, 999), notice(3, 1)]);
+        let expected = BTreeSet::from([Reason::Drawn, notice(1, 999), notice(3, 1)]);
         assert_eq!(probes.under_way[&9].reasons, expected);
     }
 

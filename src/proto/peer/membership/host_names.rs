@@ -9,12 +9,12 @@
 //!
 //! So is an [alias](HostNames).
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rand::seq::SliceRandom;
 
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::{Backoff, Time};
 use crate::proto::membership::registry::Registry;
 use crate::proto::peer::context::Context;
@@ -33,16 +33,16 @@ const MAX_ADDRESSES: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct HostNames {
     /// The names and addresses to probe, each with the address of the peer that has last answered.
-    found: SortedMap<Addr, Option<Addr>>,
+    found: BTreeMap<Addr, Option<Addr>>,
     /// The aliases in `found`. Unlike the addresses of a name, they do not depend on DNS.
-    aliases: SortedSet<Addr>,
+    aliases: BTreeSet<Addr>,
     /// The addresses of each name that are in `found` themselves.
-    resolved: SortedMap<Addr, Vec<Addr>>,
+    resolved: BTreeMap<Addr, Vec<Addr>>,
     /// The peers that an operator has removed here. They may still have an entry in DNS.
-    removed: SortedSet<Addr>,
+    removed: BTreeSet<Addr>,
     /// Host names without a conclusive probe yet. A replica there may have data that this one
     /// lacks.
-    untried: SortedSet<Addr>,
+    untried: BTreeSet<Addr>,
     /// Deadline after which this replica stops waiting for an answer from the hosts in `untried`.
     wait_until: Time,
     /// Number of consecutive lookup rounds in which some host name led to no member.

@@ -5,8 +5,9 @@
 //! disk that ends by itself: the old link fails, and the member gets a new record. A conflict that
 //! lasts needs an operator.
 
+use std::collections::BTreeMap;
+
 use crate::proto::base::address::{Addr, Incarnation};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::peer::context::Context;
 
@@ -25,7 +26,7 @@ struct Conflict {
 /// The members and neighbours at whose addresses another identity was refused.
 #[derive(Debug, Default)]
 pub(crate) struct IdentityConflicts {
-    conflicts: SortedMap<Addr, Conflict>,
+    conflicts: BTreeMap<Addr, Conflict>,
 }
 
 impl IdentityConflicts {

@@ -4,8 +4,9 @@
 //! so a member that was away during the join still has one in common with the others. `strangers`
 //! has the rules that use this state.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use crate::proto::base::address::{Addr, Incarnation};
-use crate::proto::base::sorted::{SortedMap, SortedSet, sort};
 use crate::proto::membership::registry::{Registry, Status};
 use crate::proto::message::lineage::{Founding, Introduction};
 
@@ -25,12 +26,12 @@ const MAX_REMEMBERED: usize = 1_024;
 /// the address is *met*, and counts as a member's.
 #[derive(Debug, Default)]
 pub(crate) struct Lineage {
-    foundings: SortedSet<Founding>,
+    foundings: BTreeSet<Founding>,
     /// Named addresses before their first contact, each with the incarnation that its record has
     /// until then. The process there may belong to any network.
-    invited: SortedMap<Addr, Incarnation>,
+    invited: BTreeMap<Addr, Incarnation>,
     /// Named addresses that have been members, each with the incarnation at the first contact.
-    met: SortedMap<Addr, Incarnation>,
+    met: BTreeMap<Addr, Incarnation>,
     /// The addresses that this peer knew before its restart, until it has started.
     remembered: Vec<Addr>,
 }
@@ -135,9 +136,9 @@ impl Lineage {
         let ranks =
             members.iter().map(|(peer, record)| (record.status == Status::Alive, record.at, *peer));
         let mut ranks: Vec<_> = ranks.collect();
-        sort(&mut ranks);
+        ranks.sort();
         let known = ranks.into_iter().rev().take(MAX_REMEMBERED).map(|(_, _, peer)| peer);
-        let known: SortedSet<Addr> = known.collect();
+        let known: BTreeSet<Addr> = known.collect();
 
         let foundings =
             self.foundings().map(|founding| format!("founded {} {}\n", founding.by, founding.at));

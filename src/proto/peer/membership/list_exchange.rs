@@ -10,11 +10,12 @@
 //! any process that may link is trusted that far. This part opens no connections: `seedless` finds
 //! the peers to link to.
 
+use std::collections::BTreeMap;
+
 use super::strangers;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::advice::{self, Advice};
 use crate::proto::base::limits::Limit;
-use crate::proto::base::sorted::{SortedMap, sort};
 use crate::proto::base::time::Time;
 use crate::proto::kv::store::StoreState;
 use crate::proto::machine::commands::ToHost;
@@ -107,12 +108,12 @@ impl Learned {
 pub(crate) struct ListExchange {
     absence: Option<Absence>,
     /// Past members, and when this peer learned of each death or leave.
-    gone: SortedMap<Addr, Time>,
+    gone: BTreeMap<Addr, Time>,
     /// Past members whose records were dropped. Other peers may
     /// still send such a record, and it must not come back.
-    dropped: SortedMap<Addr, Dropped>,
+    dropped: BTreeMap<Addr, Dropped>,
     /// By link: limits how often a neighbour gets the whole list.
-    lists_sent: SortedMap<Conn, RateLimit>,
+    lists_sent: BTreeMap<Conn, RateLimit>,
 }
 
 impl ListExchange {
@@ -559,7 +560,7 @@ fn drop_oldest_gone(me: Addr, members: &mut Registry) {
     let gone =
         members.iter().filter(|(peer, record)| record.status != Status::Alive && **peer != me);
     let mut gone: Vec<(u64, Addr)> = gone.map(|(peer, record)| (record.at, *peer)).collect();
-    sort(&mut gone);
+    gone.sort();
 
     let excess = members.len().saturating_sub(MAX_RECORDS);
     for (_, peer) in gone.into_iter().take(excess) {

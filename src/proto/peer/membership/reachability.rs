@@ -5,10 +5,11 @@
 //! neighbours fail for a suspect timeout, it ends its own membership (`list_exchange`). No other
 //! peer could do that, since a running peer refutes each report of its death.
 
+use std::collections::BTreeSet;
+
 use rand::seq::IndexedRandom;
 
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::machine::OpenResult;
 use crate::proto::machine::log_dedup::RateLimit;
@@ -28,7 +29,7 @@ pub(crate) struct Reachability {
     /// Time of the first failed probe since then.
     failing_since: Option<Time>,
     /// The neighbours whose probes have failed since then.
-    witnesses: SortedSet<Addr>,
+    witnesses: BTreeSet<Addr>,
     probes: RateLimit,
 }
 

@@ -9,6 +9,7 @@
 //! accepted list.
 
 use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use smallvec::SmallVec;
@@ -16,7 +17,6 @@ use smallvec::SmallVec;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::cow_map::CowMap;
 use crate::proto::base::identity::Identity;
-use crate::proto::base::sorted::{SortedMap, SortedSet, sort_by_key};
 use crate::proto::membership::registry::{Record, Registry, Status};
 use crate::proto::message::Records;
 
@@ -101,7 +101,7 @@ impl Changes {
 
     /// The changes of the members in a table, by address. The smaller side sets the cost, so that
     /// a peer with a small table does little when ten thousand members change.
-    pub(crate) fn among<T>(&self, table: &SortedMap<Addr, T>) -> Vec<&MemberChange> {
+    pub(crate) fn among<T>(&self, table: &BTreeMap<Addr, T>) -> Vec<&MemberChange> {
         if table.len() < self.members.len() {
             table.keys().filter_map(|peer| self.of(peer)).collect()
         } else {
@@ -205,7 +205,7 @@ fn is_same_transition(one: Option<&Record>, other: Option<&Record>) -> bool {
 pub(crate) struct SeedViews {
     quorum: usize,
     seeds: usize,
-    by_seed: SortedMap<Addr, SeedReports>,
+    by_seed: BTreeMap<Addr, SeedReports>,
     /// The members whose verdict is [`Verdict::Forgotten`].
     pub forgotten: CowMap<Addr, ()>,
 }
@@ -239,7 +239,7 @@ impl SeedViews {
     }
 
     /// Members for which some seed's report differs from the accepted record.
-    pub(crate) fn disputed(&self) -> SortedSet<Addr> {
+    pub(crate) fn disputed(&self) -> BTreeSet<Addr> {
         let differing = self.by_seed.values().flat_map(|view| view.differs.keys());
         differing.chain(self.forgotten.keys()).collect()
     }
@@ -320,7 +320,7 @@ impl SeedViews {
         // The single-pass comparison below needs both lists sorted by address. Honest seeds send
         // sorted lists, but a million unsorted records would stall this peer for seconds.
         let mut records: Vec<&(Addr, Record)> = records.collect();
-        sort_by_key(&mut records, |(peer, _)| *peer);
+        records.sort_by_key(|(peer, _)| *peer);
         records.dedup_by_key(|(peer, _)| *peer);
 
         // Walk both lists side by side. An accepted member that the seed's list skips is a

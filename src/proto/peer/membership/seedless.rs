@@ -5,6 +5,7 @@
 //! an address refuses the link (`strangers`). Once two peers are linked, [`ListExchange`] brings
 //! their member lists into agreement.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -16,7 +17,6 @@ use super::search;
 use super::strangers::{self, Strangers};
 use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::advice;
-use crate::proto::base::sorted::{SortedSet, sort};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::kv::store::StoreState;
@@ -57,11 +57,11 @@ enum Timer {
 #[derive(Debug, Default)]
 pub(crate) struct Seedless {
     /// The contacts that have an IP address. Each is dialled while it is not a member.
-    contacts: SortedSet<Addr>,
+    contacts: BTreeSet<Addr>,
     names: HostNames,
     /// The addresses that an operator has admitted here. The first answer may show that the
     /// admission has to be repeated, for the peer behind an alias or for a removed one.
-    admitted: SortedSet<Addr>,
+    admitted: BTreeSet<Addr>,
     strangers: Strangers,
     pub reachability: Reachability,
     pub exchange: ListExchange,
@@ -390,7 +390,7 @@ impl Seedless {
             .filter(|(_, record)| record.status == Status::Dead || record.incarnation > 0)
             .map(|(peer, record)| (record.at, peer))
             .collect();
-        sort(&mut by_time);
+        by_time.sort();
         by_time.into_iter().rev().map(|(_, peer)| peer)
     }
 
@@ -713,6 +713,6 @@ fn call_one(cx: &mut Context, lost: Vec<Addr>) {
 }
 
 /// Returns a test of whether an address is one of a peer's contacts.
-fn is_named(contacts: &SortedSet<Addr>, names: &HostNames) -> impl Fn(&Addr) -> bool {
+fn is_named(contacts: &BTreeSet<Addr>, names: &HostNames) -> impl Fn(&Addr) -> bool {
     |address| contacts.contains(address) || names.contains(address)
 }

@@ -9,12 +9,12 @@
 //! that this peer knows. If its network is the younger one, and knows no address that the caller's
 //! does not, the caller dials again and joins it (docs/design/without-seeds.md).
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::advice;
 use crate::proto::base::replica_name::Replica;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::store::StoreState;
@@ -76,7 +76,7 @@ impl Apart {
 #[derive(Debug)]
 struct Past {
     /// The replicas that had written.
-    writers: SortedSet<Replica>,
+    writers: BTreeSet<Replica>,
     /// The time until which they are compared with the contexts of new neighbours. A join opens
     /// many links at once, and any may bring the founding first.
     until: Time,
@@ -87,7 +87,7 @@ struct Past {
 #[derive(Debug, Default)]
 pub(super) struct Strangers {
     redials: RateLimit,
-    apart: SortedMap<Addr, Apart>,
+    apart: BTreeMap<Addr, Apart>,
     /// Whether the last records had a founding of another network.
     has_joined: bool,
     past: Option<Past>,
@@ -282,7 +282,7 @@ impl Strangers {
     /// networks that have joined have the foundings of both.
     pub(super) fn learn(&mut self, cx: &mut Context, conn: Conn, foundings: Vec<Founding>) {
         // A founding is invalid if no peer can have its address, as with port 0.
-        let theirs: SortedSet<Founding> =
+        let theirs: BTreeSet<Founding> =
             foundings.into_iter().filter(|founding| founding.by.is_for_peers()).collect();
         let had_network = cx.lineage.foundings().next().is_some();
 
@@ -332,7 +332,7 @@ impl Strangers {
             return;
         }
 
-        let writers: SortedSet<Replica> =
+        let writers: BTreeSet<Replica> =
             ours.flat_map(VersionVector::iter).map(|(replica, _)| replica.clone()).collect();
         if !writers.is_empty() {
             let until = cx.now() + cx.config.detection.suspect_timeout;
@@ -405,7 +405,7 @@ pub(super) fn origin(
     let me = cx.me();
     let members = cx.members.members().chain(cx.members.iter()).map(|(peer, _)| *peer);
     let all = [me].into_iter().chain(named).chain(members);
-    let mut listed = SortedSet::new();
+    let mut listed = BTreeSet::new();
     let known: Vec<Addr> = all.filter(|peer| listed.insert(*peer)).take(MAX_KNOWN).collect();
 
     // A `Founding` counts only if this peer has writes, or has been in a network with another peer.

@@ -5,11 +5,11 @@
 //! latest writes, and each of them stands for the earlier ones. If such a write is lost, nothing
 //! names those earlier ones any more.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::proto::base::address::{Addr, RESTART_RISE};
 use crate::proto::base::replica_name::{is_anchor_name, is_seal_name, run_of};
-use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::store::StoreState;
@@ -327,7 +327,7 @@ impl DataWaiter {
         // peer.
         let writers =
             lacks.iter().filter_map(|(replica, _)| run_of(replica)).map(|(writer, _)| writer);
-        let writers: SortedSet<Addr> =
+        let writers: BTreeSet<Addr> =
             writers.filter(|writer| *writer != NO_WRITER).map(Addr::from).collect();
 
         // A write is lost if no member has it. Starting its writer does not help if that is back

@@ -2,6 +2,7 @@
 //! long that the message list drops it. A subscriber that wants only new messages does not wait for
 //! the history.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{
@@ -9,7 +10,6 @@ use super::{
     REPAIR_AFTER, Sources, Waiting, wait_limit,
 };
 use crate::proto::base::planted::OrderFlaw;
-use crate::proto::base::sorted::{SortedMap, sort};
 use crate::proto::base::time::Time;
 use crate::proto::flow::Flow;
 use crate::proto::gossip::delivered::{Arrival, Undelivered};
@@ -91,7 +91,7 @@ impl DeliveryOrder {
         cx: &Context,
         gossip: &Plumtree,
         flow: &Flow,
-    ) -> SortedMap<Tag, Undelivered> {
+    ) -> BTreeMap<Tag, Undelivered> {
         let firsts = self.queues.values().filter_map(|queue| {
             let message = queue.messages().next()?;
             let makes_progress = self.is_advancing(cx, gossip, flow, queue, message);
@@ -144,7 +144,7 @@ impl DeliveryOrder {
         let mut share_of_others: usize = shares.iter().map(|(share, _)| share).sum();
 
         // The queues with the largest shares give up messages first, until their first one is safe.
-        sort(&mut shares);
+        shares.sort();
         for (share_before, id) in shares.into_iter().rev() {
             share_of_others -= share_before;
 

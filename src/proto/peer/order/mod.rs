@@ -16,7 +16,7 @@ mod notices;
 pub(super) mod poll;
 mod sequences;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -31,7 +31,6 @@ use super::event::PeerEvent;
 use crate::proto::base::address::Addr;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::planted::OrderFlaw;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Alarm, earliest};
 use crate::proto::base::version_vector::{Dot, VersionVector};
@@ -159,7 +158,7 @@ struct EarlierMessages {
 /// The deliveries that wait in one queue, and the progress of that wait.
 #[derive(Debug, Default)]
 struct DeliveryQueue {
-    waiting: SortedMap<PlaceInQueue, Waiting>,
+    waiting: BTreeMap<PlaceInQueue, Waiting>,
     /// The time of its last complete delivery, or since which it has not been empty.
     advanced: Time,
     /// Whether it has made an incomplete delivery.
@@ -273,7 +272,7 @@ pub(super) struct Sources<'a> {
 /// All deliveries of this peer that wait, and those that are due.
 #[derive(Debug, Default)]
 pub(super) struct DeliveryOrder {
-    queues: SortedMap<QueueId, DeliveryQueue>,
+    queues: BTreeMap<QueueId, DeliveryQueue>,
     sequences: Sequences,
     notices: Notices,
     /// When the replica was last checked for slow transfers.

@@ -1,6 +1,7 @@
 //! Where the history of each publisher ends for the subscribers that want only new messages.
 
-use crate::proto::base::sorted::SortedMap;
+use std::collections::BTreeMap;
+
 use crate::proto::base::time::Time;
 use crate::proto::gossip::delivered::Arrival;
 use crate::proto::machine::delivery::Audience;
@@ -11,7 +12,7 @@ pub(super) struct NewMessages {
     /// The earliest start of such a subscriber.
     pub since: Option<Time>,
     /// The publishers whose history is on its way.
-    pub origins: SortedMap<Tag, HistoryEnd>,
+    pub origins: BTreeMap<Tag, HistoryEnd>,
 }
 
 /// The border between the old and the new messages of one publisher. The old ones, which were

@@ -4,9 +4,9 @@
 //! or that waits in line at the same sender, sees no progress of its own for many seconds. A
 //! [notice](Notice) gives it that sign of progress, and names the [cargo](Cargo) that is moving.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::message::order::{Cargo, MAX_HOPS, MAX_NOTICES, Notice, Ordered};
 use crate::proto::peer::context::Context;
@@ -28,7 +28,7 @@ struct LastNotice {
 
 #[derive(Debug, Default)]
 pub(super) struct Notices {
-    recent: SortedMap<Cargo, LastNotice>,
+    recent: BTreeMap<Cargo, LastNotice>,
     unsent: Vec<Notice>,
     last_sent: Time,
 }

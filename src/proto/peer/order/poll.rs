@@ -3,12 +3,12 @@
 //! One poll runs at a time. So a holder of many names that crashes costs each member only a few
 //! questions. A member that does not answer soon is also asked over the links (`poll_relay`).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::grants::{DataWaiter, Findings};
 use crate::proto::base::address::Addr;
 use crate::proto::base::bound::Bound;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::message::Envelope;
@@ -39,7 +39,7 @@ pub(in crate::proto::peer) struct Poll {
     began: Time,
     unasked: Vec<Addr>,
     /// The members that were asked, each with the time by which it has to answer.
-    open: SortedMap<Addr, Time>,
+    open: BTreeMap<Addr, Time>,
     /// When the members that have not answered by then are asked over the links.
     relay_at: Option<Time>,
     findings: Findings,

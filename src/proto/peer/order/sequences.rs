@@ -4,7 +4,8 @@
 //! may be gone. So this peer asks its sender where to start. A sender that does not know that yet
 //! itself answers once it does.
 
-use crate::proto::base::sorted::SortedMap;
+use std::collections::BTreeMap;
+
 use crate::proto::gossip::delivered::Arrival;
 use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::machine::Conn;
@@ -36,7 +37,7 @@ struct Sequence {
 
 #[derive(Debug, Default)]
 pub(super) struct Sequences {
-    origins: SortedMap<Tag, Sequence>,
+    origins: BTreeMap<Tag, Sequence>,
     /// Number of origins after the last removal of forgotten ones.
     kept: usize,
 }

@@ -7,12 +7,13 @@
 //! networks", PRL 87, 2001; docs/design/overlay.md). So no peer can attract links by lying about
 //! its degree.
 
+use std::collections::BTreeSet;
+
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand_distr::{Distribution, Zipf};
 
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::SortedSet;
 use crate::proto::peer::context::{Context, older, seniority};
 
 /// Maximum number of ranks drawn for one link. If none fits, any other member is taken. That
@@ -88,7 +89,7 @@ pub(super) fn draw_neighbour(
     // The exponent γ of the degrees' power law gives the exponent β of the ranks.
     let beta = 1.0 / (cx.config.topology.exponent - 1.0);
     let zipf = Zipf::new(candidates as f64, beta).ok()?;
-    let mut tried = SortedSet::new();
+    let mut tried = BTreeSet::new();
     for _ in 0..RANK_DRAWS {
         let index = if uniform {
             rng.random_range(0..candidates)

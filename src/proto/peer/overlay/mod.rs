@@ -7,6 +7,7 @@ mod choice;
 mod near;
 pub(super) mod neighbours;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -22,7 +23,6 @@ use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::round_trip::{LOCAL, RoundTrip};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::commands::ToHost;
@@ -84,9 +84,9 @@ pub(super) struct Overlay {
     /// Whether this peer has ever had a link.
     had_links: bool,
     /// Members in their dial cooldown, and when each cooldown ends.
-    avoided: SortedMap<Addr, Time>,
+    avoided: BTreeMap<Addr, Time>,
     /// Members with flapping links.
-    brief: SortedMap<Addr, BriefLinks>,
+    brief: BTreeMap<Addr, BriefLinks>,
     near: NearSearch,
     timers: Timers<Timer>,
 }

@@ -1,11 +1,11 @@
 //! The neighbours of this peer. Every part reads them, and only `overlay` changes them.
 
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::time::Duration;
 
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::round_trip::{LOCAL, RoundTrip};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 
@@ -48,7 +48,7 @@ impl Neighbour {
 
 /// The links of the overlay that are up.
 #[derive(Debug, Default)]
-pub(crate) struct Neighbours(SortedMap<Addr, Neighbour>);
+pub(crate) struct Neighbours(BTreeMap<Addr, Neighbour>);
 
 impl Neighbours {
     /// The links that lead to another region than the nearest neighbour's.
@@ -59,13 +59,13 @@ impl Neighbours {
         far.map(|neighbour| neighbour.conn).collect()
     }
 
-    pub(super) fn edit(&mut self) -> &mut SortedMap<Addr, Neighbour> {
+    pub(super) fn edit(&mut self) -> &mut BTreeMap<Addr, Neighbour> {
         &mut self.0
     }
 }
 
 impl Deref for Neighbours {
-    type Target = SortedMap<Addr, Neighbour>;
+    type Target = BTreeMap<Addr, Neighbour>;
 
     fn deref(&self) -> &Self::Target {
         &self.0

@@ -1,11 +1,12 @@
 //! Membership with three seeds. The tests act as the seeds.
 
+use std::collections::BTreeMap;
+
 use crate::proto::machine::commands::{AboutSeeds, ToHost};
 use crate::proto::message::{Detection, Envelope, Message, ToPeer, ToSeed};
 
 use super::connections::MAX_SHORT_SESSION;
 use super::*;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{ClaimCommand, ClaimRequest, ClaimTerm, DataWait};
 use crate::proto::machine::commands::{ConfiguredSeeds, MemberEvent};
@@ -23,7 +24,7 @@ fn seed(number: u16) -> Addr {
 /// Peer 5 and three seeds.
 struct Voted {
     stage: Stage,
-    seed_conns: SortedMap<Addr, Conn>,
+    seed_conns: BTreeMap<Addr, Conn>,
 }
 
 /// Returns peer 5 just after its start.
@@ -53,7 +54,7 @@ impl Voted {
 
     /// Returns a peer that registered four seconds ago, when the seeds had this many others.
     fn among(members: u16) -> Self {
-        let mut voted = Self { stage: started(), seed_conns: SortedMap::new() };
+        let mut voted = Self { stage: started(), seed_conns: BTreeMap::new() };
         for _ in 0..8 {
             voted.answer(|_| Some(list(0..members)));
             voted.stage.pass(Duration::from_millis(500));
@@ -195,7 +196,7 @@ fn one_seed_can_neither_add_nor_remove_a_member() {
 
 #[test]
 fn a_member_that_only_one_seed_reports_delays_the_start_by_five_seconds() {
-    let mut voted = Voted { stage: started(), seed_conns: SortedMap::new() };
+    let mut voted = Voted { stage: started(), seed_conns: BTreeMap::new() };
     let liar = (0..3).map(seed).find(|seed| voted.stage.dialled(*seed).is_some());
     for _ in 0..10 {
         voted.answer(|from| Some(list(0..u16::from(Some(from) == liar))));
@@ -506,8 +507,8 @@ fn newcomer() -> (Stage, Addr, Conn) {
 }
 
 /// Counts the connection attempts to each seed within this time, if none answers.
-fn calls(stage: &mut Stage, time: Duration) -> SortedMap<Addr, usize> {
-    let (step, mut calls) = (Duration::from_millis(100), SortedMap::new());
+fn calls(stage: &mut Stage, time: Duration) -> BTreeMap<Addr, usize> {
+    let (step, mut calls) = (Duration::from_millis(100), BTreeMap::new());
     stage.effects.clear();
     for _ in 0..time.as_millis() / step.as_millis() {
         stage.pass(step);
@@ -660,7 +661,7 @@ fn a_peer_that_started_with_a_wrong_clock_joins_once_the_clock_is_set() {
     let peer = PeerMachine::new(PeerConfig::new(addr(5), network).gossip_count(0), 1);
     let start = Time::from_millis(9_000);
     let stage = Stage { peer, now: start, effects: Vec::new(), incoming: 1 };
-    let mut voted = Voted { stage, seed_conns: SortedMap::new() };
+    let mut voted = Voted { stage, seed_conns: BTreeMap::new() };
     voted.stage.give(Input::Start);
     assert_eq!(voted.stage.peer.incarnation(), start.millis(), "it is 1970");
     // The seeds have a record of this peer's previous run, whose incarnation came from a clock that

@@ -1,10 +1,10 @@
 //! Keeps the last holders of the names that have lost their place among a seed's votes
 //! (docs/design/order.md).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::proto::base::bound::Bound;
-use crate::proto::base::sorted::{SortedMap, sort};
 use crate::proto::message::last_holders::LastHolders;
 
 /// Maximum bytes of all records. That is room for about 100,000 names with one writer each.
@@ -15,7 +15,7 @@ const RECORD_BYTES: usize = 256;
 /// The last holders by name, within a budget of bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct FormerNames {
-    records: SortedMap<Arc<str>, LastHolders>,
+    records: BTreeMap<Arc<str>, LastHolders>,
     bytes: usize,
 }
 
@@ -45,7 +45,7 @@ impl FormerNames {
         // Tokens rise with time, so the least ones belong to the oldest records.
         let by_age = self.records.iter().map(|(name, last)| (last.last_token(), Arc::clone(name)));
         let mut oldest: Vec<_> = by_age.collect();
-        sort(&mut oldest);
+        oldest.sort();
         oldest.truncate(oldest.len().div_ceil(4));
 
         for (_, name) in &oldest {

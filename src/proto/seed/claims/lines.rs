@@ -5,11 +5,11 @@
 //! disk, and a wrong one cannot lead to two holders. Each waiter repeats its ticket, which rebuilds
 //! the line after a restart.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::SeedTurn;
@@ -55,13 +55,13 @@ struct FirstWaiter {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Line {
     /// The waiters, each with the time of its last message.
-    order: SortedMap<Rank, Time>,
+    order: BTreeMap<Rank, Time>,
     /// The waiters by connection. A connection has at most one place.
-    ranks: SortedMap<Conn, Rank>,
+    ranks: BTreeMap<Conn, Rank>,
     /// The waiter whose turn it is.
     called: Option<Rank>,
     /// The watchers, each with the time of its last message.
-    watchers: SortedMap<Watcher, Time>,
+    watchers: BTreeMap<Watcher, Time>,
 }
 
 impl Line {
@@ -152,7 +152,7 @@ fn has_vote(state: LineState, peer: Addr) -> bool {
 /// A *line* is the queue of the waiters for one lock, in the order of their tickets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Lines {
-    lines: SortedMap<Arc<str>, Line>,
+    lines: BTreeMap<Arc<str>, Line>,
     /// The greatest ticket so far. A new waiter takes a greater one.
     last_ticket: Ticket,
     /// Sum of the lengths of all lines.

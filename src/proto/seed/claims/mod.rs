@@ -15,7 +15,7 @@ mod former_names;
 mod lines;
 mod name_votes;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,7 +28,6 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::{ClaimFlaw, Flaw};
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::claims::{MissedHolders, StoredClaim};
@@ -79,10 +78,10 @@ struct DelayedWrite {
 /// The votes of this seed on names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct ClaimVotes {
-    names: SortedMap<Arc<str>, NameVotes>,
+    names: BTreeMap<Arc<str>, NameVotes>,
     /// The names without a vote, by their last token. The first one is forgotten when room is
     /// needed.
-    free: SortedSet<(u64, Arc<str>)>,
+    free: BTreeSet<(u64, Arc<str>)>,
     /// The greatest token among the names that were forgotten, and among those that other seeds
     /// have reported. New claims have to be greater.
     token_bound: u64,
@@ -92,7 +91,7 @@ pub(super) struct ClaimVotes {
     adopted_under: u64,
     /// The votes in the last table of each other seed. A table can arrive just before the seed list
     /// under which it has to be adopted.
-    foreign: SortedMap<Addr, Vec<ForeignVote>>,
+    foreign: BTreeMap<Addr, Vec<ForeignVote>>,
     former: FormerNames,
     /// The holders whose releases this seed may lack.
     missed: MissedHolders,
@@ -100,7 +99,7 @@ pub(super) struct ClaimVotes {
     /// Time before which no waiter gets its turn.
     no_turn_until: Time,
     /// The names whose write is delayed.
-    delayed: SortedMap<Arc<str>, DelayedWrite>,
+    delayed: BTreeMap<Arc<str>, DelayedWrite>,
     /// The start of each write that is not on disk yet, oldest first.
     writing: VecDeque<Time>,
     /// Time up to which this seed expects a further vote, because it has just written one.

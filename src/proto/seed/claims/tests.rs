@@ -12,12 +12,12 @@ const LEASE: u64 = 5_000;
 struct Stage {
     votes: ClaimVotes,
     fixture: Fixture,
-    disk: SortedMap<Arc<str>, StoredClaim>,
+    disk: BTreeMap<Arc<str>, StoredClaim>,
 }
 
 impl Stage {
     fn new() -> Self {
-        Self { votes: ClaimVotes::default(), fixture: Fixture::new(1), disk: SortedMap::new() }
+        Self { votes: ClaimVotes::default(), fixture: Fixture::new(1), disk: BTreeMap::new() }
     }
 
     /// Passes a message over the connection `conn` of the peer `from`.

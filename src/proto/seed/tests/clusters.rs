@@ -1,13 +1,12 @@
 //! Tests of several real seeds, which are connected by a wire that counts bytes.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::super::electorate::{Transition, accept_statement};
 use super::*;
 use crate::net::codec;
 use crate::proto::base::protocol_version::HIGHEST;
 use crate::proto::base::signature::toy::Toy;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::commands::{AboutSeeds, ConfiguredSeeds, SeedChange};
 use crate::proto::machine::interface::OpenFailure;
 use crate::proto::membership::registry::RETENTION;
@@ -19,7 +18,7 @@ pub(super) struct Cluster {
     disks: Vec<(BootstrapStage, Registry)>,
     now: Time,
     /// Maps each end of a connection to the other end. An end is (seed, connection number).
-    wires: SortedMap<(usize, Conn), (usize, Conn)>,
+    wires: BTreeMap<(usize, Conn), (usize, Conn)>,
     inbox: VecDeque<(usize, Input<SeedCommand>)>,
     used: Conn,
     pub(super) network: Network,
@@ -48,7 +47,7 @@ impl Cluster {
             seeds: (0..count).map(|_| None).collect(),
             disks,
             now: NOW,
-            wires: SortedMap::new(),
+            wires: BTreeMap::new(),
             inbox: VecDeque::new(),
             used: 1,
             network: Network::new("test", (0..count).map(seed_addr)),

@@ -16,7 +16,7 @@ struct Mesh {
     flows: Vec<Flow>,
     /// The links of each replica whose offer is neither declined nor served. An uplink allows one
     /// such offer for each link.
-    open_offers: Vec<SortedSet<Conn>>,
+    open_offers: Vec<BTreeSet<Conn>>,
     now: Time,
     /// Sender, receiver and message. Each takes one tick.
     messages: VecDeque<(usize, usize, Envelope)>,
@@ -32,7 +32,7 @@ impl Mesh {
     fn of(stores: Vec<StoreState>) -> Self {
         let disks = stores.iter().map(|_| Default::default()).collect();
         let flows = stores.iter().map(|_| Flow::default()).collect();
-        let open_offers = stores.iter().map(|_| SortedSet::default()).collect();
+        let open_offers = stores.iter().map(|_| BTreeSet::default()).collect();
         let replica = |store| Replication::new(store, StoreConfig::default());
         let replicas = stores.into_iter().map(replica).collect();
         let mut mesh = Self {
@@ -189,7 +189,7 @@ fn a_snapshot_is_merged_in_steps_beside_writes_and_shown_as_a_whole() {
     let late = receiver.get("k999")[0].value.deadline().unwrap().since(NOW + TTL);
     assert!(late < Duration::from_millis(10), "the deadline has moved by {late:?}");
     // The disk applies pieces when the snapshot ends.
-    let (mut disk, mut pieces) = (SortedMap::new(), Vec::new());
+    let (mut disk, mut pieces) = (BTreeMap::new(), Vec::new());
     for batch in &mesh.disks[1].0 {
         let keys = batch.iter().filter_map(|change| match change {
             StoreChange::Versions(key, versions) => Some((key, &versions[..])),

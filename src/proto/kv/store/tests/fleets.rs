@@ -1,14 +1,13 @@
 //! A client among many writers, present and former. One store takes each name in turn, so it stands
 //! for a fleet whose writes arrive at once. The metadata goes through its JSON.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use proptest::prelude::*;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::proto::base::sorted::SortedSet;
 use crate::proto::kv::metadata::{PACKED, Packed};
 
 /// Reads metadata as a peer does.
@@ -34,7 +33,7 @@ fn work(
 ) -> (StoreState, serde_json::Value) {
     let (mut store, mut rng) = (replica(1), SmallRng::seed_from_u64(writers as u64));
     let (mut runs, mut ended) = (vec![0; writers], VersionVector::new());
-    let (mut metadata, mut lately, mut known) = (json!({}), VecDeque::new(), SortedSet::new());
+    let (mut metadata, mut lately, mut known) = (json!({}), VecDeque::new(), BTreeSet::new());
     let dots = |store: &StoreState, key: &str| {
         store.get(key).iter().map(|it| it.dot.clone()).collect::<Vec<_>>()
     };

@@ -1,11 +1,12 @@
 //! Random sequences of steps by replicas and clients, checked against what each write had seen.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence;
 use serde_json::json;
 
 use super::*;
-use crate::proto::base::sorted::{SortedMap, SortedSet};
 
 /// A step of a sequence.
 #[derive(Clone, Debug)]
@@ -77,9 +78,9 @@ struct Story {
     clients: Vec<Option<Seen>>,
     /// The writes that each client was shown, with those that their writers were shown. A client's
     /// metadata may contain less, never more.
-    shown: Vec<SortedSet<Dot>>,
+    shown: Vec<BTreeSet<Dot>>,
     /// For each write, the writes that its client was shown, and the write itself.
-    knew: SortedMap<Dot, SortedSet<Dot>>,
+    knew: BTreeMap<Dot, BTreeSet<Dot>>,
     writes: Vec<Arc<Write>>,
     lives: usize,
 }
@@ -89,8 +90,8 @@ impl Story {
         Self {
             stores: (0..REPLICAS).map(replica).collect(),
             clients: vec![None; CLIENTS],
-            shown: vec![SortedSet::new(); CLIENTS],
-            knew: SortedMap::new(),
+            shown: vec![BTreeSet::new(); CLIENTS],
+            knew: BTreeMap::new(),
             writes: Vec::new(),
             lives: 0,
         }
@@ -257,7 +258,7 @@ impl Story {
 
     /// The writes whose values a replica must show: all that it has seen, except those that another
     /// seen write replaces.
-    fn expected(&self, at: usize, key: &str) -> SortedSet<Dot> {
+    fn expected(&self, at: usize, key: &str) -> BTreeSet<Dot> {
         let context = &self.full(&self.stores[at].context);
         let seen = || self.writes.iter().filter(|w| &*w.key == key && context.contains(&w.dot));
         seen()
@@ -282,7 +283,7 @@ impl Story {
                 );
             }
             for key in KEYS {
-                let shown: SortedSet<Dot> = store.get(key).iter().map(|v| v.dot.clone()).collect();
+                let shown: BTreeSet<Dot> = store.get(key).iter().map(|v| v.dot.clone()).collect();
                 prop_assert_eq!(&shown, &self.expected(at, key), "replica {} at {}", at, key);
             }
         }

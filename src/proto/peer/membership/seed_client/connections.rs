@@ -1,10 +1,10 @@
 //! This peer's connections to the seeds. One is opened when there is something to send.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Backoff, Time, track_since};
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::{Conn, OpenError, Remote};
@@ -83,7 +83,7 @@ impl KnownSeed {
 /// The connections and dials to the seeds, and the messages that wait for them.
 #[derive(Debug, Default)]
 pub(crate) struct SeedConnections {
-    seeds: SortedMap<Addr, KnownSeed>,
+    seeds: BTreeMap<Addr, KnownSeed>,
     /// Time since which no quorum of the present seeds is connected.
     without_quorum_since: Option<Time>,
 }

@@ -7,6 +7,7 @@
 //!
 //! The second case is found by [trials](SeedLists).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,6 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::signature::{Signer, Signing};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Time, track_since};
 use crate::proto::base::timers::{Alarm, earliest};
 use crate::proto::machine::event::Severity;
@@ -49,7 +49,7 @@ const ADOPTION_TIME: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(crate) struct SeedLists {
     /// The lists that each seed has sent last over its present connection.
-    sent: SortedMap<Addr, Vec<SeedList>>,
+    sent: BTreeMap<Addr, Vec<SeedList>>,
     /// Whether a quorum of the present seeds has accepted this peer.
     pub(super) was_accepted: bool,
     /// Whether the seeds of CONFIG are worth a try if the present ones do not serve this peer.

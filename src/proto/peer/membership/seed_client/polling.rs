@@ -1,12 +1,12 @@
 //! Polls the seeds for [news](Polling) of the members, and reports this peer's links to them.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::connections::SeedConnections;
 use super::lists::SeedLists;
 use super::requests::{Requests, SeedRequest};
 use crate::proto::base::address::Addr;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Backoff, Time};
 use crate::proto::base::timers::Timers;
 use crate::proto::message::ToSeed;
@@ -55,7 +55,7 @@ enum Timer {
 /// The seeds' reports of changes of the members are called *news*.
 #[derive(Debug, Default)]
 pub(crate) struct Polling {
-    seeds: SortedMap<Addr, Progress>,
+    seeds: BTreeMap<Addr, Progress>,
     /// Number of consecutive failed polls.
     failures: u32,
     /// Whether the first poll after the registration is still to be sent.

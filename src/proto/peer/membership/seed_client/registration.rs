@@ -4,6 +4,7 @@
 //! [attempt](Attempt), a seed that is down or hangs costs at most [`NEXT_SEED_AFTER`], after which
 //! another one gets the same request. The leave also goes from seed to seed, until one grants it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -11,7 +12,6 @@ use rand::RngExt;
 use super::requests::{Requests, SeedRequest};
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
-use crate::proto::base::sorted::{SortedSet, sort_by_key};
 use crate::proto::base::time::{Backoff, Time};
 use crate::proto::base::timers::{Alarm, Timers};
 use crate::proto::machine::commands::ToHost;
@@ -59,7 +59,7 @@ pub(crate) enum Attempt {
 #[derive(Debug, Default)]
 pub(crate) struct Registration {
     /// Seeds that have accepted this incarnation.
-    accepted: SortedSet<Addr>,
+    accepted: BTreeSet<Addr>,
     /// Stack of seeds still to try in this attempt.
     next: Vec<Addr>,
     failed_attempts: u32,
@@ -272,7 +272,7 @@ impl Registration {
 
         // `next` is a stack, so the connected seeds are sorted to its end.
         self.next = cx.config.network.seeds().to_vec();
-        sort_by_key(&mut self.next, |seed| requests.connections.is_connected(seed));
+        self.next.sort_by_key(|seed| requests.connections.is_connected(seed));
         self.ask_next_to_leave(cx, requests);
     }
 

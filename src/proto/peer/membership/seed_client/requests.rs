@@ -1,10 +1,10 @@
 //! The requests to seeds that have no whole answer yet, and their deadlines.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::connections::SeedConnections;
 use crate::proto::base::address::{Addr, Incarnation};
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::event::{Event, Severity};
@@ -66,7 +66,7 @@ pub(crate) struct LateRequest {
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     pub connections: SeedConnections,
-    open: SortedMap<u64, OpenRequest>,
+    open: BTreeMap<u64, OpenRequest>,
     deadlines: Timers<u64>,
     /// Number of the last request. 0 if there was none.
     pub last: u64,
