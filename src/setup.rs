@@ -18,7 +18,6 @@ use crate::node::{
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice::Reader;
 use crate::proto::gossip::MAX_AGE;
-use crate::proto::kv::store::MAX_KEY;
 use crate::proto::machine::config::{InvalidConfig, Membership, PeerConfig, SeedConfig};
 use crate::proto::machine::network::listed::{network_of, parse_seed_list};
 use crate::proto::machine::network::{DEFAULT_NETWORK, Network};
@@ -259,9 +258,8 @@ impl Setup {
             Membership::Open(vec![me])
         };
 
-        // Unlike the program `peer`, this peer generates no messages, and allows the longest keys.
-        let mut config =
-            PeerConfig::new(me, network).membership(membership).gossip_count(0).max_key(MAX_KEY);
+        // Unlike the program `peer`, this peer generates no messages.
+        let mut config = PeerConfig::new(me, network).membership(membership).gossip_count(0);
         config.history = self.history;
         config.reader = Reader::Programmer;
         config.tags.extend(self.tags.iter().cloned());

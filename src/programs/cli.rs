@@ -215,13 +215,17 @@ fn implied_by_environment() -> Result<Vec<OsString>, ExitReason> {
         "--gossip-count=0".to_owned(),
     ];
 
-    // An argument would win against the environment, so these two give way to it.
+    // An argument would win against the environment, so these give way to it.
     let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     if !is_set("RUMORMILL_KEY_FILE") {
         implied.push("--insecure".to_owned());
     }
     if !is_set("RUMORMILL_DATA_DIR") && !is_set("RUMORMILL_EPHEMERAL") {
         implied.push("--ephemeral".to_owned());
+    }
+    if !is_set("RUMORMILL_MAX_KEY_BYTES") {
+        // The clients of the course's store expect a longer key to be refused.
+        implied.push("--max-key-bytes=50".to_owned());
     }
 
     Ok(implied.into_iter().map(OsString::from).collect())

@@ -436,7 +436,7 @@ pub struct PeerArgs {
 
     /// Maximum length of the store's keys that clients write, in characters despite the name; up to
     /// 1024
-    #[arg(long, env = "RUMORMILL_MAX_KEY_BYTES", value_name = "N", default_value = "50", allow_negative_numbers = true, value_parser = key_length())]
+    #[arg(long, env = "RUMORMILL_MAX_KEY_BYTES", value_name = "N", default_value = "1024", allow_negative_numbers = true, value_parser = key_length())]
     pub max_key_bytes: usize,
 
     /// Number of links that a joining peer opens
@@ -628,6 +628,7 @@ const PEER_AFTER_HELP: &str = "\
 Durations are written 500ms, 5s, 1m. The command line wins over the environment.
 With no argument at all, SOCKET_ADDRESS=IP:PORT and VIEW=IP:PORT,... in the environment make it
   peer IP PORT --peers VIEW --http IP:PORT --gossip-count 0 --ephemeral --insecure
+       --max-key-bytes 50
 and RUMORMILL_EPHEMERAL=false keeps its data.
 A key file for the whole network is made by (umask 077; peer --generate-key > FILE).
 Exit codes: 0 after a clean stop, 1 for a failure while running, 2 for a mistake in the arguments,

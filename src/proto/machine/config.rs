@@ -349,8 +349,8 @@ pub struct StoreConfig {
     /// refused write is better than a process that is killed for lack of memory. Writes from other
     /// replicas are always accepted, because all replicas have to hold the same data.
     pub max_bytes: usize,
-    /// Maximum characters of a key that a client may write. By default 50, which clients of the
-    /// store in the [classic protocol](crate::classic#the-store) expect.
+    /// Maximum characters of a key that a client may write. By default 1,024, which is also the
+    /// most that replicas accept from each other.
     pub max_key: usize,
 }
 
@@ -361,7 +361,7 @@ impl Default for StoreConfig {
             causal_wait: Duration::from_secs(1),
             seal_from: 4,
             max_bytes: 1 << 30,
-            max_key: 50,
+            max_key: MAX_KEY,
         }
     }
 }

@@ -163,7 +163,7 @@ fn a_batch_of_writes_is_atomic() {
     let too_many: Vec<Value> =
         (0..1_001).map(|n| json!({"key": n.to_string(), "value": n})).collect();
     for (writes, says) in [
-        (json!([good, {"key": "k".repeat(51), "value": 1}]), "Key is too long"),
+        (json!([good, {"key": "k".repeat(1_025), "value": 1}]), "Key is too long"),
         (json!([good, {"key": "a"}]), "writes[1]"),
         (json!([good, {"key": "a", "value": null}]), "writes[1]"),
         (json!([good, {"key": "a", "value": 1, "delete": true}]), "writes[1]"),
@@ -633,7 +633,7 @@ fn an_import_keeps_each_time_to_live_and_names_the_line_of_an_error() {
     let expires = exported.as_object_mut().unwrap().remove("expires").unwrap();
     assert!(expires[0].is_string() && expires[1].is_null(), "{expires}");
     assert_eq!(exported.to_string(), line);
-    let long_key = format!("\n{}\n{line}\n", json!({"key": "k".repeat(51), "value": 1}));
+    let long_key = format!("\n{}\n{line}\n", json!({"key": "k".repeat(1_025), "value": 1}));
     let long_value = json!({"key": "b", "value": "v".repeat(200_000)}).to_string();
     let long_sibling =
         format!("{line}\n{}", json!({"key": "b", "siblings": ["v".repeat(200_000), 1]}));

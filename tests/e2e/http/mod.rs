@@ -178,7 +178,7 @@ fn every_store_error_returns_the_clients_metadata() {
     let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     let brought = get_metadata(ask(peer, "PUT", "/kvs/seen", &json!({"value": 1})));
-    let long = format!("/kvs/{}", "k".repeat(51));
+    let long = format!("/kvs/{}", "k".repeat(1_025));
     for (method, path, mut body, status) in [
         ("PUT", "/kvs/k", json!({}), 400),
         ("PUT", &long, json!({"value": 1}), 400),
@@ -342,7 +342,7 @@ fn keys_and_values_may_be_anything_within_their_bounds() {
     assert_eq!(put("/kvs/%C3%BC%2F%20%22%3Cb%3E", &json!({"value": "<script>"})).0, 201);
     assert_eq!(get(peer, "/kvs").1, json!({"keys": ["ü/ \"<b>"]}));
     assert_eq!(get(peer, "/kvs/%C3%BC%2F%20%22%3Cb%3E").1["value"], "<script>");
-    let long = "k".repeat(50);
+    let long = "k".repeat(1_024);
     assert_eq!(put(&format!("/kvs/{long}"), &json!({"value": false})).0, 201);
     let too_long = (400, error("Key is too long"));
     assert_eq!(told(put(&format!("/kvs/{long}k"), &json!({"value": 1}))).0, too_long);

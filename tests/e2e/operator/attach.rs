@@ -130,7 +130,7 @@ fn a_failure_prints_one_line_and_a_specific_exit_code() {
         (format!("--attach {peer} publish hello --versions"), 2, "'--versions'"),
         (format!("--attach {peer} put k blue"), 2, "in quotes"),
         (format!("--attach {peer} put k"), 2, "<VALUE>"),
-        (format!("--attach {peer} put {} 1", "k".repeat(51)), 2, "Key is too long"),
+        (format!("--attach {peer} put {} 1", "k".repeat(1_025)), 2, "Key is too long"),
         ("--attach".to_owned(), 2, "--attach"),
         ("--attach 127.0.0.1 keys".to_owned(), 2, "HOST:PORT"),
     ] {

@@ -28,9 +28,12 @@ fn a_client_reads_its_writes_at_replicas_that_start_in_either_way() {
     assert_eq!(request(other, "DELETE", json!({})).0, 200);
     assert_eq!(request(one, "GET", json!({})).0, 404);
 
-    for (length, status) in [(50, 201), (51, 400)] {
+    // Only the course's way to start a replica brings the course's limit.
+    for (at, length, status) in
+        [(other, 50, 201), (other, 51, 400), (one, 1_024, 201), (one, 1_025, 400)]
+    {
         let path = format!("/kvs/{}", "k".repeat(length));
-        assert_eq!(ask(one, "PUT", &path, &json!({ "value": 1 })).unwrap().0, status);
+        assert_eq!(ask(at, "PUT", &path, &json!({ "value": 1 })).unwrap().0, status);
     }
 }
 

@@ -124,7 +124,7 @@ fn an_invalid_command_gets_an_error_line() {
         ("put k blue", "in quotes"),
         ("put k null", "null"),
         ("put \"k 1", "quotes"),
-        (&format!("put {} 1", "k".repeat(51)), "Key is too long"),
+        (&format!("put {} 1", "k".repeat(1_025)), "Key is too long"),
         (&format!("put k {}1{}", "[".repeat(65), "]".repeat(65)), "deeper than 64"),
         ("get", "<KEY>"),
         ("get a b", "unexpected argument 'b'"),

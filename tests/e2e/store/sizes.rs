@@ -125,7 +125,7 @@ fn an_import_keeps_each_deadline_and_goes_on_after_a_refused_line() {
 
     let lines = [
         json!({ "key": "late", "value": 1, "ttl": "1h", "expires": "2020-01-01T00:00:00Z" }),
-        json!({ "key": "k".repeat(51), "value": 1 }),
+        json!({ "key": "k".repeat(1_025), "value": 1 }),
         json!({ "key": "of 0.1.2", "value": 1, "ttl": "1h" }),
         json!({ "key": "no value" }),
         json!({ "key": "last", "value": 1 }),

@@ -75,7 +75,7 @@ fn a_batch_fails_as_a_whole_if_one_write_fails() {
     };
     for (edits, key, says) in [
         (vec![good(), edit("theirs", json!(null))], "theirs", "has not seen"),
-        (vec![good(), edit(&"k".repeat(51), json!(1))], &*"k".repeat(51), "too long"),
+        (vec![good(), edit(&"k".repeat(1_025), json!(1))], &*"k".repeat(1_025), "too long"),
         (vec![good(), edit("sync", json!(1))], "sync", "reserved"),
         (vec![good(), edit("b", json!(1)), good()], "a", "another key"),
         (vec![good(), edit("b", json!("x".repeat(2_000)))], "", "full"),
