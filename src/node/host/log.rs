@@ -17,7 +17,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::limits::{Drops, Limit};
 use crate::proto::base::mutex::lock;
 use crate::proto::base::time::Time;
-use crate::proto::machine::event::{Event, MessageLines, Severity};
+use crate::proto::machine::event::{CostlyLines, Event, Severity};
 use crate::proto::message::Role;
 
 /// Time for which routine lines are gathered while there are many. One write then serves all of
@@ -44,7 +44,7 @@ pub(crate) struct Log {
     /// application.
     pub is_of_program: bool,
     /// The lines about messages that the sink does not drop.
-    pub message_lines: MessageLines,
+    pub costly_lines: CostlyLines,
     pub clock: Clock,
 }
 
@@ -72,7 +72,7 @@ impl Default for Log {
             followed: None,
             dropped: Dropped::default(),
             is_of_program: false,
-            message_lines: MessageLines::default(),
+            costly_lines: CostlyLines::default(),
             clock: Clock::start(),
         }
     }

@@ -174,7 +174,7 @@ impl Peer {
                 .linked_before(neighbours);
         }
 
-        let peer = Self::run(machine.logging(port.log.message_lines), port, me, network);
+        let peer = Self::run(machine.logging(port.log.costly_lines), port, me, network);
         follow_names(&peer.handle, &membership);
         Ok(peer)
     }
@@ -230,7 +230,7 @@ impl Peer {
         }
 
         Ok(Box::new(move |port: Port| {
-            let machine = machine.logging(port.log.message_lines);
+            let machine = machine.logging(port.log.costly_lines);
             let peer = Self::run_durable(
                 machine,
                 port,

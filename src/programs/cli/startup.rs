@@ -23,7 +23,7 @@ use crate::node::{self, EventLog, Handle, Hosted, Log, NodeLog, Port};
 use crate::programs::config::Common;
 use crate::programs::shared_log::LogHandle;
 use crate::proto::base::address::Addr;
-use crate::proto::machine::event::{MessageLines, Severity};
+use crate::proto::machine::event::{CostlyLines, Severity};
 use crate::proto::message::Role;
 
 /// Number of threads that serve HTTP clients. A read costs these threads five times what it costs
@@ -83,7 +83,7 @@ impl Startup {
             followed,
             sink: Arc::new(log_handle.clone()),
             is_of_program: true,
-            message_lines: MessageLines::at(common.log_level.into()),
+            costly_lines: CostlyLines::at(common.log_level.into()),
             ..Log::default()
         };
 

@@ -42,7 +42,7 @@ use super::view::View;
 pub(crate) use super::write::Edit;
 use super::write::{Version, Write};
 use crate::proto::base::limits::Limit;
-use crate::proto::base::replica_name::Replica;
+use crate::proto::base::replica_name::{Replica, run_of};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
@@ -215,6 +215,8 @@ pub struct Replication {
     upkeep: upkeep::Upkeep,
     /// Whether the application has subscribed to the changes of the store.
     is_followed: bool,
+    /// Whether each applied write of a key is logged.
+    pub(crate) logs_writes: bool,
     timers: ReplicaTimers,
 }
 
@@ -250,6 +252,7 @@ impl Replication {
             are_reads_on_hold: false,
             is_stopping: false,
             is_followed: false,
+            logs_writes: false,
             timers: Timers::default(),
         }
     }
@@ -332,6 +335,11 @@ impl Replication {
     ) -> BTreeSet<Arc<str>> {
         self.revision += 1;
         self.announcements.add(turn.now, &mut self.timers, applied);
+        if self.logs_writes {
+            for write in applied.iter().filter(|write| write.has_key()) {
+                log_write(turn, write);
+            }
+        }
 
         // The disk gets each write, and the versions that each changed key has now.
         let keys = applied.iter().filter(|write| write.has_key()).map(|write| write.key.clone());
@@ -547,6 +555,15 @@ fn has_sane_vectors(message: &ReplicaMessage) -> bool {
 /// The change that stores the present versions of a key.
 fn versions_of(store: &StoreState, key: &Arc<str>) -> StoreChange {
     StoreChange::Versions(key.clone(), store.get(key).to_vec())
+}
+
+/// Logs an applied write or delete, with the peer that has accepted it. The value may be a secret,
+/// so it is left out.
+fn log_write(turn: &mut PeerTurn<'_>, write: &Write) {
+    let what = if write.value.is_some() { "key written" } else { "key deleted" };
+    let replica = &write.dot.replica;
+    let peer = run_of(replica).map_or_else(|| replica.to_string(), |(peer, _)| peer.to_string());
+    turn.note(Severity::Debug, what, vec![("key", write.key.to_string()), ("peer", peer)]);
 }
 
 #[cfg(test)]

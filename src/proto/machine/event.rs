@@ -27,20 +27,23 @@ pub enum Severity {
     Debug,
 }
 
-/// The costly lines about messages that a peer makes. They are formatted at once, so a program
-/// whose level would drop them does without.
+/// The costly lines that a peer makes about messages and writes. They are formatted at once, so a
+/// program whose level would drop them does without.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct MessageLines {
+pub(crate) struct CostlyLines {
     /// Whether `gossip received` names the origin.
     pub has_origins: bool,
     /// Whether each copy that is sent, or dropped as a duplicate, gets a line.
     pub has_copies: bool,
+    /// Whether each write and delete of a key gets a line.
+    pub has_writes: bool,
 }
 
-impl MessageLines {
+impl CostlyLines {
     /// The lines that a log of this level shows.
     pub(crate) fn at(level: Severity) -> Self {
-        Self { has_origins: Severity::Info <= level, has_copies: Severity::Debug <= level }
+        let is_debug = Severity::Debug <= level;
+        Self { has_origins: Severity::Info <= level, has_copies: is_debug, has_writes: is_debug }
     }
 }
 

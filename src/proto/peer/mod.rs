@@ -125,7 +125,7 @@ use crate::proto::machine::Conn;
 use crate::proto::machine::clock_skew::Clocks;
 use crate::proto::machine::commands::{PeerCommand, ReplyTo, ToHost};
 use crate::proto::machine::config::PeerConfig;
-use crate::proto::machine::event::MessageLines;
+use crate::proto::machine::event::CostlyLines;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::interface::{EffectOf, Input, StateMachine};
 use crate::proto::machine::network::Network;
@@ -592,10 +592,11 @@ enum Part {
 
 /// The messages that were logged.
 impl PeerMachine {
-    /// Chooses the costly lines about messages that this peer logs.
-    pub(crate) fn logging(mut self, lines: MessageLines) -> Self {
+    /// Chooses the costly lines that this peer logs.
+    pub(crate) fn logging(mut self, lines: CostlyLines) -> Self {
         self.gossip.deliveries.logs_origins = lines.has_origins;
         self.gossip.logs_copies = lines.has_copies;
+        self.replica.logs_writes = lines.has_writes;
         self
     }
 
