@@ -109,6 +109,8 @@ impl Route {
             (&Method::GET, None, "events") => Self::WATCH,
             (&Method::GET, ..) if is_watch => Self::WATCH,
             (&Method::POST, Some("queries"), _) => Self::WAITING,
+            // A delete by prefix takes as long as its keys need.
+            (&Method::DELETE, None, "kvs") => Self::WAITING,
             _ if awaits_copies => Self::WAITING,
             _ => Self::OTHER,
         }
@@ -133,6 +135,7 @@ mod tests {
             ("GET /queries/ready", Route::ANSWERER),
             ("POST /kvs/import", Route::IMPORT),
             ("POST /kvs?copies=2", Route::WAITING),
+            ("DELETE /kvs?prefix=a", Route::WAITING),
             ("PUT /kvs/queries/load?copies=1", Route::OTHER),
             ("GET /kvs/health", Route::OTHER),
             ("PUT /kvs/claims/job", Route::OTHER),

@@ -7,10 +7,14 @@ pub(super) mod errors;
 pub(super) mod export;
 pub(super) mod fence;
 pub(super) mod import;
+mod import_batch;
 pub(super) mod import_lines;
+mod import_report;
 pub(super) mod key_watch;
 pub(super) mod keys;
 pub(super) mod metadata;
+mod prefixes;
+mod pruning;
 pub(super) mod store_routes;
 
 use std::cmp::Ordering;
@@ -65,7 +69,7 @@ pub(crate) fn routes() -> Router<Arc<StoreRoutes>> {
     let key = put(write).get(read).delete(delete_key).post(post_to_key);
     // Each answer of these routes gets causal metadata, also a refusal of the request's form.
     let keys = Router::new()
-        .route("/kvs", get(keys::read).post(keys::write))
+        .route("/kvs", get(keys::read).post(keys::write).delete(prefixes::delete))
         .route("/kvs/sync", get(whole).put(reserved).delete(delete_reserved))
         .route("/kvs/{*key}", key)
         .route("/replica/kvs/{*key}", put(relayed_write).delete(relayed_delete))
@@ -181,17 +185,19 @@ async fn read(
     let fence = Fence::take(&mut parameters)?;
     let with_versions = flag_of(&mut parameters, "versions")?;
     let is_framed = flag_of(&mut parameters, "framed")?;
+    let prefix = parameters.remove("prefix");
     let condition = condition_of(&headers)?;
     let seen = sent_metadata.seen(&routes.peer, &body).await?;
     let key = path_of(key)?;
 
     // `/kvs/export` is both the backup path and a valid key. The client chooses the backup by
-    // preferring JSON lines in `Accept`, or with `framed`, which adds a first and a last line to
-    // it. For any other key, a guard has already refused `framed` as an unknown parameter.
-    let export = |seen| Box::pin(export(&routes, seen, is_framed));
+    // preferring JSON lines in `Accept`, with `prefix`, or with `framed`, which adds a first and a
+    // last line to it. For any other key, a guard has already refused both as unknown parameters.
+    let exported = prefix.as_deref().unwrap_or_default();
+    let export = |seen| Box::pin(export(&routes, seen, exported, is_framed));
     let lines_or_json =
         (key == EXPORT).then(|| accept::compare(&headers, LINES, "application/json"));
-    if is_framed || lines_or_json == Some(Ordering::Greater) {
+    if is_framed || prefix.is_some() || lines_or_json == Some(Ordering::Greater) {
         let settle = |store: Store| async move { store.settle(None).await };
         if fence.names_claim() {
             fence.run(routes.peer.store(), settle).await??;
@@ -245,7 +251,7 @@ async fn post_to_key(
     body: Body,
 ) -> Served {
     match uri.path() {
-        IMPORT => import::import(&routes, &writer, &sent_metadata, body).await,
+        IMPORT => import::import(&routes, &uri, &writer, &sent_metadata, body).await,
         _ => Err(wrong_method().await),
     }
 }

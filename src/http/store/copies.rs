@@ -11,7 +11,7 @@ use super::store_routes::StoreRoutes;
 use crate::http::answer::{ApiError, bad, parameters_of, time_of};
 use crate::http::server::client_socket::ClientSocket;
 use crate::node::Store;
-use crate::proto::kv::request::StoreError;
+use crate::proto::kv::request::{Done, Request, StoreError};
 
 /// Maximum number of copies that a write may request. Only neighbours confirm one, and a peer has
 /// at least two of them by default.
@@ -75,6 +75,34 @@ impl Writer {
             return written.await;
         }
         Box::pin(routes.long_requests.wait(self.client.as_ref(), written)).await?
+    }
+
+    /// Reads the keys that a write is about to change, only while the client's grant lasts if it
+    /// names one.
+    pub(crate) async fn read(
+        &self,
+        routes: &StoreRoutes,
+        request: Request,
+    ) -> Result<Done, ApiError> {
+        let read = |store: Store| async move { store.ask(request, None).await };
+        Ok(self.fence.run(routes.peer.store(), read).await??)
+    }
+
+    /// Waits until all writes of this replica have the client's copies, and returns their number.
+    /// A request that finds its work done calls this. It may repeat one that has failed for its
+    /// copies, and must not succeed with fewer.
+    pub(crate) async fn confirm_present_state(
+        &self,
+        routes: &StoreRoutes,
+    ) -> Result<usize, ApiError> {
+        let present = self.read(routes, Request::no_key()).await?.seen;
+        if present.bound().is_empty() {
+            return Ok(0);
+        }
+
+        let nothing = Request::All(Vec::new());
+        let confirm = |store: Store| async move { store.ask(nothing, Some(present)).await };
+        Ok(self.write(routes, confirm).await??.copies)
     }
 }
 

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use tokio_stream::Stream;
 
 use super::metadata::METADATA;
+use crate::http::answer::BodyCharge;
 use crate::http::answer::text::{Parts, Text};
 use crate::http::guards::budget::{BUDGET, Charge};
 use crate::http::guards::open_views::OpenView;
@@ -186,6 +187,12 @@ impl Source for Arc<OpenView> {
 
 /// The charge of a copy of the data. A copy never grows, so its answer is never cut off.
 impl Source for Charge {
+    fn has_to_end(&self) -> bool {
+        false
+    }
+}
+
+impl Source for BodyCharge {
     fn has_to_end(&self) -> bool {
         false
     }

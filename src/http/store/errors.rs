@@ -83,7 +83,7 @@ pub(crate) async fn explained(peer: &PeerHandle, error: StoreError, key: &str) -
     let failure = ApiError::from(error);
     let Some(length) = excessive_length else { return failure };
 
-    match peer.look(|machine| machine.replica().max_key()).await {
+    match peer.look(|machine| machine.replica().config().max_key).await {
         Ok(most) => {
             failure.with("reason", format!("{length} characters, at most {most} (--max-key-bytes)"))
         }

@@ -1,4 +1,4 @@
-//! `GET /kvs/export`: the whole store as JSON lines.
+//! `GET /kvs/export`: the whole store, or the keys with a prefix, as JSON lines.
 //!
 //! A line has a key and its value, such as `{"key": "colour", "value": "blue"}`. If clients have
 //! written several values concurrently, `siblings` has all of them. `ttl` is the time that the
@@ -8,6 +8,7 @@
 //!
 //! A *framed* export begins and ends with a line without a key. So a cut file can be told from a
 //! whole one. It has to be requested, because readers of plain exports expect a key in each line.
+//! The first line also has the prefix, if there is one, so that an import prunes no other keys.
 
 use std::time::{Duration, SystemTime};
 
@@ -39,10 +40,15 @@ pub(crate) const MAX_SIBLINGS: usize = 1_024;
 /// The header with the number of keys.
 const KEYS: HeaderName = HeaderName::from_static("export-keys");
 
-/// Streams all keys with their values as JSON lines, as they are at one moment. The replica first
-/// waits for the writes in `seen`. A framed export has a first and a last line with the number of
-/// keys, so that a cut file can be recognised.
-pub(crate) async fn export(routes: &StoreRoutes, seen: Option<Seen>, is_framed: bool) -> Served {
+/// Streams the keys with this prefix and their values as JSON lines, as they are at one moment. The
+/// replica first waits for the writes in `seen`. A framed export has a first and a last line with
+/// the number of keys, so that a cut file can be recognised.
+pub(crate) async fn export(
+    routes: &StoreRoutes,
+    seen: Option<Seen>,
+    prefix: &str,
+    is_framed: bool,
+) -> Served {
     let peer = &routes.peer;
     peer.store().settle(seen).await?;
 
@@ -55,12 +61,17 @@ pub(crate) async fn export(routes: &StoreRoutes, seen: Option<Seen>, is_framed: 
 
     let open = routes.views.open(peer, None).await?;
     let now = open.taken;
-    let keys = open.view.key_count();
-    let entries = open.view.entries(&Listing { values: true, ..Listing::default() });
+    let keys = open.view.count_keys(prefix);
+    let listing = Listing { prefix: prefix.to_owned(), values: true, ..Listing::default() };
+    let entries = open.view.entries(&listing);
     let key_lines = entries.map(move |entry| lines_of(entry, now));
 
-    let first = is_framed.then(|| frame_line(BEGIN, keys));
-    let last = is_framed.then(|| frame_line(END, keys));
+    let mut begin = json!({ "keys": keys });
+    if !prefix.is_empty() {
+        begin["prefix"] = prefix.into();
+    }
+    let first = is_framed.then(|| frame_line(BEGIN, &begin));
+    let last = is_framed.then(|| frame_line(END, &json!({ "keys": keys })));
     let lines = first.into_iter().chain(key_lines).chain(last);
     let mut response = in_pieces(LINES_IN_UTF8, lines, open);
     response.headers_mut().insert(KEYS, keys.into());
@@ -68,8 +79,8 @@ pub(crate) async fn export(routes: &StoreRoutes, seen: Option<Seen>, is_framed: 
 }
 
 /// The first or last line of a framed export.
-fn frame_line(name: &str, keys: usize) -> Text {
-    Text::from(format!("{}\n", json!({ name: { "keys": keys } })))
+fn frame_line(name: &str, content: &Value) -> Text {
+    Text::from(format!("{}\n", json!({ name: content })))
 }
 
 /// The lines of a key that was read at `now`. That is one line, unless an import would refuse it

@@ -1,48 +1,48 @@
 //! `POST /kvs/import`: writes the lines of an export ([`super::export`]).
 //!
 //! A line that is invalid or does not fit is left out, and the answer names it. Only a fault of the
-//! body or of the whole store ends an import early.
+//! body or of the whole store ends an import early. In both cases nothing is pruned.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::http::StatusCode;
-use serde_json::{Value, json};
+use axum::http::Uri;
 
-use super::copies::{Writer, note_one_copy};
+use super::copies::Writer;
+use super::import_batch::{Batches, Line};
 use super::import_lines::{ImportLine, KeyLine, Lines, Unreadable};
-use super::metadata::{METADATA, RequestMetadata, answer, wait_for_past};
+use super::import_report::{Changes, Refusal, Report};
+use super::metadata::{METADATA, RequestMetadata};
+use super::pruning::Pruning;
 use super::store_routes::StoreRoutes;
-use crate::http::answer::{ApiError, Served, reserve};
-use crate::node::Store;
-use crate::proto::kv::request::{Request, StoreError, check_new_key};
-use crate::proto::kv::value::Value as StoredValue;
+use crate::http::answer::{ApiError, Served, bad, flag_of, parameters_of, reserve};
+use crate::proto::kv::request::{KeyError, MAX_EDITS, Request, StoreError, check_new_key};
+use crate::proto::peer::PeerMachine;
 
-/// Number of values that are written at a time.
-const BATCH_VALUES: usize = 500;
-/// Bytes of values at which a batch is written although it has fewer values.
-const BATCH_BYTES: usize = 1 << 20;
-/// Maximum number of refused lines that an answer lists. It counts all.
-const MAX_LISTED: usize = 100;
 const CUT: &str = "the export is cut off: it lacks keys or its last line; use a whole copy";
 
-/// A value of the import, with the number of its line.
-struct LineValue {
-    line: u64,
-    key: Arc<str>,
-    value: StoredValue,
+/// The query of an import.
+#[derive(Default)]
+struct Options {
+    /// The import concerns only the keys that begin so.
+    prefix: String,
+    prunes: bool,
+    is_dry_run: bool,
 }
 
-/// Values that are written together.
-#[derive(Default)]
-struct Batch {
-    values: Vec<LineValue>,
-    /// Whether they become siblings. Otherwise each replaces the values of its key, and no key
-    /// comes twice.
-    adds: bool,
-    keys: BTreeSet<Arc<str>>,
-    bytes: usize,
+impl Options {
+    fn of(uri: &Uri) -> Result<Self, ApiError> {
+        let mut parameters = parameters_of(uri)?;
+        let prunes = flag_of(&mut parameters, "prune")?;
+        let is_dry_run = flag_of(&mut parameters, "dry-run")?;
+        let prefix = parameters.remove("prefix");
+
+        // An empty prefix is most likely a script's unset variable.
+        if prunes && prefix.as_deref() == Some("") {
+            return Err(bad("the prefix is empty; name one, or leave it out to prune all keys"));
+        }
+        Ok(Self { prefix: prefix.unwrap_or_default(), prunes, is_dry_run })
+    }
 }
 
 /// The lines that have followed the first line of a framed export.
@@ -60,32 +60,15 @@ impl Frame {
     }
 }
 
-/// A line that was left out.
-struct Refusal {
-    line: u64,
-    status: StatusCode,
-    why: String,
-}
-
 /// An import under way.
 struct Import<'a> {
     routes: &'a StoreRoutes,
     writer: &'a Writer,
+    prefix: String,
     max_key: usize,
-    batch: Batch,
-    /// Number of keys written so far. A key counts once for each line that replaces its values.
-    written: usize,
-    has_written: bool,
-    /// The copies of the last batch. A replica that has it has all earlier ones too.
-    copies: usize,
-    /// Number of values that were left out because their deadline had passed.
-    expired: usize,
-    /// The first refused lines, in their order.
-    refused: Vec<Refusal>,
-    /// Number of all refused lines.
-    refused_count: usize,
-    /// The last line of which a value did not fit into the store.
-    last_unfit_line: Option<u64>,
+    batches: Batches<'a>,
+    pruning: Option<Pruning>,
+    report: Report,
     /// The key of the last line, if all its values had expired. The next value that is added to
     /// that key replaces its present values.
     unreplaced: Option<Arc<str>>,
@@ -94,22 +77,46 @@ struct Import<'a> {
 }
 
 impl<'a> Import<'a> {
-    fn new(routes: &'a StoreRoutes, writer: &'a Writer, max_key: usize) -> Self {
-        Self {
+    /// Begins an import, once the clients' budget of memory has room.
+    async fn begin(
+        routes: &'a StoreRoutes,
+        writer: &'a Writer,
+        Options { prefix, prunes, is_dry_run }: Options,
+    ) -> Result<Self, ApiError> {
+        reserve(0).await?;
+        let config = routes.peer.look(|peer: &PeerMachine| peer.replica().config().clone()).await?;
+
+        // A replica that has never had the data would show each key as new.
+        if is_dry_run {
+            writer.read(routes, Request::first_key()).await?;
+        }
+        let pruning =
+            if prunes { Some(Pruning::begin(routes, writer, &prefix).await?) } else { None };
+
+        Ok(Self {
             routes,
             writer,
-            max_key,
-            batch: Batch::default(),
-            written: 0,
-            has_written: false,
-            copies: 0,
-            expired: 0,
-            refused: Vec::new(),
-            refused_count: 0,
-            last_unfit_line: None,
+            prefix,
+            max_key: config.max_key,
+            batches: Batches::new(routes, writer, config.max_bytes),
+            pruning,
+            report: Report { changes: is_dry_run.then(Changes::default), ..Report::default() },
             unreplaced: None,
             frame: None,
+        })
+    }
+
+    /// Writes all lines, and then prunes.
+    async fn run(&mut self, lines: &mut Lines) -> Result<(), ApiError> {
+        self.write_lines(lines).await?;
+
+        // An equal value may be of an earlier attempt that has failed for its copies.
+        if self.report.unchanged > 0 && self.report.changes.is_none() {
+            self.report.progress.copies = self.writer.confirm_present_state(self.routes).await?;
         }
+
+        self.report.check_refusals()?;
+        self.prune().await
     }
 
     /// Reads all lines of a backup, and writes their values in batches. An invalid line is skipped,
@@ -118,15 +125,15 @@ impl<'a> Import<'a> {
     ///
     /// In a [framed](mod@super::export) backup, `frame` is set between the lines `Begin` and `End`.
     /// `End` has the number of keys, so that a cut file is recognised.
-    async fn run(&mut self, lines: &mut Lines) -> Result<(), ApiError> {
+    async fn write_lines(&mut self, lines: &mut Lines) -> Result<(), ApiError> {
         for number in 1.. {
-            let line = match lines.next(self.batch.bytes).await {
+            let line = match lines.next(self.batches.bytes).await {
                 Ok(Some(line)) => line,
                 Ok(None) if self.frame.is_none() => break,
                 Ok(None) => return self.abort(number, CUT).await,
                 Err(Unreadable::Body(why)) => return self.abort(number, why).await,
                 Err(Unreadable::NoMemory(failure)) => {
-                    return Err(self.ended_by(&refusal(number, failure)));
+                    return Err(self.report.ended_by(&Refusal::of(number, failure)));
                 }
             };
 
@@ -145,11 +152,16 @@ impl<'a> Import<'a> {
                     if let Some(frame) = &mut self.frame {
                         frame.invalid_lines += 1;
                     }
-                    self.refuse(Refusal { line: number, status: StatusCode::BAD_REQUEST, why });
+                    self.report.refuse(Refusal::invalid(number, why));
                 }
                 Ok(ImportLine::Blank) => {}
-                Ok(ImportLine::Begin) if self.frame.is_none() => {
-                    self.frame = Some(Frame::default())
+                Ok(ImportLine::Begin { prefix }) if self.frame.is_none() => {
+                    if let Some(pruning) = &mut self.pruning
+                        && let Err(why) = pruning.check_export(&prefix)
+                    {
+                        return self.abort(number, &why).await;
+                    }
+                    self.frame = Some(Frame::default());
                 }
                 Ok(ImportLine::End(keys))
                     if self.frame.as_ref().is_some_and(|frame| frame.is_whole(keys)) =>
@@ -158,185 +170,94 @@ impl<'a> Import<'a> {
                 }
                 // A frame within a frame, or an end that does not fit, shows that lines are
                 // missing.
-                Ok(ImportLine::Begin | ImportLine::End(_)) => return self.abort(number, CUT).await,
+                Ok(ImportLine::Begin { .. } | ImportLine::End(_)) => {
+                    return self.abort(number, CUT).await;
+                }
             }
         }
 
-        self.flush().await
+        self.batches.flush(&mut self.report).await
     }
 
     /// Writes the lines so far, and fails because of the body.
     async fn abort(&mut self, line: u64, why: &str) -> Result<(), ApiError> {
-        self.flush().await?;
-        Err(self.ended_by(&Refusal { line, status: StatusCode::BAD_REQUEST, why: why.to_owned() }))
+        self.batches.flush(&mut self.report).await?;
+        Err(self.report.ended_by(&Refusal::invalid(line, why)))
     }
 
-    /// Adds the values of one line to the batch, and writes the batch first whenever a value does
-    /// not fit into it. A line with an invalid key is refused.
-    ///
-    /// The first value replaces the present values of the key, unless the line `adds`. All further
-    /// values become its siblings.
+    /// Passes one line on to the batches, unless its key lacks the prefix or is invalid.
     async fn add(
         &mut self,
-        line: u64,
+        number: u64,
         KeyLine { key, adds, values, expired }: KeyLine,
     ) -> Result<(), ApiError> {
-        if let Err(error) = check_new_key(&key, self.max_key) {
-            self.refuse(refusal(line, error));
+        if !key.starts_with(&self.prefix) {
+            self.report.skipped += usize::from(!adds);
             return Ok(());
         }
-        self.expired += expired;
+        if let Err(error) = check_new_key(&key, self.max_key) {
+            self.refuse_key(number, error);
+            return Ok(());
+        }
+
+        self.report.expired += expired;
+        if let Some(pruning) = &mut self.pruning {
+            pruning.keep(&key);
+        }
 
         // If all values of the line before had expired, nothing has replaced the key's present
         // values yet. Then this line does.
-        let mut adds = adds && self.unreplaced.as_ref() != Some(&key);
+        let adds = adds && self.unreplaced.as_ref() != Some(&key);
         self.unreplaced = (!adds && values.is_empty()).then(|| key.clone());
-
-        for value in values {
-            // A batch either adds or replaces, and it replaces each key at most once.
-            let batch = &self.batch;
-            let is_full = batch.values.len() >= BATCH_VALUES || batch.bytes >= BATCH_BYTES;
-            let is_other_kind = batch.adds != adds;
-            let repeats_key = !adds && batch.keys.contains(&key);
-            if is_full || is_other_kind || repeats_key {
-                self.flush().await?;
-            }
-
-            self.batch.adds = adds;
-            self.batch.bytes += value.text().len();
-            self.batch.keys.insert(key.clone());
-            self.batch.values.push(LineValue { line, key: key.clone(), value });
-            adds = true;
-        }
-        Ok(())
-    }
-
-    /// Writes the batch. If it does not fit into the store as a whole, writes each of its values
-    /// that does, and refuses the lines of the others.
-    async fn flush(&mut self) -> Result<(), ApiError> {
-        let Batch { values, adds, .. } = std::mem::take(&mut self.batch);
         if values.is_empty() {
             return Ok(());
         }
+        self.batches.add(Line { number, key, adds, values }, &mut self.report).await
+    }
 
-        let is_written = self.write(&values, adds).await?.is_none();
-        if is_written {
+    /// Refuses a line for its key. All keys that are too long get the same text, so that a client
+    /// can show it once.
+    fn refuse_key(&mut self, line: u64, error: StoreError) {
+        let is_too_long = error == KeyError::TooLong.into();
+        let mut refusal = Refusal::of(line, error);
+        if is_too_long {
+            refusal.why += &format!(": at most {} characters (--max-key-bytes)", self.max_key);
+        }
+        self.report.refuse(refusal);
+    }
+
+    /// Deletes the keys that the file lacks, if the client has requested that.
+    async fn prune(&mut self) -> Result<(), ApiError> {
+        let Some(pruning) = &self.pruning else { return Ok(()) };
+        let Report { progress, changes, .. } = &mut self.report;
+        let mut lacking = pruning.lacking()?.cloned();
+
+        if let Some(changes) = changes {
+            for key in lacking {
+                progress.deleted += 1;
+                changes.add(key, "delete").await?;
+            }
             return Ok(());
         }
 
-        for value in values.chunks(1) {
-            let Some(refusal) = self.write(value, adds).await? else { continue };
-
-            // A line counts once, even if several of its siblings are refused. They follow each
-            // other, but may be in different batches.
-            if self.last_unfit_line != Some(refusal.line) {
-                self.last_unfit_line = Some(refusal.line);
-                self.refuse(refusal);
+        loop {
+            let batch: Vec<Arc<str>> = lacking.by_ref().take(MAX_EDITS).collect();
+            if batch.is_empty() {
+                return Ok(());
             }
-        }
-        Ok(())
-    }
-
-    /// Writes these values of a backup, all or none. With `adds` they are kept beside the present
-    /// values of their keys, as [siblings](crate::proto::kv::write::Version). Otherwise they
-    /// replace those.
-    ///
-    /// Returns None if they are written. If the store is full or a value is invalid, it returns the
-    /// line and the reason, and the import goes on. Any other failure ends the import.
-    async fn write(
-        &mut self,
-        values: &[LineValue],
-        adds: bool,
-    ) -> Result<Option<Refusal>, ApiError> {
-        let line = values.first().map_or(0, |first| first.line);
-        let pairs = values.iter().map(|LineValue { key, value, .. }| (key.clone(), value.clone()));
-
-        let request = Request::Restore { values: pairs.collect(), adds };
-        let restore = |store: Store| async move { store.ask(request, None).await };
-        let result = self.writer.write(self.routes, restore).await?;
-
-        // A batch with too few copies is not taken back.
-        if matches!(result, Ok(_) | Err(StoreError::FewCopies { .. } | StoreError::CopiedLate)) {
-            // `written` counts keys, and a sibling is no further key.
-            if !adds {
-                self.written += values.len();
-            }
-            self.has_written = true;
-        }
-
-        match result {
-            Ok(done) => {
-                self.copies = done.copies;
-                Ok(None)
-            }
-            Err(error @ (StoreError::Full | StoreError::DiskFull | StoreError::Value(_))) => {
-                Ok(Some(refusal(line, error)))
-            }
-            // The write may have taken effect.
-            Err(error @ StoreError::Unconfirmed(_)) => {
-                Err(self.ended_by(&refusal(line, error)).uncertain())
-            }
-            Err(error) => Err(self.ended_by(&refusal(line, error))),
+            progress.delete(self.routes, self.writer, &batch).await?;
         }
     }
-
-    /// Records a line that is not imported, so that the answer can list it.
-    fn refuse(&mut self, refusal: Refusal) {
-        // A line is refused when it is read or when its batch is written, so refusals come out of
-        // order.
-        self.refused_count += 1;
-        self.refused.push(refusal);
-        self.refused.sort_by_key(|refusal| refusal.line);
-        self.refused.truncate(MAX_LISTED);
-    }
-
-    /// The error of an import that cannot go on after this refusal.
-    fn ended_by(&self, Refusal { line, status, why }: &Refusal) -> ApiError {
-        ApiError::new(
-            *status,
-            format!("line {line}: {why}; the first {} keys are written", self.written),
-        )
-    }
-
-    /// The error of an import that has read all lines, if it has refused any.
-    fn refusals(&self) -> Result<(), ApiError> {
-        let Some(Refusal { line, status, why }) = self.refused.first() else { return Ok(()) };
-        let count = self.refused_count;
-        let others =
-            if count > 1 { format!("{count} lines are refused, and ") } else { String::new() };
-        Err(ApiError::new(
-            *status,
-            format!("line {line}: {why}; {others}the other {} keys are written", self.written),
-        ))
-    }
-
-    /// Adds the number of written keys and the refused lines to an error.
-    fn explain(&self, failure: ApiError) -> ApiError {
-        let refused = self
-            .refused
-            .iter()
-            .map(|refusal| json!({ "line": refusal.line, "error": refusal.why }));
-
-        // A plain 503 would mean that nothing has changed.
-        let is_partial = self.has_written && failure.status() == StatusCode::SERVICE_UNAVAILABLE;
-        let failure = if is_partial { failure.uncertain() } else { failure };
-        failure.with("written", self.written).with("refused", refused.collect::<Value>())
-    }
-}
-
-fn refusal(line: u64, error: impl Into<ApiError>) -> Refusal {
-    let failure = error.into();
-    let why = failure.field("error").and_then(Value::as_str).unwrap_or_default().to_owned();
-    Refusal { line, status: failure.status(), why }
 }
 
 /// Answers `POST /kvs/import`: writes the keys of a body with JSON lines. Keys that the body does
-/// not name stay as they are.
+/// not name stay as they are, unless the import prunes them.
 ///
 /// An import is not atomic. If it refuses lines or ends early, its error has the number of keys
 /// that were written.
 pub(crate) async fn import(
     routes: &StoreRoutes,
+    uri: &Uri,
     writer: &Writer,
     sent_metadata: &RequestMetadata,
     body: Body,
@@ -344,15 +265,15 @@ pub(crate) async fn import(
     let peer = &routes.peer;
     let mut lines = Lines::new(body);
 
-    // The import begins once the replica has the writes that the client has seen, and the clients'
-    // budget of memory has room, for which `reserve(0)` waits.
+    // The import begins once the replica has the writes that the client has seen.
     let begin = async {
-        wait_for_past(peer, &sent_metadata.with_body(&[], &[])?.json).await?;
-        reserve(0).await?;
-        Ok(peer.look(|machine| machine.replica().max_key()).await?)
+        let options = Options::of(uri)?;
+        let seen = sent_metadata.seen(peer, &[]).await?;
+        peer.store().settle(seen.clone()).await?;
+        Ok((Import::begin(routes, writer, options).await?, seen))
     };
-    let max_key = match begin.await {
-        Ok(max_key) => max_key,
+    let (mut import, seen) = match begin.await {
+        Ok(begun) => begun,
         Err(failure) => {
             // Many clients read the answer only after they have sent the whole body.
             lines.discard().await;
@@ -360,38 +281,39 @@ pub(crate) async fn import(
         }
     };
 
-    let mut import = Import::new(routes, writer, max_key);
-    let result = import.run(&mut lines).await.and_then(|()| import.refusals());
-    let result = result.map_err(|failure| import.explain(failure));
+    let result = import.run(&mut lines).await;
+    let report = import.report;
+    let result = result.map_err(|failure| report.explain(failure));
     if let Err(failure) = &result {
         lines.discard().await;
         // If nothing was written, the client needs no new causal metadata.
-        if !import.has_written {
+        if !report.progress.has_written {
             return Err(failure.clone());
         }
+    }
+
+    // A dry run has shown the client no value.
+    if report.changes.is_some() {
+        return Ok(report.answer(peer.store().settle(seen).await?.to_metadata()));
     }
 
     // An imported key replaces all values that this replica has of it, as if the client had seen
     // them. So the client's new metadata names all writes of this replica. Those include the
     // import, and what the client had seen before.
     let seen = peer.store().view(None).await.map(|view| view.seen_with_all(None).to_metadata());
-    if let Err(failure) = result {
-        return Err(match seen {
-            Ok(seen) => failure.with(METADATA, seen),
-            Err(_) => failure,
-        });
+    match (result, seen) {
+        (Ok(()), Ok(seen)) => Ok(report.answer(seen)),
+        (Ok(()), Err(error)) => Err(report.explain(error.into())),
+        (Err(failure), Ok(seen)) => Err(failure.with(METADATA, seen)),
+        (Err(failure), Err(_)) => Err(failure),
     }
-
-    let mut body = json!({ "written": import.written, METADATA: seen? });
-    note_one_copy(&mut body, import.copies);
-    if import.expired > 0 {
-        body["expired"] = import.expired.into();
-    }
-    Ok(answer(StatusCode::OK, &body))
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
+    use super::super::import_report::MAX_LISTED;
     use super::*;
     use crate::http::guards::long_requests::LongRequests;
     use crate::node::{Peer, Seed, bind};
@@ -420,10 +342,10 @@ mod tests {
 
         for body in [before_invalid_line, beyond_the_list] {
             let count = body.lines().count();
-            let mut import = Import::new(&routes, &writer, 50);
-            assert!(import.run(&mut Lines::new(body.into())).await.is_ok());
-            assert_eq!(import.refused_count, count);
-            assert!(import.refused.is_sorted_by(|one, next| one.line < next.line));
+            let mut import = Import::begin(&routes, &writer, Options::default()).await.unwrap();
+            assert!(import.write_lines(&mut Lines::new(body.into())).await.is_ok());
+            assert_eq!(import.report.refused_count, count);
+            assert!(import.report.refused.is_sorted_by(|one, next| one.line < next.line));
         }
     }
 }

@@ -31,8 +31,10 @@ const BARE_RETURN: &str = "; a carriage return ends no line, so end each one wit
 
 pub(crate) enum ImportLine {
     Key(KeyLine),
-    /// The first line of a framed export.
-    Begin,
+    /// The first line of a framed export of the keys with this prefix.
+    Begin {
+        prefix: String,
+    },
     /// Its last line, with the number of keys.
     End(u64),
     Blank,
@@ -161,7 +163,10 @@ fn parse(line: &[u8]) -> Result<ImportLine, String> {
         None => key_line_of(&fields).map(ImportLine::Key),
         // The first and the last line of a framed export have no other field.
         Some(name) if fields.0.len() > 1 => Err(unknown(name)),
-        Some(BEGIN) => Ok(ImportLine::Begin),
+        Some(BEGIN) => {
+            let prefix = fields.tree(BEGIN)?["prefix"].as_str().unwrap_or_default().to_owned();
+            Ok(ImportLine::Begin { prefix })
+        }
         Some(end) => {
             let keys = fields.tree(end)?.get("keys").and_then(Value::as_u64);
             keys.map(ImportLine::End).ok_or_else(|| format!("{end} has no number of keys"))
@@ -232,7 +237,7 @@ impl Lines {
         let mut is_too_long = false;
         let line = loop {
             let unsearched = &self.buffer[self.searched..];
-            if let Some(offset) = unsearched.iter().position(|byte| *byte == b'\n') {
+            if let Some(offset) = memchr::memchr(b'\n', unsearched) {
                 let line = self.buffer.split_to(self.searched + offset);
                 self.buffer.advance(1);
                 break line;

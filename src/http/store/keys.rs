@@ -17,6 +17,7 @@ use super::key_watch::{self, WatchQuery};
 use super::metadata::{
     METADATA, RequestMetadata, advise_on_siblings, answer, attach_metadata, seen_of, wait_for_past,
 };
+use super::prefixes::EDIT_BYTES;
 use super::store_routes::StoreRoutes;
 use crate::http::answer::{ApiError, Served, bad, flag_of, out_of_memory, parameters_of};
 use crate::http::guards::budget::BUDGET;
@@ -32,10 +33,6 @@ use crate::proto::kv::write::{Edit, Edited, size_of};
 /// Maximum bytes of a list that is answered from a copy of its entries. A longer one is read from a
 /// view.
 const MAX_COPIED: usize = 256 << 10;
-
-/// Bytes that a write of a batch takes beyond its key and value, until it is on disk: the request,
-/// the write, its version, and its result.
-const EDIT_BYTES: usize = 1 << 10;
 
 /// The query of `GET /kvs`.
 enum KeysQuery {

@@ -220,7 +220,7 @@ impl Store {
         if !self.fences.is_empty() && seen.is_some() {
             // The request of a holder cannot wait in the machine, because the claim may end
             // meanwhile. So an empty list without the grants waits for the writes in `seen` first.
-            let nothing = Request::List(Listing { limit: Some(0), ..Listing::default() });
+            let nothing = Request::no_key();
             let seen = seen.clone();
             self.exchange(false, |token| ClientRequest::plain(token, nothing, seen).into()).await?;
         }
@@ -430,15 +430,13 @@ impl Store {
     /// Waits until this replica serves clients, has everything in `seen`, and has its present state
     /// on disk. Returns metadata that requires that state.
     pub(crate) async fn settle(&self, seen: Option<Seen>) -> Result<Seen, StoreError> {
-        let nothing = Listing { limit: Some(0), ..Listing::default() };
-        self.ask(Request::List(nothing), seen).await.map(|done| done.seen)
+        self.ask(Request::no_key(), seen).await.map(|done| done.seen)
     }
 
     /// Waits until this replica serves reads, which one that has never had the data does not.
     #[cfg(feature = "http")]
     pub(crate) async fn wait_for_data(&self) -> Result<(), StoreError> {
-        let first_key = Listing { limit: Some(1), ..Listing::default() };
-        self.ask(Request::List(first_key), None).await.map(drop)
+        self.ask(Request::first_key(), None).await.map(drop)
     }
 
     /// The whole store at one moment, with everything in `seen`. It is on disk, like any answer.

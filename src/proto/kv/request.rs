@@ -320,6 +320,18 @@ impl Request {
         Self::Edit(Edit { key: key.into(), value: None }, Condition::default())
     }
 
+    /// A list without keys. Its answer shows that the replica serves clients and has the client's
+    /// writes. Its metadata requires all writes of the replica.
+    pub(crate) fn no_key() -> Self {
+        Self::List(Listing { limit: Some(0), ..Listing::default() })
+    }
+
+    /// A list of one key. Its answer shows that the replica serves reads.
+    #[cfg(feature = "http")]
+    pub(crate) fn first_key() -> Self {
+        Self::List(Listing { limit: Some(1), ..Listing::default() })
+    }
+
     /// Validates the request without reading the store. Keys may have up to `max_key` characters.
     ///
     /// # Errors

@@ -29,9 +29,13 @@ impl View {
         self.store.context()
     }
 
-    #[cfg_attr(not(feature = "http"), allow(dead_code))]
-    pub(crate) fn key_count(&self) -> usize {
-        self.store.keys().len()
+    /// Number of keys with this prefix.
+    #[cfg(feature = "http")]
+    pub(crate) fn count_keys(&self, prefix: &str) -> usize {
+        let table = &self.store.table;
+        let listing = Listing { prefix: prefix.to_owned(), ..Listing::default() };
+        let mut cursor = ListCursor::new(table, &listing);
+        std::iter::from_fn(|| cursor.next(table)).count()
     }
 
     /// The value of [`StoreState::replaced_while_shared`] when this view was taken.

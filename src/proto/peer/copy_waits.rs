@@ -344,10 +344,11 @@ impl Wait {
 /// The writes that another replica needs before this answer may leave. None if there are none, as
 /// after a refusal.
 fn writes_to_copy(reply: &Reply) -> Option<VersionVector> {
-    // A delete that finds no key makes no write. But it may repeat an earlier delete that still
-    // lacks its copies, so it waits for all writes that the client has seen. Otherwise the last
-    // write stands for all, because a replica applies them in order.
+    // An empty batch makes no write, nor does a delete that finds no key. But they may repeat an
+    // earlier request that still lacks its copies, so they wait for all writes that the client has
+    // seen. Otherwise the last write stands for all, because a replica applies them in order.
     let writes = match reply {
+        Ok(Done { edited, seen, .. }) if edited.is_empty() => seen.bound(),
         Ok(Done { edited, seen, .. }) if edited.contains(&Edited::Absent) => seen.bound(),
         Err(StoreError::NotFound(seen)) => seen.bound(),
         Ok(Done { edited, .. }) => {

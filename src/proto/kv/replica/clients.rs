@@ -11,7 +11,7 @@ use super::client_view::ClientView;
 use super::expiry;
 use super::{
     BTreeSet, DeferredAction, DurableQueue, KeyChange, Limit, OpenPaths, PeerTurn, ReplicaTimer,
-    Replication, Request, Seen, Severity, StoreError, Value, VersionVector, Write,
+    Replication, Request, Seen, Severity, StoreConfig, StoreError, Value, VersionVector, Write,
 };
 use crate::proto::kv::durability::Uncopied;
 use crate::proto::kv::request::{ClientRequest, Copies, Done, Reply, seen_in};
@@ -24,9 +24,9 @@ use crate::proto::kv::write::{Edit, Edited, exported};
 const WRITE_OVERHEAD: usize = 256;
 
 impl Replication {
-    /// Maximum number of characters in a key that a client of this peer writes.
-    pub fn max_key(&self) -> usize {
-        self.config.max_key
+    /// The settings, with the limits for the clients of this peer.
+    pub fn config(&self) -> &StoreConfig {
+        &self.config
     }
 
     /// Handles the request of a client. It is served at once if this replica has all writes that
