@@ -7,3 +7,4 @@ pub(crate) mod config;
 mod console;
 pub(crate) mod maelstrom;
 pub(crate) mod shared_log;
+mod warning;

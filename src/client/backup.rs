@@ -1,10 +1,12 @@
-//! Exports and imports, which are streamed because a store may be larger than the client's memory.
+//! The requests for many keys at once. Exports and imports are streamed, because a store may be
+//! larger than the client's memory.
 
 use std::fmt::Display;
 use std::future::poll_fn;
 use std::io::{self, Read, Write};
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming};
@@ -19,12 +21,14 @@ use tokio::time::timeout;
 use super::connection::{ANSWER_TIMEOUT, ExchangeError, Server, connect_to_last, poll_bytes};
 use super::error::ClientError;
 use super::servers::{ApiRequest, error_of};
-use super::store::{Client, with_query};
+use super::store::{Client, Copies, encoded, with_query};
 
 /// Bytes of an import that are read at a time.
 const CHUNK: usize = 64 << 10;
 /// Bytes at the end of an export that have its last line.
 const TAIL: usize = 64;
+/// Longest wait for the answer to a delete by prefix. The largest store takes far less.
+const LONGEST_DELETE: Duration = Duration::from_secs(24 * 3_600);
 
 /// Whether these bytes end with the last line of a whole export, which counts its keys.
 fn has_end_line(tail: &[u8]) -> bool {
@@ -72,10 +76,18 @@ impl Body for Upload {
 }
 
 impl Client {
-    /// Streams an export of the store to `output`. The export is framed: its last line marks the
-    /// end. After an error that line is missing, so an import reports the export as cut.
-    pub(crate) async fn export(&mut self, output: &mut impl Write) -> Result<(), ClientError> {
-        let path = self.with_fence("/kvs/export?framed=true");
+    /// Streams an export of the keys with this prefix to `output`. The export is framed: its last
+    /// line marks the end. After an error that line is missing, so an import reports the export as
+    /// cut.
+    pub(crate) async fn export(
+        &mut self,
+        prefix: &str,
+        output: &mut impl Write,
+    ) -> Result<(), ClientError> {
+        let mut path = self.with_fence("/kvs/export?framed=true").into_owned();
+        if !prefix.is_empty() {
+            path = with_query(&path, &format!("prefix={}", encoded(prefix)));
+        }
         let request = ApiRequest { method: &Method::GET, path: &path, body: "", header: None };
         let answer = self.servers.ask(request).await?;
         if answer.status() != StatusCode::OK {
@@ -103,17 +115,30 @@ impl Client {
         output.flush().map_err(incomplete)
     }
 
+    /// Deletes all keys with this prefix, even if it is empty. Returns the answer, whose field
+    /// `deleted` counts them. A refusal names that number too.
+    ///
+    /// The answer may take long, so the caller has to notice a peer that has stopped answering.
+    pub(crate) async fn delete_prefix(&self, prefix: &str) -> Result<Value, ClientError> {
+        let mut path = format!("/kvs?all=true&prefix={}", encoded(prefix));
+        if let Some(copies) = self.copies {
+            path = with_query(&path, &copies.query());
+        }
+        self.waiting_for(LONGEST_DELETE).ask("DELETE", &path, &Value::Null).await
+    }
+
     /// Streams an export from `input` into the store of the current server, without failover.
     /// Returns the answer, whose field `written` counts the keys. The server skips lines that are
     /// invalid or do not fit its store, and then the answer also has `error`, and lists those lines
-    /// in `refused`.
+    /// in `refused`. `query` has further parameters.
     pub(crate) async fn import(
         &mut self,
+        query: &[String],
         input: impl Read + Send + 'static,
     ) -> Result<Value, ClientError> {
         let mut path = self.with_fence("/kvs/import").into_owned();
-        if let Some(copies) = self.copies {
-            path = with_query(&path, &copies.query());
+        for parameters in query.iter().cloned().chain(self.copies.map(Copies::query)) {
+            path = with_query(&path, &parameters);
         }
 
         let address = self.servers.address();

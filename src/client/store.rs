@@ -110,6 +110,14 @@ impl HttpAnswer {
         if self.status.is_success() { Ok(self) } else { Err(self.refused()) }
     }
 
+    /// The end of an error's text, if a delete by prefix has made progress before it.
+    fn about_deleted(&self) -> String {
+        match self.body["deleted"].as_u64() {
+            None | Some(0) => String::new(),
+            Some(count) => format!("; the first {count} keys are deleted"),
+        }
+    }
+
     /// Converts a refusal into an error. The body's field `error` names the problem, and its field
     /// `reason` may add advice.
     pub(super) fn refused(&self) -> ClientError {
@@ -117,7 +125,7 @@ impl HttpAnswer {
         let advice = self.body["reason"].as_str();
         let has_lost_writes = self.body["lost_writes"] == true;
 
-        let reason = match (error, advice) {
+        let mut reason = match (error, advice) {
             // The error's text suggests another attempt, which does not help if writes are lost.
             (_, Some(advice)) if self.explains && has_lost_writes => advice.to_owned(),
             (Some(error), Some(advice)) if self.explains => format!("{error}: {advice}"),
@@ -125,6 +133,7 @@ impl HttpAnswer {
             (None, Some(advice)) => advice.to_owned(),
             (None, None) => format!("the answer is {}", self.status),
         };
+        reason += &self.about_deleted();
         ClientError::Refused { status: self.status.as_u16(), reason }
     }
 }
@@ -606,7 +615,8 @@ impl Client {
         // `uncertain` means that the write had begun when the server gave up, for example on a
         // stalled disk. It may still take effect, so it must not be reported as refused.
         if answer.body["uncertain"] == true {
-            let reason = answer.body["error"].as_str().unwrap_or_default().to_owned();
+            let reason = answer.body["error"].as_str().unwrap_or_default().to_owned()
+                + &answer.about_deleted();
             return Err(ClientError::Unanswered { address: self.servers.address(), reason });
         }
         Ok(answer)

@@ -46,8 +46,9 @@ pub(crate) use {
     },
     system::service::{notify, watchdog_period},
     system::terminal::{
-        SignalListener, TerminalModes, block_editor_signals, controlling_streams, is_at_terminal,
-        outlives_terminal, receive_interrupts, receive_resizes, restore_terminal, terminal_modes,
+        SignalListener, TerminalModes, block_editor_signals, controlling_streams,
+        has_stdout_lost_reader, is_at_terminal, outlives_terminal, receive_interrupts,
+        receive_resizes, restore_terminal, terminal_modes,
     },
 };
 

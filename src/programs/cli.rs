@@ -14,10 +14,11 @@ use std::time::Duration;
 
 use clap::CommandFactory;
 
-use self::exit_reason::{ExitReason, finish, of_clap_error, parse_node, warn, watch_panics};
+use self::exit_reason::{ExitReason, finish, of_clap_error, parse_node, watch_panics};
 pub use self::free_memory::{Allocator, give_memory_back_with};
 use self::signals::Signals;
 use self::threads::Threads;
+use super::warning::warn;
 use crate::http::{Gate, Origins};
 use crate::net::secure::NetworkKey;
 use crate::node::host::own_entry::StoredEntry;
@@ -35,7 +36,7 @@ mod attach;
 mod backup;
 mod data_dir;
 mod exit_reason;
-mod feed;
+mod followed_prefix;
 mod followed_state;
 mod free_memory;
 mod give_up;

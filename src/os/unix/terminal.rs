@@ -2,8 +2,10 @@
 
 use std::fs;
 use std::io::{self, IsTerminal};
+use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal as UnixSignal, kill};
 use nix::sys::termios::{self, SetArg, Termios};
 use nix::unistd::{Pid, getpgrp, tcgetpgrp};
@@ -51,6 +53,15 @@ impl SignalListener {
 pub(crate) fn controlling_streams() -> [bool; 3] {
     [tcgetpgrp(io::stdin()), tcgetpgrp(io::stdout()), tcgetpgrp(io::stderr())]
         .map(|group| group.is_ok())
+}
+
+/// Whether stdout is a pipe or a socket whose other end is closed.
+pub(crate) fn has_stdout_lost_reader() -> bool {
+    let stdout = io::stdout();
+    let mut watched = [PollFd::new(stdout.as_fd(), PollFlags::POLLOUT)];
+    let is_polled = poll(&mut watched, PollTimeout::ZERO).is_ok();
+    let events = watched[0].revents().unwrap_or(PollFlags::empty());
+    is_polled && events.intersects(PollFlags::POLLERR | PollFlags::POLLHUP)
 }
 
 /// Whether this process was started to outlive its terminal, as by `nohup`. It then ignores SIGHUP,

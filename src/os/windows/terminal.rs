@@ -61,6 +61,11 @@ pub(crate) fn is_at_terminal() -> bool {
     io::stdin().is_terminal()
 }
 
+/// Only the next write shows that.
+pub(crate) fn has_stdout_lost_reader() -> bool {
+    false
+}
+
 /// The shells of Windows set the modes of their console again after each program.
 #[derive(Clone, Debug)]
 pub(crate) struct TerminalModes;

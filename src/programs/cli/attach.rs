@@ -28,7 +28,7 @@ pub(super) fn run(words: Vec<OsString>) -> Result<(), ExitReason> {
     let style = if json { Style::Json } else { Style::People };
     let plain_client =
         || client_of(attach.as_deref().unwrap_or_default(), http_token_file.as_deref());
-    let client = || plain_client().map(with_fence).map_err(ExitReason::of_failure);
+    let client = || plain_client().map(with_fence).map_err(ExitReason::from);
 
     let Some(Command::Shell(command)) = &command else {
         return run_console(command, client()?, style);
@@ -40,17 +40,17 @@ pub(super) fn run(words: Vec<OsString>) -> Result<(), ExitReason> {
             let answer = handlers::answer(client()?, query, program);
             return block_on(handlers::until_stopped(program, answer))?;
         }
-        ShellCommand::Export => block_on(backup::export(client()?))?,
-        ShellCommand::Import { file, confirmation } => {
+        ShellCommand::Export { prefix } => block_on(backup::export(client()?, prefix))?,
+        ShellCommand::Import(import) => {
             let client = client()?;
-            let client = console::confirming(&client, *confirmation).unwrap_or(client);
-            block_on(backup::import(client, file.as_deref(), style))?
+            let client = console::confirming(&client, import.confirmation).unwrap_or(client);
+            block_on(backup::import(client, import, style))?
         }
         ShellCommand::GiveUp { name, all } => {
             block_on(give_up::run(client()?, name.as_deref(), *all, style))?
         }
     };
-    done.map_err(ExitReason::of_failure)
+    done.map_err(ExitReason::from)
 }
 
 /// Runs one command of the console, or those of stdin.
@@ -68,7 +68,7 @@ fn run_console(
             Err(error) => Err(error.into()),
         },
     };
-    done.map_err(ExitReason::of_failure)
+    done.map_err(ExitReason::from)
 }
 
 /// Runs the work of a command on this thread alone.

@@ -3,7 +3,6 @@
 use std::error::Error;
 use std::ffi::OsString;
 use std::fmt;
-use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,6 +14,7 @@ use crate::net::codec::VersionRange;
 use crate::programs::config::command;
 use crate::programs::config::syntax::condensed;
 use crate::programs::console::Failure;
+use crate::programs::warning::warn;
 use crate::storage;
 
 /// The text that `--version` prints after the name of the program. `-V` prints only its first line.
@@ -46,8 +46,10 @@ impl ExitReason {
     pub(crate) fn running(error: impl fmt::Display) -> Self {
         Self::Running(error.to_string())
     }
+}
 
-    pub(crate) fn of_failure(Failure { text, is_mistake }: Failure) -> Self {
+impl From<Failure> for ExitReason {
+    fn from(Failure { text, is_mistake }: Failure) -> Self {
         if is_mistake { Self::Usage(text) } else { Self::Running(text) }
     }
 }
@@ -57,17 +59,6 @@ impl<E: Error> From<E> for ExitReason {
     fn from(error: E) -> Self {
         Self::running(error)
     }
-}
-
-/// Prints a warning on stderr.
-pub(super) fn warn(program: &str, text: &str) {
-    let _ = writeln!(io::stderr(), "{program}: {}", in_one_line(text));
-}
-
-/// Replaces control characters with spaces, because a quoted path or argument may contain a
-/// newline.
-fn in_one_line(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
 static HAS_PANICKED: AtomicBool = AtomicBool::new(false);

@@ -1,8 +1,8 @@
-//! The state that `on members` or `on key` follows, as its stream has shown it.
+//! The state that `on members`, `on key` or `on prefix` follows, as its stream has shown it.
 //!
 //! Behind a balancer a read may reach another peer than the stream does. That peer may lag, and the
-//! stream would not show when it catches up. So the members come from the stream itself, and a read
-//! of the key carries the stream's metadata.
+//! stream would not show when it catches up. So the members and the values of a prefix come from the
+//! stream itself, and a read of the key carries the stream's metadata.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,9 +11,11 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use super::exit_reason::ExitReason;
-use super::feed::{Feed, FeedEvent, text_of};
+use super::followed_prefix::PrefixValues;
 use crate::client::{Client, ClientError, encoded};
 use crate::programs::config::attach_args::Filter;
+use crate::programs::console::about_conflicts;
+use crate::programs::console::feed::{Feed, FeedEvent, text_of};
 use crate::programs::console::fleet::parameters_of;
 use crate::proto::base::address::Addr;
 
@@ -21,6 +23,7 @@ use crate::proto::base::address::Addr;
 pub(super) enum Subject<'a> {
     Members(&'a Filter),
     Key(&'a str),
+    Prefix(&'a str),
 }
 
 /// What the stream has shown so far.
@@ -29,17 +32,18 @@ pub(super) struct Streamed {
     /// The last change of a member, or the last event that concerns the key.
     pub last: Value,
     members: BTreeMap<Addr, Value>,
+    values: PrefixValues,
 }
 
 /// The state as a command gets it.
 #[derive(PartialEq)]
 pub(super) struct State {
-    /// The part that is compared with the last run's: only its change calls for a run. None if the
-    /// key does not exist.
+    /// The part that is compared with the last run's: only its change calls for a run. None if
+    /// there is no such key.
     pub compared_part: Option<String>,
     /// The text that the command gets on stdin.
     pub input: String,
-    /// The line for stderr, if the key has several values.
+    /// The line for stderr, if a key has several values.
     pub conflict: Option<String>,
 }
 
@@ -82,9 +86,8 @@ impl Streamed {
 }
 
 impl Subject<'_> {
-    /// Follows the peer's events about the members or the key, for `on members` and `on key`. Each
-    /// relevant event updates `streamed`, which wakes the loop that runs the user's command.
-    /// Returns only with an error that a retry cannot mend.
+    /// Follows the peer's events about this subject. Each relevant event updates `streamed`, which
+    /// wakes the loop that runs the user's command. Returns only with an error that a retry cannot mend.
     pub(crate) async fn follow(
         &self,
         client: Client,
@@ -108,6 +111,13 @@ impl Subject<'_> {
                 // longer keys.
                 (Self::Key(key), "") if event["key"] != **key => {}
                 (Self::Key(_), _) => streamed.send_modify(|state| state.last = event),
+                (Self::Prefix(_), _) => {
+                    if kind == "missed" {
+                        feed.begin_anew();
+                    }
+                    let event = FeedEvent { kind, data: event };
+                    streamed.send_if_modified(|state| state.values.take(event));
+                }
             }
         }
     }
@@ -123,10 +133,15 @@ impl Subject<'_> {
                 let path = format!("/kvs?watch=true&initial=true&prefix={}", encoded(key));
                 Feed::new(client, path, format!("following the key {key}"))
             }
+            Self::Prefix(prefix) => {
+                let query = format!("initial=true&changed=true&prefix={}", encoded(prefix));
+                let path = format!("/kvs?watch=true&{query}");
+                Feed::new(client, path, format!("following the prefix {prefix}"))
+            }
         }
     }
 
-    /// Reads the present members, or the value of the key, as the input for a handler's command.
+    /// Reads the present state, as the input for a handler's command.
     ///
     /// Behind a load balancer the read may reach a peer that lags behind the one whose events are
     /// in `streamed`. The result is never older than those events.
@@ -166,6 +181,15 @@ impl Subject<'_> {
                     client.forget();
                 }
                 Ok(latest(key, &versions?.unwrap_or_default()))
+            }
+            Self::Prefix(_) => {
+                let values = &streamed.borrow().values;
+                let input = values.json() + "\n";
+                Ok(State {
+                    compared_part: (!values.is_empty()).then(|| input.clone()),
+                    input,
+                    conflict: about_conflicts(values.conflicts()),
+                })
             }
         }
     }

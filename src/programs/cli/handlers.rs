@@ -11,14 +11,15 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::exit_reason::{ExitReason, warn};
-use super::feed::{Feed, FeedEvent, text_of};
+use super::exit_reason::ExitReason;
 use super::followed_state::Subject;
 use super::job::{self, Event, Job};
 use super::state_handlers;
 use crate::client::{Client, encoded};
 use crate::os::{Signal, SignalListener, collect_children};
 use crate::programs::config::attach_args::{Program, Trigger};
+use crate::programs::console::feed::{Feed, FeedEvent, text_of};
+use crate::programs::warning::warn;
 use crate::proto::gossip::{AGE_ERROR, MAX_AGE, MAX_PAYLOAD};
 
 /// Maximum number of commands that answer queries at the same time. Further queries wait.
@@ -33,6 +34,10 @@ pub(super) async fn on(client: Client, trigger: &Trigger) -> Result<(), ExitReas
         }
         Trigger::Key { key, run } => {
             let subject = Subject::Key(key);
+            until_stopped(&run.program, state_handlers::follow(client, &subject, run)).await
+        }
+        Trigger::Prefix { prefix, run } => {
+            let subject = Subject::Prefix(prefix);
             until_stopped(&run.program, state_handlers::follow(client, &subject, run)).await
         }
         Trigger::Topic { topic, program } => {

@@ -14,7 +14,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use super::exit_reason::{ExitReason, warn};
+use super::exit_reason::ExitReason;
 use super::supervisor::{
     CHECK, End, Guard, INTERRUPTED, Permit, RARE_CHECK, Rules, exit_with, guard_command,
 };
@@ -28,6 +28,7 @@ use crate::programs::config::{
     CLAIM_TOKEN, LockArgs, variable,
 };
 use crate::programs::console::{Failure, failure_of, fence};
+use crate::programs::warning::warn;
 use crate::proto::base::time::Time;
 use crate::proto::machine::claims::{MissingWrites, Work};
 use crate::proto::message::claims::{LONGEST_LEASE, SHORTEST_LEASE};
@@ -77,7 +78,7 @@ pub(super) fn run(
             None => wait_for_guard(words).await,
             Some(parent) => {
                 let guard = Guard::new(parent)?;
-                let client = client().map_err(ExitReason::of_failure)?;
+                let client = client().map_err(ExitReason::from)?;
                 run_as_guard(args, guard, client).await
             }
         }
@@ -517,7 +518,7 @@ fn refusal(args: &LockArgs, error: &ClientError) -> ExitReason {
     let advice = if is_held && args.wait.is_zero() { "; --wait waits for it" } else { "" };
     let text = format!("cannot lock {:?}: {text}{advice}", args.name);
     if !is_held {
-        return ExitReason::of_failure(Failure { text, is_mistake });
+        return ExitReason::from(Failure { text, is_mistake });
     }
 
     // With the exit code 0 nothing is printed, because cron would send a mail for each line.

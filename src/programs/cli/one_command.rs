@@ -5,12 +5,12 @@ use std::io::{self, Read, Write};
 
 use serde_json::Value;
 
-use super::exit_reason::warn;
 use super::publish_lines;
 use crate::client::{Client, path_of};
 use crate::encoding::decoded;
-use crate::programs::config::attach_args::Command;
+use crate::programs::config::attach_args::{Command, Keys};
 use crate::programs::console::{self, Failure, Output, Style};
+use crate::programs::warning::warn;
 use crate::proto::kv::value::{MAX_VALUE, ValueError};
 
 /// Runs the command, and prints its answers to stdout and its warnings to stderr.
@@ -20,7 +20,9 @@ pub(super) async fn run(
     style: Style,
 ) -> Result<(), Failure> {
     match &mut command {
-        Command::Get { key, raw: true, .. } => return print_raw(client, &key.name).await,
+        Command::Get { keys: Keys { key: Some(key), .. }, raw: true, .. } => {
+            return print_raw(client, key).await;
+        }
         Command::Publish { lines: true, topic, order, .. } => {
             return publish_lines::run(client, topic.as_deref(), *order, style).await;
         }
@@ -39,7 +41,7 @@ pub(super) async fn run(
     let probed = client.clone();
     let work = console::execute(&mut client, &command, &mut show);
     tokio::select! {
-        done = console::unless_silent(probed, work) => done?,
+        done = console::while_answering(probed, &command, work) => done?,
         _ = tokio::signal::ctrl_c(), if command.is_stream() => {}
     }
 

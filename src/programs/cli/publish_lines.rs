@@ -7,12 +7,12 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::exit_reason::warn;
 use crate::client::{Client, ClientError, Unpublished};
 use crate::encoding::decoded;
 use crate::programs::config::attach_args::Order;
 use crate::programs::console::fleet::in_order;
 use crate::programs::console::{Failure, Style, failure_of};
+use crate::programs::warning::warn;
 use crate::proto::gossip::MAX_PAYLOAD;
 
 /// Bytes of a line that ends its request. So the lines of one read fit into a request, even if JSON

@@ -62,7 +62,7 @@ pub(super) async fn run(
         let Move { to, cause } = match process.wait_while_running(&mut peer, &mut console).await {
             Outcome::ConsoleEnded(script) => {
                 leave(peer, true, process.startup, &mut process.signals, &process.log).await?;
-                return script.map_err(ExitReason::of_failure);
+                return script.map_err(ExitReason::from);
             }
             Outcome::StopRequested { by_user } => {
                 process.signals.foreground.skip_input();

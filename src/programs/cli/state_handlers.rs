@@ -1,4 +1,4 @@
-//! `on members` and `on key`: handlers that bring a machine to the present state
+//! `on members`, `on key` and `on prefix`: handlers that bring a machine to the present state
 //! (docs/reference/console.md).
 //!
 //! An event only calls for a run. Each run gets the whole state, so no order of events and no gap
@@ -9,13 +9,14 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::exit_reason::{ExitReason, warn};
-use super::feed::{RETRY, fail_if_lasting, text_of};
+use super::exit_reason::ExitReason;
 use super::followed_state::{State, Streamed, Subject};
 use super::input_check::{self, InputCheck};
 use super::job::{self, Event};
 use crate::client::Client;
 use crate::programs::config::attach_args::StateRun;
+use crate::programs::console::feed::{RETRY, fail_if_lasting, text_of};
+use crate::programs::warning::warn;
 use crate::proto::base::time::Backoff;
 
 /// First and longest pause before a failed run is repeated.
@@ -38,8 +39,8 @@ pub(super) async fn follow(
     }
 }
 
-/// The main loop of `on members` and `on key`: runs the user's command whenever the members or the
-/// value differ from those of the last run. A failed run is repeated after a growing pause.
+/// The main loop of a handler: runs the user's command whenever the state differs from that of the
+/// last run. A failed run is repeated after a growing pause.
 /// `changes` wakes this loop at each event of the peer. Returns only with an error that a retry
 /// cannot mend.
 async fn converge(
@@ -115,7 +116,7 @@ async fn read_state(
     }
 }
 
-/// Runs the command of `on members` or `on key` once, with `state` on its stdin.
+/// Runs the command once, with `state` on its stdin.
 ///
 /// A `lock` inside the command may wait for a long time. Once it has its grant, it checks with this
 /// handler whether `state` is still the present one (`input_check`). If it is not, the run counts
@@ -127,17 +128,18 @@ async fn run_once(
     state: &State,
     changes: &watch::Receiver<Streamed>,
 ) -> std::io::Result<()> {
-    // The command's environment gets the kind of the event, and the member or the key.
+    // The command's environment gets the kind of the event, and the member, the key or the prefix.
     let change = changes.borrow().last.clone();
     let key_exists = state.compared_part.is_some();
     let kind = match subject {
         Subject::Members(_) => change["change"].as_str().unwrap_or("list"),
-        Subject::Key(_) if key_exists => "value",
-        Subject::Key(_) => "absent",
+        Subject::Key(_) | Subject::Prefix(_) if key_exists => "value",
+        Subject::Key(_) | Subject::Prefix(_) => "absent",
     };
     let detail = match subject {
         Subject::Members(_) => ("MEMBER", text_of(&change, "address")),
         Subject::Key(key) => ("KEY", *key),
+        Subject::Prefix(prefix) => ("PREFIX", *prefix),
     };
     let input = state.input.as_bytes();
 

@@ -11,11 +11,12 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::exit_reason::{ExitReason, warn};
+use super::exit_reason::ExitReason;
 use crate::clock::Clock;
 use crate::os::{
     Descendants, GuardedParent, SIGNALS_CHILD_END, Signal, SignalListener, has_terminal,
 };
+use crate::programs::warning::warn;
 use crate::proto::base::time::Time;
 use crate::proto::machine::claims::Work;
 

@@ -30,6 +30,7 @@ Examples:
   peer --attach 127.0.0.1:8000
   peer --attach 127.0.0.1:8000 put colour '\"blue\"'
   peer --attach 127.0.0.1:8000 get colour --json
+  peer --attach 127.0.0.1:8000 get --prefix app/              delete, export and import take --prefix too
   peer --attach 127.0.0.1:8000 members --tag role=web
   peer --attach 127.0.0.1:8000 export > store.jsonl           import store.jsonl writes it back
   peer --attach 127.0.0.1:8000 give-up --all                  after a restore, so that no lock waits for lost writes
@@ -69,21 +70,26 @@ pub struct AttachArgs {
 pub(crate) enum Command {
     /// Writes a value: JSON, or with --text a text; --ttl DUR deletes it later
     Put(Put),
-    /// Prints the value of a key; with --versions each version and its metadata
+    /// Prints the value of a key; with --prefix all values below it as one JSON object
+    #[command(mut_arg("key", |key| key.required_unless_present("prefix")))]
     Get {
         #[command(flatten)]
-        key: Key,
+        keys: Keys,
         /// Print each version of the key and its metadata
-        #[arg(long)]
+        #[arg(long, conflicts_with = "prefix")]
         versions: bool,
         /// On the command line: print a text as it is, without quotes and a newline
-        #[arg(long, conflicts_with = "versions")]
+        #[arg(long, conflicts_with_all = ["versions", "prefix"])]
         raw: bool,
     },
-    /// Deletes a key
+    /// Deletes a key, or with --prefix all keys that begin so
+    #[command(mut_arg("key", |key| key.required_unless_present_any(["prefix", "all"])))]
     Delete {
         #[command(flatten)]
-        key: Key,
+        keys: Keys,
+        /// Without a prefix, delete every key of the store
+        #[arg(long, conflicts_with = "key")]
+        all: bool,
         #[command(flatten)]
         confirmation: Confirmation,
     },
@@ -231,18 +237,15 @@ pub(crate) enum ShellCommand {
         #[command(flatten)]
         program: Program,
     },
-    /// Prints the whole store as lines of JSON, for a backup; exits with 1 unless all of it was
-    /// printed
-    Export,
-    /// Writes the keys of an export, and leaves all others; exits with 1 if it is empty or cut, or
-    /// lines were left out
-    Import {
-        /// The output of export; without it, stdin
-        #[arg(value_name = "FILE")]
-        file: Option<PathBuf>,
-        #[command(flatten)]
-        confirmation: Confirmation,
+    /// Prints the store as lines of JSON, for a backup; exits with 1 unless all of it was printed
+    Export {
+        /// Only the keys that begin so
+        #[arg(long, default_value = "", hide_default_value = true, value_parser = prefix)]
+        prefix: String,
     },
+    /// Writes the keys of an export that differ from the store's; exits with 1 if it is empty or
+    /// cut, or lines were left out
+    Import(Import),
     /// Lets the holders of locks go on without the writes of their last holders that no member has
     ///
     /// After a restore of the store, run it once with --all.
@@ -278,6 +281,41 @@ pub(crate) struct Key {
     /// The key; one with spaces is quoted as in JSON
     #[arg(value_name = "KEY", allow_negative_numbers = true, value_parser = key)]
     pub name: String,
+}
+
+/// One key, or all keys with a prefix.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Keys {
+    /// The key; one with spaces is quoted as in JSON
+    #[arg(value_name = "KEY", allow_negative_numbers = true, value_parser = key)]
+    pub key: Option<String>,
+    /// In place of KEY: all keys that begin so
+    #[arg(long, conflicts_with = "key", value_parser = prefix)]
+    pub prefix: Option<String>,
+}
+
+impl Keys {
+    pub(crate) fn prefix(&self) -> &str {
+        self.prefix.as_deref().unwrap_or_default()
+    }
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Import {
+    /// The output of export; without it, stdin
+    #[arg(value_name = "FILE")]
+    pub file: Option<PathBuf>,
+    /// Write and prune only the keys that begin so
+    #[arg(long, value_parser = prefix)]
+    pub prefix: Option<String>,
+    /// Delete the keys that the file lacks, unless it is cut or a line is refused
+    #[arg(long)]
+    pub prune: bool,
+    /// Print the changes, and make none
+    #[arg(long)]
+    pub dry_run: bool,
+    #[command(flatten)]
+    pub confirmation: Confirmation,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -326,6 +364,18 @@ pub(crate) enum Trigger {
         /// The key
         #[arg(value_name = "KEY", value_parser = new_key)]
         key: String,
+        #[command(flatten)]
+        run: StateRun,
+    },
+    /// At the start, and when a key with this prefix changes
+    ///
+    /// All values arrive on stdin as one JSON object, by key. RUMORMILL_EVENT is value, or absent
+    /// if there is no such key. Changes during a run lead to one more run, and a failed run is
+    /// repeated.
+    Prefix {
+        /// The start of the keys
+        #[arg(value_name = "PREFIX", value_parser = prefix)]
+        prefix: String,
         #[command(flatten)]
         run: StateRun,
     },

@@ -5,7 +5,7 @@
 
 use std::io::{self, Write};
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::client::{Client, Written};
 use crate::http::json::{MEMBER_FIELDS, printable};
@@ -17,12 +17,52 @@ const MAX_COLUMN: usize = 200;
 
 /// Formats the answer to a write or a delete, with a warning if it lacks the default second copy.
 pub(super) fn confirmed(client: &Client, result: &str, written: &Written) -> Output {
-    let mut output = Output::words(result, json!({ "result": result }));
-    if written.has_one_copy {
-        output.data["copies"] = 1.into();
-        output.warnings.extend(about_one_copy(client));
+    let output = Output::words(result, json!({ "result": result }));
+    if written.has_one_copy { output.with_one_copy(client) } else { output }
+}
+
+/// Formats the answer to a delete by prefix, with a warning if it lacks the default second copy.
+pub(super) fn deleted(client: &Client, answer: &Value) -> Output {
+    let count = &answer["deleted"];
+    let output = Output::words(format!("deleted keys={count}"), json!({ "deleted": count }));
+    if answer["copies"] == 1 { output.with_one_copy(client) } else { output }
+}
+
+/// Formats the answer to an import: the changes of a dry run, and the counts.
+pub(crate) fn imported(answer: Value, is_dry_run: bool) -> Output {
+    let mut text = String::new();
+    for change in all(&answer["changes"]) {
+        text += &format!("{} {}\n", plain(&change["change"]), word(&change["key"]));
     }
-    output
+
+    text += if is_dry_run { "dry run" } else { "imported" };
+    for name in ["written", "unchanged", "deleted", "skipped", "expired"] {
+        if let Some(count) = answer.get(name) {
+            text += &format!(" {name}={count}");
+        }
+    }
+    Output::data(answer, text)
+}
+
+/// Formats the values of a list as one JSON object, by key.
+pub(super) fn tree(mut list: Value) -> Output {
+    let values = list["values"].take();
+    let text = json_line(&values);
+    let conflicts = list["siblings"].as_object().into_iter().flat_map(Map::keys);
+    let warnings = Vec::from_iter(about_conflicts(conflicts.map(String::as_str)));
+    Output { warnings, ..Output::data(values, text) }
+}
+
+/// The warning for these keys, which have siblings. None without a key.
+pub(crate) fn about_conflicts<'a>(mut keys: impl Iterator<Item = &'a str>) -> Option<String> {
+    let first = as_word(keys.next()?);
+    let subject = match keys.count() {
+        0 => format!("the key {first} has"),
+        others => format!("the key {first} and {others} more have"),
+    };
+    Some(format!(
+        "conflict: {subject} concurrent values; the one written last counts, get KEY --versions shows all, and put replaces all"
+    ))
 }
 
 /// The warning for a write with one copy. None if the user has asked for no more.
@@ -161,6 +201,13 @@ impl Output {
     /// As [`Output::data`], but a peer's own terminal shows the text too.
     pub(crate) fn text(data: Value, text: String) -> Self {
         Self { is_text_on_screen: true, ..Self::data(data, text) }
+    }
+
+    /// Marks the answer to a write that no second peer is known to have.
+    fn with_one_copy(mut self, client: &Client) -> Self {
+        self.data["copies"] = 1.into();
+        self.warnings.extend(about_one_copy(client));
+        self
     }
 
     /// Prints the answer to stdout, and each warning behind `label` to stderr.

@@ -264,6 +264,7 @@ mod tests {
             (r#"publish 5" disk --topic "a b""#, &["publish", "--topic=a b", "5\" disk"]),
             (r#"query q "a"  b --tag c="d e""#, &["query", "q", "\"a\"  b", "--tag=c=d e"]),
             (r#"tag set a="b c" "d=e f" --ttl 1s"#, &["tag", "set", "a=b c", "d=e f", "--ttl=1s"]),
+            (r#"delete --prefix "a b/""#, &["delete", "--prefix=a b/"]),
             ("peers", &["members"]),
         ] {
             let expected = format!("{:?}", from_shell(words));
@@ -283,6 +284,8 @@ mod tests {
             ("put k 1 --ttl", "--ttl"),
             ("put --text k -", "command line"),
             ("get k --raw", "command line"),
+            ("get k --prefix a", "cannot be used with"),
+            ("delete k --all", "cannot be used with"),
             ("publish --lines", "command line"),
             ("lock a -- true", "command line"),
             ("get \"open", "quotes"),
@@ -302,7 +305,7 @@ mod tests {
         fn a_printed_key_is_read_as_the_same(key in "[-a =\"\\\\\n\u{200b}]{1,5}") {
             let word = as_word(&key);
             for command in [command_of(&format!("get {word}")).unwrap(), from_shell(&["get", &word])] {
-                let is_same = matches!(&command, Command::Get { key: read, .. } if read.name == key);
+                let is_same = matches!(&command, Command::Get { keys, .. } if keys.key.as_ref() == Some(&key));
                 prop_assert!(is_same, "{command:?}");
             }
         }

@@ -7,13 +7,15 @@ use serde_json::{Value, json};
 use super::answer::{self, Output};
 use super::command::{help, respelling, value_of};
 use super::failure::Failure;
+use super::feed::{Feed, FeedEvent};
 use super::fleet::{self, in_order, parameters_of};
 use super::spread::wait_until_elsewhere;
 use crate::client::{Client, ClientError, encoded, path_of};
-use crate::programs::config::attach_args::{Command, Confirmation, Put};
+use crate::os::has_stdout_lost_reader;
+use crate::programs::config::attach_args::{Command, Confirmation, Keys, Put};
 
-/// Pause before a lost stream is followed again.
-const RESUME_PAUSE: Duration = Duration::from_millis(500);
+/// Interval at which a quiet stream checks that its output still has a reader.
+const READER_CHECK: Duration = Duration::from_millis(200);
 /// Longest time that `ready` waits for a process that has just started.
 const STARTING: Duration = Duration::from_secs(2);
 /// Pause between two requests during that wait.
@@ -38,17 +40,18 @@ pub(crate) async fn execute(
 
     let output = match command {
         Command::Put(put) => write(client, put).await?,
-        Command::Get { key, versions, .. } => {
-            let path = format!("{}?versions=true", path_of(&key.name));
+        Command::Get { keys: Keys { key: Some(key), .. }, versions, .. } => {
+            let path = format!("{}?versions=true", path_of(key));
             let found = get(client, &path).await?["versions"].take();
             if *versions { answer::versions(found) } else { answer::values(found) }
         }
-        Command::Delete { key, confirmation } => {
+        Command::Get { keys, .. } => {
+            let path = format!("/kvs?values=true&prefix={}", encoded(keys.prefix()));
+            answer::tree(get(client, &path).await?)
+        }
+        Command::Delete { keys, all, confirmation } => {
             let mut confirming = confirming(client, *confirmation);
-            let client = confirming.as_mut().unwrap_or(client);
-            let deleted = client.remove(&key.name).await?;
-            let deleted = deleted.ok_or_else(|| Failure::running("Key does not exist"))?;
-            answer::confirmed(client, "deleted", &deleted)
+            delete(confirming.as_mut().unwrap_or(client), keys, *all).await?
         }
         Command::Keys(keys) => answer::keys(client.keys(&keys.prefix).await?.into()),
         Command::GetPeer { peer, key: None } => {
@@ -61,10 +64,13 @@ pub(crate) async fn execute(
         }
         Command::Watch(keys) => {
             let path = format!("/kvs?watch=true&prefix={}", encoded(&keys.prefix));
-            return follow(client, &path, &mut |data| show(answer::change(data))).await;
+            let feed = Feed::new(client.clone(), path, "following the keys again".to_owned());
+            return follow(feed, &mut |data| show(answer::change(data))).await;
         }
         Command::Events => {
-            return follow(client, "/events", &mut |data| show(answer::event(data))).await;
+            let opened_text = "following the log again".to_owned();
+            let feed = Feed::new(client.clone(), "/events".to_owned(), opened_text);
+            return follow(feed, &mut |data| show(answer::event(data))).await;
         }
 
         Command::Publish { topic, text, wait, order, .. } => {
@@ -171,6 +177,23 @@ async fn write(client: &mut Client, put: &Put) -> Result<Output, Failure> {
     Ok(output)
 }
 
+/// Runs `delete`, for one key or for a prefix. Only `may_delete_all` allows an empty prefix.
+async fn delete(client: &mut Client, keys: &Keys, may_delete_all: bool) -> Result<Output, Failure> {
+    if let Some(key) = &keys.key {
+        let deleted = client.remove(key).await?;
+        let deleted = deleted.ok_or_else(|| Failure::running("Key does not exist"))?;
+        return Ok(answer::confirmed(client, "deleted", &deleted));
+    }
+
+    if keys.prefix().is_empty() && !may_delete_all {
+        return Err(Failure::mistake(
+            "the prefix is empty; name one, or delete every key with --all",
+        ));
+    }
+    let deleted = client.delete_prefix(keys.prefix()).await?;
+    Ok(answer::deleted(client, &deleted))
+}
+
 /// A client for one write with `--copies` or `--wait`. None without those options. `--wait` alone
 /// asks for two copies.
 pub(crate) fn confirming(client: &Client, confirmation: Confirmation) -> Option<Client> {
@@ -212,33 +235,44 @@ async fn wait_until_ready(client: &mut Client) -> Result<Value, ClientError> {
     }
 }
 
-/// Passes the JSON data of each event at `path` to `show`, until that returns false. If the
-/// connection is lost, the stream is resumed after its last event.
+/// Passes the JSON data of each event to `show`, until that returns false or stdout has lost its
+/// reader. The peer has to run at the start. Later the feed waits for it.
 async fn follow(
-    client: &mut Client,
-    path: &str,
+    mut feed: Feed,
     show: &mut (dyn FnMut(Value) -> bool + Send),
 ) -> Result<(), Failure> {
-    let mut last = None;
+    feed.open_now().await?;
+
+    // A quiet stream prints nothing, so no failed write would show that its reader has gone.
+    let reader_gone = async {
+        while !has_stdout_lost_reader() {
+            tokio::time::sleep(READER_CHECK).await;
+        }
+    };
+    tokio::select! {
+        shown = show_steps(&mut feed, show) => shown,
+        () = reader_gone => Ok(()),
+    }
+}
+
+/// Passes the data of each event to `show`, until that returns false. The changes of a batch are
+/// shown once all have arrived.
+async fn show_steps(
+    feed: &mut Feed,
+    show: &mut (dyn FnMut(Value) -> bool + Send),
+) -> Result<(), Failure> {
     let mut step: Vec<Value> = Vec::new();
     loop {
-        let mut events = client.follow(path, last.as_deref()).await?;
-        while let Ok(Some(event)) = events.next().await {
-            let Ok(data) = serde_json::from_str::<Value>(&event.data) else { continue };
+        let FeedEvent { kind, data } = feed.next().await?;
 
-            // The changes of a batch are shown once all have arrived. A gap takes the place of a
-            // step that it has cut.
-            if event.kind == "missed" {
-                step.clear();
-            }
-            let ends_step = data["more"] != true;
-            step.push(data);
-            if ends_step && !step.drain(..).all(&mut *show) {
-                return Ok(());
-            }
+        // A gap takes the place of a step that it has cut.
+        if kind == "missed" {
+            step.clear();
         }
-
-        last = Some(events.resume_id());
-        tokio::time::sleep(RESUME_PAUSE).await;
+        let ends_step = data["more"] != true;
+        step.push(data);
+        if ends_step && !step.drain(..).all(&mut *show) {
+            return Ok(());
+        }
     }
 }

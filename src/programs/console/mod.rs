@@ -16,6 +16,7 @@ mod claims;
 mod command;
 mod execute;
 mod failure;
+pub(crate) mod feed;
 pub(crate) mod fence;
 pub(crate) mod fleet;
 mod prompt;
@@ -34,13 +35,15 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
 use self::above_prompt::AbovePrompt;
-pub(crate) use self::answer::{Output, Style, about_one_copy, about_siblings};
+pub(crate) use self::answer::{
+    Output, Style, about_conflicts, about_one_copy, about_siblings, all, imported,
+};
 use self::claims::PromptClaims;
 use self::command::Line;
 pub(crate) use self::execute::{confirming, execute};
 pub(crate) use self::failure::{Failure, failure_of};
 use self::prompt::{Completion, Prompt, prompt};
-pub(crate) use self::silence::unless_silent;
+pub(crate) use self::silence::{unless_silent, while_answering};
 pub(crate) use self::spread::is_alone;
 use crate::client::Client;
 use crate::encoding::decoded;
@@ -440,7 +443,8 @@ impl CommandLoop {
         };
 
         // The command fails if its peer stops answering health probes meanwhile.
-        let work = unless_silent(client.clone(), claims.execute(client, command, &mut show));
+        let work =
+            while_answering(client.clone(), command, claims.execute(client, command, &mut show));
 
         // With `peer --attach`, Ctrl-C cancels any command, which counts as a success. In a peer's
         // own console it cancels only a stream, and otherwise stops the peer.

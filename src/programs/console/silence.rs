@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Failure;
 use crate::client::{Client, ClientError};
+use crate::programs::config::attach_args::Command;
 
 /// Pause before each probe. Most commands have ended before the first one.
 const PAUSE: Duration = Duration::from_secs(2);
@@ -21,18 +22,43 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 /// was suspended.
 const MISSED_PROBES: u32 = 2;
 
+/// The way in which probes treat a peer that takes no connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Absence {
+    CountsAsSilence,
+    /// The command waits for its peer to return. Only a frozen peer ends it.
+    IsAwaited,
+}
+
 /// Runs `work`, and meanwhile probes the peer of `client`. If the peer stops answering the probes,
 /// `work` is cancelled and the result is a failure.
-///
-/// The probes have a task of their own, because `work` blocks its task while it prints to a slow
-/// reader.
 pub(crate) async fn unless_silent<T>(
     client: Client,
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
+    with_probes(client, Absence::CountsAsSilence, work).await
+}
+
+/// As [`unless_silent`], for the `work` of a command. A stream outlasts a restart of its peer.
+pub(crate) async fn while_answering(
+    client: Client,
+    command: &Command,
+    work: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
+    let absence = if command.is_stream() { Absence::IsAwaited } else { Absence::CountsAsSilence };
+    with_probes(client, absence, work).await
+}
+
+/// The probes have a task of their own, because `work` blocks its task while it prints to a slow
+/// reader.
+async fn with_probes<T>(
+    client: Client,
+    absence: Absence,
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
     let address = client.address();
     let mut probes = JoinSet::new();
-    probes.spawn(until_silent(client));
+    probes.spawn(until_silent(client, absence));
 
     tokio::select! {
         biased;
@@ -47,11 +73,11 @@ pub(crate) async fn unless_silent<T>(
 }
 
 /// Probes `/health`, and returns once `MISSED_PROBES` probes in a row have had no answer.
-async fn until_silent(mut client: Client) {
+async fn until_silent(mut client: Client, absence: Absence) {
     let mut missed = 0;
     while missed < MISSED_PROBES {
         sleep(PAUSE).await;
-        match timeout(PROBE_TIMEOUT, until_answered(&mut client)).await {
+        match timeout(PROBE_TIMEOUT, until_answered(&mut client, absence)).await {
             Ok(()) => missed = 0,
             Err(_) => missed += 1,
         }
@@ -59,9 +85,10 @@ async fn until_silent(mut client: Client) {
 }
 
 /// Requests `/health` until the peer is reached. A refusal is an answer too.
-async fn until_answered(client: &mut Client) {
+async fn until_answered(client: &mut Client, absence: Absence) {
     while let Err(ClientError::Unreachable { .. }) =
         client.ask("GET", "/health", &Value::Null).await
+        && absence == Absence::CountsAsSilence
     {
         sleep(PAUSE).await;
     }

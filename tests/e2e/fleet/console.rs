@@ -125,11 +125,11 @@ fn an_export_is_imported_whole_and_a_damaged_one_is_reported() {
     }
     assert_eq!(fleet.attach(&source, "export > backup").0, 0);
     assert_eq!(fleet.attach(&source, "export > /dev/full").0, 1);
-    for words in ["import backup --copies 1", "import --copies 1 < backup"] {
-        assert_eq!(
-            fleet.attach(&target, words),
-            (0, "imported written=5\n".to_owned(), String::new())
-        );
+    for (words, printed) in [
+        ("import backup --copies 1", "imported written=5\n"),
+        ("import --copies 1 < backup", "imported written=5 unchanged=5\n"),
+    ] {
+        assert_eq!(fleet.attach(&target, words), (0, printed.to_owned(), String::new()));
     }
     assert_eq!(target.get("/kvs?values=true")["values"], source.get("/kvs?values=true")["values"]);
     let backup = fleet.until_file("backup", |_| true);

@@ -5,35 +5,35 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::exit_reason::{ExitReason, warn};
+use super::failure::{Failure, failure_of};
 use crate::client::{Client, ClientError, Events};
-use crate::programs::console::failure_of;
+use crate::programs::warning::warn;
 
 /// Pause before a request to a peer that is not running or not ready is repeated.
-pub(super) const RETRY: Duration = Duration::from_millis(100);
+pub(crate) const RETRY: Duration = Duration::from_millis(100);
 
 /// The text in a field of an event. Empty if there is none.
-pub(super) fn text_of<'a>(event: &'a Value, field: &str) -> &'a str {
+pub(crate) fn text_of<'a>(event: &'a Value, field: &str) -> &'a str {
     event[field].as_str().unwrap_or_default()
 }
 
 /// Fails with an error that waiting will not end, which is one with a status 4xx.
-pub(super) fn fail_if_lasting(error: &ClientError) -> Result<(), ExitReason> {
+pub(crate) fn fail_if_lasting(error: &ClientError) -> Result<(), Failure> {
     match error.status() {
-        Some(400..500) => Err(ExitReason::of_failure(failure_of(error))),
+        Some(400..500) => Err(failure_of(error)),
         _ => Ok(()),
     }
 }
 
 /// One event of a [`Feed`].
-pub(super) struct FeedEvent {
+pub(crate) struct FeedEvent {
     /// Its type, such as `missed`. Empty for an ordinary event.
     pub kind: String,
     pub data: Value,
 }
 
 /// The events at one path of the HTTP API, over as many connections as that takes.
-pub(super) struct Feed {
+pub(crate) struct Feed {
     client: Client,
     path: String,
     /// The line on stderr each time that the stream is open.
@@ -49,6 +49,12 @@ impl Feed {
         Self { client, path, opened_text, events: None, last_id: None }
     }
 
+    /// Opens the first stream without a line on stderr, and without a wait for the peer.
+    pub(crate) async fn open_now(&mut self) -> Result<(), ClientError> {
+        self.events = Some(self.client.follow(&self.path, None).await?);
+        Ok(())
+    }
+
     /// Ends the stream. The next one does not resume it.
     pub(crate) fn begin_anew(&mut self) {
         self.events = None;
@@ -56,7 +62,7 @@ impl Feed {
     }
 
     /// Waits for the next event with JSON data. If the stream ends, a new one resumes it.
-    pub(crate) async fn next(&mut self) -> Result<FeedEvent, ExitReason> {
+    pub(crate) async fn next(&mut self) -> Result<FeedEvent, Failure> {
         loop {
             let Some(events) = &mut self.events else {
                 self.events = Some(self.connect().await?);
@@ -78,7 +84,7 @@ impl Feed {
 
     /// Opens the stream. It waits for a peer that is not running or not ready, and warns of that
     /// once.
-    async fn connect(&mut self) -> Result<Events, ExitReason> {
+    async fn connect(&mut self) -> Result<Events, Failure> {
         let mut has_warned = false;
         loop {
             let error = match self.client.follow(&self.path, self.last_id.as_deref()).await {
