@@ -1,4 +1,4 @@
-//! Makes and finds [write-offs](StoreState::write_off) (docs/design/order.md).
+//! Makes and finds [write-offs](StoreState::write_off).
 //!
 //! The seeds remember which writes the next holder of each lock needs, for up to a hundred thousand
 //! locks. After a restore no member has many of those writes. So the restored store gets a write

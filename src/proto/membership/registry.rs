@@ -460,9 +460,8 @@ impl Registry {
         self.len() == 0
     }
 
-    /// Sum over all records, modulo 2^64, of a hash of address, incarnation and status
-    /// (docs/protocol.md, section 1). Unlike a digest, it is updated incrementally. It detects
-    /// accidental differences, but not forgery.
+    /// Sum over all records, modulo 2^64, of a hash of address, incarnation and status. Unlike a
+    /// digest, it is updated incrementally. It detects accidental differences, but not forgery.
     pub fn sum(&self) -> u64 {
         self.0.sum
     }

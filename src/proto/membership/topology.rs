@@ -1,7 +1,7 @@
 //! The overlay as its peers report it, for operators.
 //!
 //! A link counts only if both ends report it, so no peer can invent links on its own. No decision
-//! depends on this graph (docs/design/overlay.md).
+//! depends on this graph.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -81,7 +81,7 @@ pub enum Claims {
     Retired3(Retired),
     Retired4(Retired),
     /// The votes of a seed. It goes to another seed before each comparison of registries.
-    /// `request` is always None.
+    /// `request` is always None, and `floor` is the greatest token.
     Table {
         request: Option<u64>,
         floor: u64,

@@ -22,7 +22,8 @@ pub(crate) const MAX_SAMPLES: usize = 32;
 pub enum Custody {
     /// Sent first on a link, after each change, and before the answer to `Inspection::AskWrites`.
     State(PeerState),
-    /// The sender stops, and holds these messages.
+    /// The sender stops, and holds these messages. Without seeds, serial 0 follows the record of
+    /// its leave, and requests a confirmation of that (`peer::leave_hand_over`).
     Question { serial: u64, messages: MessageNumbers },
     /// The sender stays, and lacks these messages of the question. A peer that stops too sends its
     /// state instead.

@@ -167,7 +167,7 @@ pub enum Broadcast {
     Prune,
     /// Requests the receiver to push messages over this link.
     Graft,
-    /// Requests messages.
+    /// Requests announced messages that have not arrived. The answer may leave some out.
     Want(Vec<(Tag, Runs)>),
     /// Latency from the sender to the root of the tree, in microseconds. None if the sender has no
     /// path to it.

@@ -122,7 +122,8 @@ impl Welcome {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Refusal {
     pub reason: Refused,
-    /// Processes to dial instead, if this one has no free link.
+    /// Processes to dial instead: some neighbours with `Full`, and the seeds in force with
+    /// `SeedList`.
     pub others: Vec<Addr>,
 }
 

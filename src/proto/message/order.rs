@@ -50,7 +50,7 @@ pub enum Ordered {
     Tags(Vec<(TaggedMember, VersionVector)>),
     /// Requests the lowest number of this origin that the receiver can still pass on.
     AskStart(Tag),
-    /// Answers `AskStart` with that number.
+    /// Answers `AskStart` with that number, or with `u64::MAX` if there is none.
     Start(Tag, u64),
     /// Names slow transfers that are moving.
     Moving(Vec<Notice>),

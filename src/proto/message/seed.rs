@@ -81,7 +81,8 @@ pub enum ToPeer {
     List { request: u64, records: Records, more: bool },
     /// The peer has the whole registry.
     Unchanged { request: u64 },
-    /// Records that have changed.
+    /// The present record of a member whose earlier incarnation was reported dead. Without a
+    /// record it is a sign of life, while a registration takes long.
     Update(Records),
     /// Answers a death report about an address that is not a member.
     NoMember { peer: Addr },

@@ -23,6 +23,7 @@ pub enum Signal {
         served: u64,
     },
     /// A *receipt*: the `Mark` with this serial has arrived, and so have the payloads before it.
+    /// Serial 0 answers no mark, and reports the intake of a sender that begins to lag.
     Receipt(u64, Intake),
     Offer(Offer),
     Answer(Answer),

@@ -21,7 +21,7 @@ pub enum Tags {
     /// The *sum*: a checksum over all tags that the sender has. A receiver with another sum sends
     /// its tags.
     Sum(u64),
-    /// Tags that the receiver may lack.
+    /// Tags that the receiver may lack. Without any entry, it ends an empty table.
     Changed(Vec<TaggedMember>),
 }
 

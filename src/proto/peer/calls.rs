@@ -1,4 +1,4 @@
-//! Direct requests between the programs at two members (docs/protocol.md, section 2.13).
+//! Direct requests between the programs at two members.
 //!
 //! A caller opens one connection to a member, and sends all its requests over it. Replies carry the
 //! number of their request, so they may come in any order. A request is sent at most once.

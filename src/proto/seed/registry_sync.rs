@@ -11,7 +11,8 @@
 //!
 //! Neither seed keeps state between the steps. So a lost message costs only the time until the next
 //! comparison. The last frame of records has `done`. It confirms that the sender has now sent all
-//! records that it had when the walk began.
+//! records that it had when the walk began. A seed with an empty disk needs that promise. The
+//! comparison of messages between peers does not make it, so the seeds have a method of their own.
 //!
 //! Records of members that left or died long ago are removed in rounds. If one seed still listed
 //! such a member as alive, it could bring the member back. So a record is removed only after all

@@ -133,8 +133,8 @@ pub(super) fn shorten_reason(reason: &mut String) {
     }
 }
 
-/// The links of the overlay, as peers report them (docs/design/overlay.md). A peer reports
-/// to one seed, which sends the report to the others with its next comparison.
+/// The links of the overlay, as peers report them. A peer reports to one seed, which sends the
+/// report to the others with its next comparison.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct ReportedLinks {
     /// The latest report of each member's present incarnation.

@@ -1,4 +1,4 @@
-//! A disk without room for the writes of other replicas (docs/design/store.md).
+//! A disk without room for the writes of other replicas.
 //!
 //! Such a replica is not ready, and fetches nothing that it would have to discard. A failed attempt
 //! shows how much room the missing writes need. One rule allows the next attempt

@@ -2,6 +2,10 @@
 //!
 //! The receiver of a notice probes the suspect itself. It answers with `Witness` if the probe
 //! fails, and with `Refute` if the suspect runs. This file has both sides of that exchange.
+//!
+//! A notice goes to only a few members, and they do not pass it on. Otherwise each peer on one side
+//! of a partition would probe each peer on the other. When many peers die at once, that flood of
+//! probes could keep the seeds from ever deciding.
 
 use super::FailureDetector;
 use super::probes::{Probe, Reason};
