@@ -67,7 +67,7 @@ fn has_state(process: &SeedProcess, peer: usize, state: Entry) -> bool {
 }
 
 /// Before a seed list is in force anywhere, a quorum of its seeds and a quorum of the list before
-/// have it on disk (docs/design/membership.md).
+/// have it on disk (docs/CONTRACT.md).
 pub fn the_current_list_is_agreed_on(scenario: &Scenario, world: &World) -> bool {
     // Without a list on disk, a voting seed would start as a new one after a restart.
     let mut voting = world.processes.iter().filter(|process| process.is_relied_on());

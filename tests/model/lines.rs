@@ -1,5 +1,4 @@
-//! The tickets and turns of the model's peers, as far as the seeds' answers show them
-//! (docs/protocol.md, 2.12).
+//! The tickets and turns of the model's peers, as far as the seeds' answers show them.
 
 use rumormill::internals::proto::base::planted::ClaimFlaw;
 use rumormill::internals::proto::message::claims::{LineState, ToClaimant, ToVoter};

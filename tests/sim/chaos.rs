@@ -263,7 +263,7 @@ fn wait_for_healing(world: &mut World, injector: &mut FaultInjector) -> Option<D
     healed_at.map(|at| at.since(calm_since))
 }
 
-/// Sends `PUT /view` to each peer that reports another network at a contact's address, in the two
+/// Sends `PUT /view` to each peer that reports another network at a contact's address, in the
 /// cases that docs/design/without-seeds.md names as limits.
 fn join_reported_networks(world: &mut World) {
     for id in world.peers_up() {

@@ -32,7 +32,7 @@ const NEW_LINKS: Duration = Duration::from_secs(40);
 /// that it is named.
 const TOLERATED_WITHOUT_LINK: Duration = Duration::from_secs(5);
 /// One run in this many may exceed its tolerated time, by `RARE_DELAY` at most. Such a delay earns
-/// no rule of flow control (docs/design/slow-links.md).
+/// no rule of flow control.
 const RARE: usize = 200;
 const RARE_DELAY: Duration = Duration::from_secs(8);
 /// Time within which a limping member has to give a write and to get one. Its requests may wait

@@ -1,4 +1,4 @@
-//! A peer whose volume is too small for the store (docs/design/store.md).
+//! A peer whose volume is too small for the store.
 
 use std::time::Duration;
 

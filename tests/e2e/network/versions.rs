@@ -386,7 +386,7 @@ impl Old {
     fn start() -> Self {
         let listener = TcpListener::bind(SocketAddr::from(ANY)).unwrap();
         let port = listener.local_addr().unwrap().port();
-        // Ports from 251 on take three bytes (docs/protocol.md, section 1).
+        // Ports from 251 on take three bytes (docs/protocol.md).
         let bytes = |port: u16| [&[0xfb], &port.to_le_bytes()[..]].concat();
         let mut said = fixtures::recorded(LOWEST.number());
         for (_, frame) in said.iter_mut().take_while(|(name, _)| *name != "Ping") {
