@@ -51,7 +51,7 @@ impl Machines {
 
     /// Starts a peer with the arguments that the manual gives for a pod without seeds.
     fn start_pod(&self, place: usize) -> Running {
-        let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operating.md");
+        let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("contrib/kubernetes/README.md");
         let manual = fs::read_to_string(manual).unwrap();
         let args = manual.lines().find_map(|line| line.strip_prefix("    args: [peer,")).unwrap();
         let ip = Namespaces::host(place).to_string();

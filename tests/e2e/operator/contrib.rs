@@ -163,7 +163,10 @@ fn the_debian_package_has_a_short_description_and_all_linked_files() {
         let links = text.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
         let beside = Path::new(page).parent().unwrap();
         let links = links.filter(|link| !link.contains("://") && !link.is_empty());
-        let links = links.map(|link| beside.join(link).to_str().unwrap().to_owned());
+        let links = links.map(|link| match link.strip_prefix("../") {
+            Some(from_root) => from_root.to_owned(),
+            None => beside.join(link).to_str().unwrap().to_owned(),
+        });
         let is_part = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
         let named = words(&text, "contrib/", is_part).into_iter();
         for name in links.chain(named) {
