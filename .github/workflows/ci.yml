@@ -1,4 +1,5 @@
 # The checks are in .ci/run, so that they also run without GitHub (docs/testing.md).
+# This file is checked only with actionlint, and is untested on GitHub.
 name: ci
 
 on:

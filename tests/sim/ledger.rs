@@ -4,6 +4,9 @@
 //! counts of a network with such events, less those of its idle twin. All networks have three seeds
 //! and a key. A row of a start is the work for each peer when all start at once, until 15 s after
 //! the last one is ready. The second table has the seconds that each trouble of `outages` costs.
+//!
+//! `RUMORMILL_WRITE_LEDGER=1 cargo test --profile deep --test sim no_cost_has` writes the file
+//! anew. Its commit gives the reason.
 
 use std::fmt::Write;
 use std::fs;

@@ -2,7 +2,7 @@
 //! unflagged. A lock beside the load is kept, and afterwards the network is soon idle.
 //!
 //! Work takes time here ([`super::processors`]), so a peer that walks its backlog falls further
-//! behind.
+//! behind. `cargo bench --bench loads` runs the same loads with real processes.
 
 use std::time::Duration;
 

@@ -4,6 +4,9 @@
 //! random generator is seeded with that number. `RUMORMILL_SIM_SEED=N` replays one number and
 //! writes its whole trace into a file. `tools/simulate.rs` includes this file without the tests.
 //!
+//! `RUMORMILL_SIM_RUNS` sets the number of runs, and `RUMORMILL_SIM_SEED` is then the first one.
+//! Name a test as well, since these variables change all tests.
+//!
 //! # The engine
 //!
 //! - [`world`] holds time, the [`node`]s and the [`queue`] of events. It is the host of every

@@ -1,4 +1,8 @@
 //! The trace of a run, as a hash to compare or as text to read.
+//!
+//! A failing run writes the text to `target/tmp/sim-Seeds-17.log`, or `sim-Peers-17.log` without
+//! seeds, where 17 is its number. A line has the time, the node, and a sign: `<-` an input, `->` an
+//! effect, three spaces a log line, `==` a fault, `!!` a violation.
 
 use std::fmt::{self, Write as _};
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -1,5 +1,9 @@
 //! The two sizes of a test. `cargo deep` chooses the deep one, and `cargo test` the quick one
 //! (docs/testing.md).
+//!
+//! The deep size has hundreds of simulated runs, all states of the smaller models, and longer
+//! faults. `RUMORMILL_DEEP=1` selects it. Some long tests read a variable of their own for a still
+//! larger size, which `grep -r from_env tests` lists.
 
 /// Whether `RUMORMILL_DEEP=1` is set.
 pub fn is_deep() -> bool {

@@ -1,4 +1,15 @@
 //! Polling, for conditions that no event announces: a line in a file, the end of a process.
+//!
+//! [`TIMEOUT`] is the only upper bound on wall time. Lower bounds are allowed, and a fixed wait is
+//! used only where time itself is the subject.
+//!
+//! | to show that | the test |
+//! | --- | --- |
+//! | a process does not wait for a time limit | sets that limit to [`NEVER`], and waits for the event |
+//! | a process gives up after a long fixed time | polls with [`poll_beyond`] |
+//! | a crowd delays no client | checks that the crowd's connections are still open after the answer |
+//! | the fast path was taken | checks the status of the answer, or the reason in the log |
+//! | something works inside a short fixed window of a process | repeats the attempt with [`until`], and fails if none succeeds |
 
 use std::time::{Duration, Instant};
 

@@ -1,9 +1,23 @@
 //! The cost of an everyday event for a network's programs, in one build and against others.
-//! `benches/compare` runs it, and docs/testing.md explains the cases and the rows. It needs root.
+//! `benches/compare` runs it. It needs root.
 //!
 //! `cargo bench -p harness --bench events -- FOLDER... [ROUNDS] [CASE...]`: each FOLDER is a full
 //! path, with a `seed` and a `peer`. The builds take turns. Each run has a new network, because
 //! peers remember for a while how their neighbours have fared.
+//!
+//! A network has three seeds and four peers. One peer publishes at a steady rate, and writes ten
+//! times a second. Each peer has a subscriber, holds one lock, and keeps taking another one. The
+//! event happens to the fourth peer, the *member*, which also publishes and writes a little.
+//!
+//! The cases are `join`, `restart`, `leave`, `freeze`, `pauses` and `kill`, for which a number
+//! draws the load and the links. `join:7` is the same case in each round and each call, and `all:7`
+//! selects each event with that number. `newcomer` and `freeze-in-bulk` are fixed ([`cases`]).
+//!
+//! The table has the rows of [`tally::Figure`] for the three other peers together, and for the
+//! member. A cell has the median and the range of the rounds, and the ratio of this tree's median
+//! to it. Rows that are zero in all runs are left out, and those of the subscribers cover only the
+//! steady publisher. A longest delay is noisy, so trust a difference only if the ranges are far
+//! apart.
 
 mod cases;
 mod clients;
