@@ -1,4 +1,4 @@
-// The service of docs/javascript.md as it is printed: in Node, behind nginx, and in a page of another site.
+// The service of contrib/javascript: in Node, behind nginx, and in a page of another site.
 
 import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
@@ -12,9 +12,8 @@ import { launchBrowser } from './browser.mjs';
 import { ask, freeze, Network, run, until } from './network.mjs';
 import { behindNginx } from './nginx.mjs';
 
-const SERVICE = readFileSync(new URL('../../docs/javascript.md', import.meta.url), 'utf8')
-  .split('```js\n')[1]
-  .split('```')[0];
+const SERVICE_PATH = join(import.meta.dirname, '../../contrib/javascript/service.mjs');
+const SERVICE = readFileSync(SERVICE_PATH, 'utf8');
 /** Milliseconds for a line to appear. A new leader waits for the ttl, and for the vote on a frozen peer. */
 const PATIENCE = 90_000;
 
@@ -46,11 +45,9 @@ class Output {
 }
 
 function startService(t, { url, token = '' }) {
-  const child = run(
-    process.execPath,
-    ['--input-type=module', '-e', SERVICE, 'service.mjs', url.slice(0, -1)],
-    { env: { HTTP_TOKEN: token } },
-  );
+  const child = run(process.execPath, [SERVICE_PATH, url.slice(0, -1)], {
+    env: { HTTP_TOKEN: token },
+  });
   t.after(() => child.kill('SIGKILL'));
   const output = new Output();
   createInterface(child.stdout).on('line', (line) => output.lines.push(line));
