@@ -49,7 +49,6 @@ const SOURCES: &[(&str, Unit, &str, &str)] = &[
     ("time for which messages are kept for a stream", Time, "MAX_ABSENCE", ""),
     ("size of the store", Bytes, "--max-store-bytes", ""),
     ("characters of a key", Count, "--max-key-bytes", ""),
-    ("greatest `--max-key-bytes`", Count, "MAX_KEY", ""),
     ("value, as JSON text", Bytes, "MAX_VALUE", ""),
     ("nesting of a value", Count, "MAX_DEPTH", ""),
     ("concurrent values of a key", Count, "MAX_SIBLINGS", "versions"),

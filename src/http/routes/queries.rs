@@ -1,5 +1,5 @@
-//! Queries: a text to many members at once, and the answer of a program at each (docs/protocol.md,
-//! section 2.13). This file asks. `answerers` passes the queries that arrive to their programs.
+//! Queries: a text to many members at once, and the answer of a program at each. This file
+//! asks. `answerers` passes the queries that arrive to their programs.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Gives freed memory back to the system while a node runs (docs/design/load.md).
+//! Gives freed memory back to the system while a node runs.
 //!
 //! A [trim](Allocator::trim) makes a system call for each hole in the heap, also for holes that it
 //! has given back before. So it runs only after the [slack](Usage::slack) has changed. Neither the

@@ -6,6 +6,7 @@ mod followers;
 mod handlers;
 mod long_requests;
 pub mod members;
+mod prefixes;
 mod publishing;
 mod queries;
 mod recipes;

@@ -146,6 +146,76 @@ impl Drop for Hosts {
     }
 }
 
+/// The value of each key that both old stores have, as it is after the move.
+const MOVED: &str = r#"{"app/":"","app/db/host":"a \"ü\"\n","app/logo":{"base64":"/wCA"}}"#;
+
+#[test]
+fn an_export_of_consul_or_etcd_moves_with_each_byte() {
+    require!(Namespaces, Program("curl"), Program("jq"));
+    let hosts = Hosts::new();
+    let [filter, import, read_bytes] = &blocks("From Consul")[..] else { panic!("three blocks") };
+    let consul = r#"[{"key": "app/", "flags": 0, "value": ""},
+        {"key": "app/db/host", "flags": 0, "value": "YSAiw7wiCg=="},
+        {"key": "app/logo", "flags": 0, "value": "/wCA"}]"#;
+    let etcd = r#"{"header": {"revision": 4}, "count": 3, "kvs": [{"key": "YXBwLw==", "version": 1},
+        {"key": "YXBwL2RiL2hvc3Q=", "value": "YSAiw7wiCg=="}, {"key": "YXBwL2xvZ28=", "value": "/wCA"}]}"#;
+
+    let attach = |words| hosts.run(WEB, &format!("peer --attach 127.0.0.1:8000 {words}")).unwrap();
+    for old in [consul, etcd] {
+        attach("delete --all");
+        hosts.write("old.json", old);
+        hosts.run(WEB, &format!("{filter}{import}{read_bytes}")).unwrap();
+        assert_eq!(attach("get --prefix app/").trim_end(), MOVED);
+        assert_eq!(fs::read(hosts.sandbox.path("logo")).unwrap(), b"\xff\x00\x80");
+    }
+
+    hosts.write("old.json", r#"{"kvs": [{"key": "/w==", "value": "YQ=="}]}"#);
+    assert_eq!(hosts.run(WEB, import), None, "a key that is no text is not renamed");
+}
+
+#[test]
+fn a_rollback_restores_a_tree_and_its_configuration_file() {
+    require!(Namespaces, Program("curl"), Program("jq"));
+    let mut hosts = Hosts::new();
+    let [save, go_back] = &blocks("A rollback")[..] else { panic!("two blocks") };
+    let put = |hosts: &Hosts, lines: &str| {
+        hosts.run(WEB, &format!("printf '{lines}' | peer --attach 127.0.0.1:8000")).unwrap();
+    };
+    let until_rendered = |hosts: &Hosts, text: &str| {
+        until(text, || hosts.run(BALANCER, "cat app.conf").filter(|conf| conf == text));
+    };
+
+    put(&hosts, r#"put app/db/host "one"\nput app/db/port 5"#);
+    hosts.run(WEB, save).unwrap();
+    hosts.start(BALANCER, &blocks("A configuration file")[0]);
+    put(&hosts, r#"put app/db/host "two"\nput app/db/user "new"\nput other 1"#);
+    until_rendered(&hosts, "host=two\nport=5\nuser=new\n");
+
+    let counts = "written=2 unchanged=1 deleted=1";
+    assert_eq!(
+        hosts.run(WEB, go_back).unwrap(),
+        format!("replace app/db/host\ndelete app/db/user\ndry run {counts}\nimported {counts}\n")
+    );
+    until_rendered(&hosts, "host=one\nport=5\n");
+    assert_eq!(hosts.run(WEB, "peer --attach 127.0.0.1:8000 get other").unwrap(), "1\n");
+}
+
+#[test]
+fn a_counter_and_a_set_take_writes_without_a_seed() {
+    require!(Namespaces, Program("curl"), Program("jq"));
+    let mut hosts = Hosts::new();
+    let [write, read] = &blocks("A counter")[..] else { panic!("two blocks") };
+    assert_eq!(hosts.run(WEB, read).unwrap(), "0\n[]\n");
+
+    hosts.kill(|_, script| script.contains("seed "));
+    for (host, user) in [(WEB, "ann"), (BALANCER, "ann"), (WEB, "bob")] {
+        hosts.run(host, &format!("NAME=host$HOST USER={user}\n{write}")).unwrap();
+    }
+    for host in [BALANCER, WEB] {
+        hosts.until(host, read, "3\n[\"ann\",\"bob\"]\n");
+    }
+}
+
 #[test]
 fn nginx_follows_the_web_servers_and_their_health() {
     require!(Namespaces, Program("nginx"), Program("jq"), Program("curl"));
