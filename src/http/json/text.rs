@@ -197,14 +197,14 @@ impl Structure {
 
 /// Returns the rest of the text after a string whose opening quote was read.
 fn after_string(mut text: &[u8]) -> &[u8] {
-    while let Some((first, after)) = text.split_first() {
-        match first {
-            b'"' => return after,
-            b'\\' => text = after.get(1..).unwrap_or_default(),
-            _ => text = after,
+    while let Some(at) = memchr::memchr2(b'"', b'\\', text) {
+        if text[at] == b'"' {
+            return &text[at + 1..];
         }
+        // The byte after a backslash ends no string.
+        text = text.get(at + 2..).unwrap_or_default();
     }
-    text
+    &[]
 }
 
 /// Checks that a number survives parsing. Integers must stay exact, because they may be

@@ -219,6 +219,14 @@ impl<'de> Visitor<'de> for &mut Rewriter {
         self.print(value)
     }
 
+    /// The parser lends a string only if it has no escape. Both forms then spell it as it is.
+    fn visit_borrowed_str<E: Error>(self, value: &'de str) -> Result<(), E> {
+        self.output.text.push(b'"');
+        self.output.text.extend_from_slice(value.as_bytes());
+        self.output.text.push(b'"');
+        Ok(())
+    }
+
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
         self.open(b'[');
         while items.next_element_seed(&mut *self)?.is_some() {
