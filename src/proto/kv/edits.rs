@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::session::WriterKnowledge;
 use super::store::{EditResult, StoreState};
 use super::value::Value;
-use super::write::{Edit, Edited, MAX_WRITERS, Write, key_size};
+use super::write::{Edit, Edited, MAX_WRITERS, Version, Write, key_size};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::replica_name::is_anchor_name;
 use crate::proto::base::time::Time;
@@ -45,7 +45,7 @@ impl StoreState {
         seen: Option<&Seen>,
     ) -> Option<(Arc<Write>, Seen)> {
         let knowledge = self.writer_knowledge(seen, [key], []);
-        if !self.has_seen_any(key, &knowledge) {
+        if !self.has_seen_any(self.get(key), &knowledge) {
             return None;
         }
         Some(self.write_one(now, Edit { key: key.into(), value: None }, seen))
@@ -56,7 +56,8 @@ impl StoreState {
     fn write_one(&mut self, now: Time, edit: Edit, seen: Option<&Seen>) -> (Arc<Write>, Seen) {
         let knowledge = self.writer_knowledge(seen, [&*edit.key], []);
         self.follow_clock(now);
-        let write = Arc::new(self.draft(now, edit, &knowledge, 0));
+        let current = self.get(&edit.key);
+        let write = Arc::new(self.draft(now, edit, current, &knowledge, 0));
         self.apply(&write);
 
         let is_replaced = |dot: &Dot| write.replaces.contains(dot);
@@ -70,21 +71,21 @@ impl StoreState {
         self.context.has_room_to_begin(&self.me)
     }
 
-    /// Whether a write would leave few enough siblings on a key. It leaves the versions that its
-    /// writer has not seen.
-    pub(super) fn may_add_sibling(&self, key: &str, knowledge: &WriterKnowledge) -> bool {
-        let unseen = self.get(key).len() - self.seen_versions(key, knowledge).len();
+    /// Whether a write would leave few enough siblings on a key with these versions. It leaves
+    /// those that its writer has not seen.
+    pub(super) fn may_add_sibling(&self, current: &[Version], knowledge: &WriterKnowledge) -> bool {
+        let unseen = current.len() - self.seen_versions(current, knowledge).len();
         !Bound::Siblings.is_reached(unseen, MAX_SIBLINGS)
     }
 
-    /// Whether a client has seen any version that a key has.
-    pub(super) fn has_seen_any(&self, key: &str, knowledge: &WriterKnowledge) -> bool {
-        !self.seen_versions(key, knowledge).is_empty()
+    /// Whether a client has seen any of these versions.
+    pub(super) fn has_seen_any(&self, current: &[Version], knowledge: &WriterKnowledge) -> bool {
+        !self.seen_versions(current, knowledge).is_empty()
     }
 
-    /// The versions of a key that a client has seen, the default one first.
-    fn seen_versions(&self, key: &str, knowledge: &WriterKnowledge) -> Vec<Dot> {
-        let dots = self.get(key).iter().map(|version| &version.dot);
+    /// Those of a key's `current` versions that a client has seen, the default one first.
+    fn seen_versions(&self, current: &[Version], knowledge: &WriterKnowledge) -> Vec<Dot> {
+        let dots = current.iter().map(|version| &version.dot);
         let Some(seen) = &knowledge.seen else { return dots.cloned().collect() };
 
         let clock = self.seals.view(&seen.clock);
@@ -132,15 +133,23 @@ impl StoreState {
         // them together.
         let mut drafts = Vec::new();
         let mut edited = Vec::new();
+        let mut growth = Growth::default();
         for edit in edits {
-            let is_new = self.get(&edit.key).is_empty();
+            // The search for a key is the largest cost of a write, so it is made once.
+            let current = self.get(&edit.key);
+            let is_new = current.is_empty();
             let is_delete = edit.value.is_none();
             if is_new && is_delete {
                 edited.push(Edited::Absent);
                 continue;
             }
 
-            let dot = self.add_drafts(now, edit, &knowledge, &mut drafts);
+            let first_draft = drafts.len();
+            let dot = self.add_drafts(now, edit, current, &knowledge, &mut drafts);
+            for write in &drafts[first_draft..] {
+                growth.add(write, current);
+            }
+
             edited.push(if is_delete {
                 Edited::Deleted(dot)
             } else if is_new {
@@ -149,7 +158,7 @@ impl StoreState {
                 Edited::Replaced(dot)
             });
         }
-        if !self.has_room_for_writes(&drafts, most) {
+        if !growth.fits(self.bytes(), most) {
             return None;
         }
 
@@ -176,7 +185,8 @@ impl StoreState {
         Some(EditResult { writes, edited, seen })
     }
 
-    /// Adds the write of one edit to the `drafts` of its request, and returns its dot.
+    /// Adds the write of one edit to the `drafts` of its request, and returns its dot. `current`
+    /// has the versions of its key.
     ///
     /// A write has to remove each version of its key that its client has seen. It removes those
     /// that its `past` lists, and `replaces` repeats the ones that this replica has. But a past has
@@ -186,15 +196,16 @@ impl StoreState {
         &self,
         now: Time,
         edit: Edit,
+        current: &[Version],
         knowledge: &WriterKnowledge,
         drafts: &mut Vec<Write>,
     ) -> Dot {
-        let mut write = self.draft(now, edit, knowledge, drafts.len() as u64);
+        let mut write = self.draft(now, edit, current, knowledge, drafts.len() as u64);
 
         // `draft` has named the versions from the first on, and the first is the one that readers
         // are shown by default. So no delete removes it, and the key shows no other value in
         // between.
-        let mut unnamed = self.seen_versions(&write.key, knowledge);
+        let mut unnamed = self.seen_versions(current, knowledge);
         let named: BTreeSet<&Dot> = write.replaces.iter().collect();
         unnamed.retain(|dot| !named.contains(&dot));
 
@@ -230,19 +241,20 @@ impl StoreState {
         dot
     }
 
-    /// Builds a write of this replica without applying it. `before` is the number of earlier writes
-    /// of the request that are not applied either.
+    /// Builds a write of this replica without applying it. `current` has the versions of its key.
+    /// `before` is the number of earlier writes of the request that are not applied either.
     fn draft(
         &self,
         now: Time,
         Edit { key, value }: Edit,
+        current: &[Version],
         knowledge: &WriterKnowledge,
         before: u64,
     ) -> Write {
-        let mut replaces = self.seen_versions(&key, knowledge);
+        let mut replaces = self.seen_versions(current, knowledge);
         let mut past = match self.whole_past(knowledge) {
             Some(past) => past,
-            None => self.short_past(&key, &replaces, knowledge, before),
+            None => self.short_past(current, &replaces, knowledge, before),
         };
 
         // Other replicas refuse a write that replaces a version outside its past, and a short past
@@ -258,7 +270,7 @@ impl StoreState {
 
         // A sibling that is here already is older, whatever the clock of its writer has shown. So
         // the write gets a later Lamport time.
-        let sibling = self.get(&key).iter().find(|version| !replaces.contains(&version.dot));
+        let sibling = current.iter().find(|version| !replaces.contains(&version.dot));
         let sibling_lamport = sibling.map_or(0, |sibling| sibling.lamport);
         let lamport = self.lamport.saturating_add(before).max(sibling_lamport);
 
@@ -300,7 +312,7 @@ impl StoreState {
     /// write that has removed a version of the key here.
     fn short_past(
         &self,
-        key: &str,
+        current: &[Version],
         replaces: &[Dot],
         knowledge: &WriterKnowledge,
         before: u64,
@@ -321,7 +333,7 @@ impl StoreState {
         // The heads are the writes on which no other one depends. They imply all writes that this
         // replica has, so they are always enough. Entries that `clock` has already are left out.
         let has_sent_metadata = knowledge.seen.is_some();
-        past.floor = match self.floor_shorter_than_heads(key, knowledge) {
+        past.floor = match self.floor_shorter_than_heads(current, knowledge) {
             Some(floor) => floor,
             // A shorter floor is made from the client's metadata. Without any, the request's first
             // write has got the heads, and this one is applied after it. With metadata, the earlier
@@ -333,11 +345,11 @@ impl StoreState {
         past
     }
 
-    /// The writes on which a write to `key` has to depend, if the heads are too many and these
-    /// writes take fewer entries.
+    /// The writes on which a write to a key with the `current` versions has to depend, if the heads
+    /// are too many and these writes take fewer entries.
     fn floor_shorter_than_heads(
         &self,
-        key: &str,
+        current: &[Version],
         knowledge: &WriterKnowledge,
     ) -> Option<VersionVector> {
         if self.heads.len() <= self.bounds.entries {
@@ -348,7 +360,7 @@ impl StoreState {
         // version.
         let mut floor = knowledge.seen.as_ref()?.bound();
         floor.merge(&self.deletes);
-        for version in self.get(key) {
+        for version in current {
             floor.add(&version.dot);
         }
 
@@ -374,34 +386,40 @@ impl StoreState {
             clock.iter().filter(|(name, _)| is_anchor_name(name)).take(self.bounds.entries);
         Seen::of(anchors.map(|(name, count)| (name.clone(), count)).collect())
     }
+}
 
-    /// Whether a client may make these writes, each to a different key, in a store of at most
-    /// `most` bytes. Deletes are always allowed, and so are writes whose values take no more bytes
-    /// than those that they replace. Otherwise a client could not shrink a full store. Such a write
-    /// may still add metadata, which is bounded by the names of the replicas that write.
-    fn has_room_for_writes(&self, writes: &[Write], most: usize) -> bool {
-        // These count only the text of values.
-        let mut new_values = 0;
-        let mut old_values = 0;
-        // These count keys and metadata too, as the size of the store does.
-        let mut added = 0;
-        let mut freed = 0;
+/// The bytes by which the writes of a request change the store.
+#[derive(Default)]
+struct Growth {
+    /// These two count only the text of values.
+    new_values: usize,
+    old_values: usize,
+    /// These two count keys and metadata too, as the size of the store does.
+    added: usize,
+    freed: usize,
+}
 
-        for write in writes {
-            let current = self.get(&write.key);
-            for version in current.iter().filter(|version| write.replaces.contains(&version.dot)) {
-                old_values += version.value.text().len();
-                freed += version.size();
-            }
-
-            new_values += write.value.as_ref().map_or(0, |value| value.text().len());
-            added += write.version_size();
-            if current.is_empty() {
-                added += key_size(&write.key);
-            }
+impl Growth {
+    /// Counts a write to a key with the `current` versions.
+    fn add(&mut self, write: &Write, current: &[Version]) {
+        for version in current.iter().filter(|version| write.replaces.contains(&version.dot)) {
+            self.old_values += version.value.text().len();
+            self.freed += version.size();
         }
 
-        new_values <= old_values || self.bytes() - freed + added <= most
+        self.new_values += write.value.as_ref().map_or(0, |value| value.text().len());
+        self.added += write.version_size();
+        if current.is_empty() {
+            self.added += key_size(&write.key);
+        }
+    }
+
+    /// Whether a client may make the writes in a store that has `bytes`, and may have `most`.
+    /// Deletes are always allowed, and so are writes whose values take no more bytes than those
+    /// that they replace. Otherwise a client could not shrink a full store. Such a write may still
+    /// add metadata, which is bounded by the names of the replicas that write.
+    fn fits(&self, bytes: usize, most: usize) -> bool {
+        self.new_values <= self.old_values || bytes - self.freed + self.added <= most
     }
 }
 

@@ -87,7 +87,7 @@ impl ClientView<'_> {
 
     /// Fails with the versions of the key if the condition does not hold for them.
     fn check_condition(&self, key: &str, condition: &Condition) -> Result<(), StoreError> {
-        if condition.holds(self.store.get(key)) {
+        if *condition == Condition::default() || condition.holds(self.store.get(key)) {
             return Ok(());
         }
         let (versions, seen) = self.versions_and_seen(key);
@@ -97,17 +97,17 @@ impl ClientView<'_> {
     /// Checks whether a write can be made, apart from the size of the store.
     fn check_edit(&self, edit: &Edit, knowledge: &WriterKnowledge) -> Result<(), StoreError> {
         let key = &edit.key;
+        let current = self.store.get(key);
         let is_delete = edit.value.is_none();
 
         // A delete removes only the versions that its client has seen. If it would remove none, the
         // client is shown them instead.
-        if is_delete && !self.store.get(key).is_empty() && !self.store.has_seen_any(key, knowledge)
-        {
+        if is_delete && !current.is_empty() && !self.store.has_seen_any(current, knowledge) {
             let (versions, seen) = self.versions_and_seen(key);
             return Err(StoreError::Unseen { versions, seen });
         }
 
-        if !is_delete && !self.store.may_add_sibling(key, knowledge) {
+        if !is_delete && !self.store.may_add_sibling(current, knowledge) {
             return Err(StoreError::TooManySiblings);
         }
         Ok(())
