@@ -185,7 +185,8 @@ pub(crate) async fn guarded<F: Future<Output = Response>>(
     let is_allowed_preflight = is_preflight(&request) && checked.is_ok();
     let needs_cors = request.method() != Method::OPTIONS || is_allowed_preflight;
     let Ok(response) = match &gate.cors {
-        Some(cors) if needs_cors => cors.layer(service_fn(answer)).oneshot(request).await,
+        // The box keeps this large future out of each request without CORS.
+        Some(cors) if needs_cors => Box::pin(cors.layer(service_fn(answer)).oneshot(request)).await,
         _ => answer(request).await,
     };
     response

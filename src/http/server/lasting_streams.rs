@@ -54,7 +54,7 @@ pub(crate) async fn answer(
     let repeatable = (may_wait && body.is_end_stream()).then(|| parts.clone());
     let socket = parts.extensions.get::<ClientSocket>().cloned();
 
-    let mut response = route(&api, Request::from_parts(parts, body)).await;
+    let mut response = route(&api, kind, Request::from_parts(parts, body)).await;
 
     // The 503 becomes an open stream, which a task feeds once the route serves.
     if let Some(request) = repeatable
@@ -91,8 +91,8 @@ pub(crate) async fn answer(
     response
 }
 
-async fn route(api: &CurrentRoutes, request: Request) -> Response {
-    api.clone().for_route(Route::of(request.method(), request.uri())).await.answer(request).await
+async fn route(api: &CurrentRoutes, kind: Route, request: Request) -> Response {
+    api.clone().for_route(kind).await.answer(request).await
 }
 
 /// Whether an answer is a 503 that a stream waits out. A refusal because of the load is not,
@@ -116,7 +116,8 @@ async fn wait_and_serve(
     let response = loop {
         client.send(Ok(Bytes::from_static(b": waiting\n\n"))).await.ok()?;
         sleep(AGAIN).await;
-        let response = route(api, Request::from_parts(request.clone(), Body::empty())).await;
+        let kind = Route::of(&request.method, &request.uri);
+        let response = route(api, kind, Request::from_parts(request.clone(), Body::empty())).await;
         if !is_worth_waiting(&response) {
             break response;
         }

@@ -232,6 +232,13 @@ pub(crate) async fn seen_of(peer: &PeerHandle, body: &Value) -> Result<Option<Se
     let damaged = || bad(format!("{METADATA} is damaged; send it as the last answer had it"));
     let packed = packed.map(|text| Packed::read(&text).ok_or_else(damaged)).transpose()?;
 
+    // Only a packed list, or the name of a foreign replica, needs the replica to be read.
+    if packed.is_none()
+        && let Ok(seen) = Seen::from_json(&metadata, is_name)
+    {
+        return Ok(seen);
+    }
+
     let parsed = peer.look(move |machine| ParsedMetadata::of(machine, &metadata, packed)).await?;
     // `unread` is the packed list, if this replica could not read it yet.
     let ParsedMetadata { seen, unread } = parsed.map_err(|error| bad(error.to_string()))?;
