@@ -14,6 +14,7 @@ pub(super) mod key_watch;
 pub(super) mod keys;
 pub(super) mod metadata;
 mod prefixes;
+mod progress;
 mod pruning;
 pub(super) mod store_routes;
 

@@ -77,6 +77,16 @@ impl Writer {
         Box::pin(routes.long_requests.wait(self.client.as_ref(), written)).await?
     }
 
+    /// As [`write`](Self::write), but waits for no further copy. The caller has to confirm the
+    /// write later.
+    pub(crate) async fn write_ahead<T, F: Future<Output = Result<T, StoreError>>>(
+        &self,
+        routes: &StoreRoutes,
+        write: impl FnOnce(Store) -> F,
+    ) -> Result<F::Output, ApiError> {
+        self.fence.run(routes.store().copies(1, Duration::ZERO), write).await
+    }
+
     /// Reads the keys that a write is about to change, only while the client's grant lasts if it
     /// names one.
     pub(crate) async fn read(
@@ -89,8 +99,6 @@ impl Writer {
     }
 
     /// Waits until all writes of this replica have the client's copies, and returns their number.
-    /// A request that finds its work done calls this. It may repeat one that has failed for its
-    /// copies, and must not succeed with fewer.
     pub(crate) async fn confirm_present_state(
         &self,
         routes: &StoreRoutes,

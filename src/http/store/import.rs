@@ -109,12 +109,6 @@ impl<'a> Import<'a> {
     /// Writes all lines, and then prunes.
     async fn run(&mut self, lines: &mut Lines) -> Result<(), ApiError> {
         self.write_lines(lines).await?;
-
-        // An equal value may be of an earlier attempt that has failed for its copies.
-        if self.report.unchanged > 0 && self.report.changes.is_none() {
-            self.report.progress.copies = self.writer.confirm_present_state(self.routes).await?;
-        }
-
         self.report.check_refusals()?;
         self.prune().await
     }
@@ -176,12 +170,12 @@ impl<'a> Import<'a> {
             }
         }
 
-        self.batches.flush(&mut self.report).await
+        self.batches.finish(&mut self.report).await
     }
 
     /// Writes the lines so far, and fails because of the body.
     async fn abort(&mut self, line: u64, why: &str) -> Result<(), ApiError> {
-        self.batches.flush(&mut self.report).await?;
+        self.batches.finish(&mut self.report).await?;
         Err(self.report.ended_by(&Refusal::invalid(line, why)))
     }
 
@@ -243,7 +237,7 @@ impl<'a> Import<'a> {
         loop {
             let batch: Vec<Arc<str>> = lacking.by_ref().take(MAX_EDITS).collect();
             if batch.is_empty() {
-                return Ok(());
+                return progress.confirm(self.routes, self.writer, false).await;
             }
             progress.delete(self.routes, self.writer, &batch).await?;
         }

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use super::copies::Writer;
 use super::import_report::{Refusal, Report};
-use super::prefixes::is_made;
+use super::progress::{Batch, WIRE_BYTES, is_made};
 use super::store_routes::StoreRoutes;
 use crate::http::answer::ApiError;
-use crate::node::Store;
 use crate::proto::kv::request::{Request, StoreError};
 use crate::proto::kv::value::Value;
 use crate::proto::kv::write::Version;
@@ -65,11 +64,21 @@ pub(super) struct Batches<'a> {
     keys: HashSet<Arc<str>>,
     /// Bytes of the values of those lines.
     pub bytes: usize,
+    /// Whether the file has no further line.
+    has_ended: bool,
 }
 
 impl<'a> Batches<'a> {
     pub(super) fn new(routes: &'a StoreRoutes, writer: &'a Writer, max_bytes: usize) -> Self {
-        Self { routes, writer, max_bytes, lines: Vec::new(), keys: HashSet::new(), bytes: 0 }
+        Self {
+            routes,
+            writer,
+            max_bytes,
+            lines: Vec::new(),
+            keys: HashSet::new(),
+            bytes: 0,
+            has_ended: false,
+        }
     }
 
     /// Adds a line. The lines so far are written first, if it does not fit among them.
@@ -86,8 +95,17 @@ impl<'a> Batches<'a> {
         Ok(())
     }
 
+    /// Writes the last lines, and waits until all have their copies.
+    pub(super) async fn finish(&mut self, report: &mut Report) -> Result<(), ApiError> {
+        self.has_ended = true;
+        self.flush(report).await?;
+
+        let found_work_done = report.unchanged > 0 && report.changes.is_none();
+        report.progress.confirm(self.routes, self.writer, found_work_done).await
+    }
+
     /// Writes the lines so far that change their keys. A dry run only records those changes.
-    pub(super) async fn flush(&mut self, report: &mut Report) -> Result<(), ApiError> {
+    async fn flush(&mut self, report: &mut Report) -> Result<(), ApiError> {
         let mut replacing = Vec::new();
         let mut adding = Vec::new();
         for (Line { number, key, adds, values }, change) in self.compare().await? {
@@ -172,23 +190,21 @@ impl<'a> Batches<'a> {
         let line = values.first().map_or(0, |first| first.line);
         let pairs = values.iter().map(|LineValue { key, value, .. }| (key.clone(), value.clone()));
 
-        let request = Request::Restore { values: pairs.collect(), adds };
-        let restore = |store: Store| async move { store.ask(request, None).await };
-        let result = self.writer.write(self.routes, restore).await?;
+        let sizes = values.iter().map(|line| line.key.len() + line.value.text().len() + WIRE_BYTES);
+        let batch = Batch {
+            request: Request::Restore { values: pairs.collect(), adds },
+            bytes: sizes.sum(),
+            is_last: self.has_ended,
+        };
+        let reply = report.progress.write(self.routes, self.writer, batch).await?;
 
-        if result.as_ref().err().is_none_or(is_made) {
-            // `written` counts keys, and a sibling is no further key.
-            if !adds {
-                report.written += values.len();
-            }
-            report.progress.has_written = true;
+        // `written` counts keys, and a sibling is no further key.
+        if is_made(&reply) && !adds {
+            report.written += values.len();
         }
 
-        match result {
-            Ok(done) => {
-                report.progress.copies = done.copies;
-                Ok(None)
-            }
+        match reply {
+            Ok(_) => Ok(None),
             Err(StoreError::Full) => {
                 let mut refusal = Refusal::of(line, StoreError::Full);
                 refusal.why += &format!(" than {}", self.max_bytes);

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::copies::note_one_copy;
 use super::dump::{in_pieces, joined, plain};
 use super::metadata::{METADATA, answer, attach_metadata};
-use super::prefixes::Progress;
+use super::progress::Progress;
 use crate::http::answer::text::Text;
 use crate::http::answer::{ApiError, BodyCharge};
 

@@ -17,7 +17,7 @@ use super::key_watch::{self, WatchQuery};
 use super::metadata::{
     METADATA, RequestMetadata, advise_on_siblings, answer, attach_metadata, seen_of, wait_for_past,
 };
-use super::prefixes::EDIT_BYTES;
+use super::progress::EDIT_BYTES;
 use super::store_routes::StoreRoutes;
 use crate::http::answer::{ApiError, Served, bad, flag_of, out_of_memory, parameters_of};
 use crate::http::guards::budget::BUDGET;

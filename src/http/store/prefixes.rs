@@ -9,16 +9,11 @@ use serde_json::json;
 
 use super::copies::{Writer, note_one_copy};
 use super::metadata::{METADATA, RequestMetadata, answer};
+use super::progress::Progress;
 use super::store_routes::StoreRoutes;
-use crate::http::answer::{ApiError, Served, bad, flag_of, parameters_of, reserve};
-use crate::node::Store;
-use crate::proto::kv::request::{MAX_EDITS, Request, StoreError};
+use crate::http::answer::{ApiError, Served, bad, flag_of, parameters_of};
+use crate::proto::kv::request::{MAX_EDITS, Request};
 use crate::proto::kv::store::Listing;
-use crate::proto::kv::write::{Edit, Edited};
-
-/// Bytes that a write of a batch takes beyond its key and value, until it is on disk: the request,
-/// the write, its version, and its result.
-pub(super) const EDIT_BYTES: usize = 1 << 10;
 
 /// The keys with a prefix, in pages of one batch each. Each page shows its own moment.
 pub(super) struct KeyPages {
@@ -46,54 +41,6 @@ impl KeyPages {
         }
         Ok((!keys.is_empty()).then_some(keys))
     }
-}
-
-/// The progress of a request that writes several batches.
-#[derive(Default)]
-pub(super) struct Progress {
-    /// Number of deleted keys.
-    pub deleted: usize,
-    /// The copies of the last batch. A replica that has it has all earlier ones too.
-    pub copies: usize,
-    pub has_written: bool,
-}
-
-impl Progress {
-    /// Deletes all values that this replica has of these keys, as one batch.
-    pub(super) async fn delete(
-        &mut self,
-        routes: &StoreRoutes,
-        writer: &Writer,
-        keys: &[Arc<str>],
-    ) -> Result<(), ApiError> {
-        let _charge = reserve(keys.len() * EDIT_BYTES).await?;
-        let edits = keys.iter().map(|key| Edit { key: key.clone(), value: None }).collect();
-        let delete = |store: Store| async move { store.ask(Request::All(edits), None).await };
-        let result = writer.write(routes, delete).await?;
-
-        if result.as_ref().is_err_and(is_made) {
-            self.deleted += keys.len();
-            self.has_written = true;
-        }
-        let done = result?;
-
-        // Another client may have deleted a key since it was listed.
-        self.deleted += done.edited.iter().filter(|edited| **edited != Edited::Absent).count();
-        self.copies = done.copies;
-        self.has_written = true;
-        Ok(())
-    }
-
-    /// Marks the error that has ended the request. A plain 503 would mean that nothing has changed.
-    pub(super) fn mark(&self, failure: ApiError) -> ApiError {
-        let is_partial = self.has_written && failure.status() == StatusCode::SERVICE_UNAVAILABLE;
-        if is_partial { failure.uncertain() } else { failure }
-    }
-}
-
-/// Whether the writes were made in spite of this error. A lack of copies takes nothing back.
-pub(super) fn is_made(error: &StoreError) -> bool {
-    matches!(error, StoreError::FewCopies { .. } | StoreError::CopiedLate)
 }
 
 /// Answers `DELETE /kvs`: deletes all values that this replica has of the keys with a prefix. The
@@ -126,9 +73,7 @@ pub(crate) async fn delete(
         while let Some(keys) = pages.next(&routes, &writer).await? {
             progress.delete(&routes, &writer, &keys).await?;
         }
-        if !progress.has_written {
-            progress.copies = writer.confirm_present_state(&routes).await?;
-        }
+        progress.confirm(&routes, &writer, !progress.has_written).await?;
 
         // The client has read no value. Its new metadata only requires the deletes.
         Ok(routes.peer.store().settle(seen).await?)
