@@ -6,7 +6,18 @@ docs/python.md is the manual. Times are in seconds, and values are anything that
 
 from ._client import Client, connect
 from ._data import Change, Entry, Gap, Member, Message
-from ._errors import Conflict, Error, LockLost, LockTaken, Refused, Unavailable, Uncertain, WritesLost, WrongProcess
+from ._errors import (
+    ConditionFailed,
+    Conflict,
+    Error,
+    LockLost,
+    LockTaken,
+    Refused,
+    Unavailable,
+    Uncertain,
+    WritesLost,
+    WrongProcess,
+)
 from ._held import Held
 from ._store import Store
 from ._subscription import Subscription
@@ -15,6 +26,7 @@ from ._watch import Watch
 __all__ = [
     "Change",
     "Client",
+    "ConditionFailed",
     "Conflict",
     "Entry",
     "Error",
@@ -36,5 +48,6 @@ __all__ = [
 ]
 
 # Tracebacks show an exception by the name under which programs import it.
-for _kind in (Conflict, Error, LockLost, LockTaken, Refused, Unavailable, Uncertain, WritesLost, WrongProcess):
-    _kind.__module__ = __name__
+for _kind in map(globals().get, __all__):
+    if isinstance(_kind, type) and issubclass(_kind, Error):
+        _kind.__module__ = __name__

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any, Literal, overload
 
-from . import _calls, _fence
+from . import _bulk, _calls, _fence
 from ._connection import Limit
 from ._data import Gap, Member, Message
 from ._errors import Error
@@ -24,6 +24,8 @@ from ._subscription import MessageFeed, Subscription
 from ._topics import Topics
 from ._turns import Turns
 from ._watch import Watch
+
+_IMPORT = ("POST", "/kvs/import")
 
 
 class Client(Store):
@@ -56,8 +58,8 @@ class Client(Store):
         return self._turns.run(partial(self._ask_in_turn, method, path, query, body or {}))
 
     def _ask_in_turn(self, method: str, path: str, query: Query, body: Mapping[str, Any], limit: Limit) -> Steps[Any]:
-        if method == "GET":
-            # Some balancers refuse a GET with a body.
+        if method == "GET" or (method, path) == _IMPORT:
+            # Some balancers refuse a GET with a body, and that of an import has only its lines.
             query, content = {**query, "causal-metadata": json.dumps(self.metadata, separators=(",", ":"))}, None
         else:
             content = {**body, "causal-metadata": self.metadata}
@@ -70,6 +72,11 @@ class Client(Store):
             raise
         self.metadata = answer["causal-metadata"]
         return answer
+
+    def _see_all(self) -> Steps[None]:
+        # An import without lines changes nothing. The peer waits for the writes that this session has seen, and answers
+        # with metadata that covers all it has. Writes without metadata would lose that wait behind a balancer.
+        yield from self._ask(*_IMPORT, {"copies": 1}, {})
 
     def close(self) -> None:
         """Closes the idle connections. A later request opens a new one."""
@@ -92,6 +99,13 @@ class Client(Store):
     def publish(self, topic: str, payload: str) -> str:
         """Sends a text to the subscribers of a topic at all peers. Returns the id of the message."""
         return run(_calls.publish(self._ask_plainly, topic, payload))
+
+    def publish_many(self, topic: str, payloads: Iterable[str]) -> list[str]:
+        """Publishes any number of texts in their order, and returns their ids.
+
+        After an error, its `done` first payloads are published. Messages of other publishers may come in between.
+        """
+        return run(_bulk.publish_many(self._ask_plainly, topic, payloads))
 
     @overload
     def subscribe(
@@ -155,6 +169,9 @@ class _Sessionless(Client):
 
     def _ask(self, method: str, path: str, query: Query, body: Mapping[str, Any]) -> Steps[Any]:
         return _fence.ask(self._peer, self._ask_plainly, self._peer.ask, method, path, query, body)
+
+    def _see_all(self) -> Steps[None]:
+        return _bulk.see_nothing()
 
     @property
     def metadata(self) -> Any:

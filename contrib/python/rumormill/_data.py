@@ -13,6 +13,8 @@ class Entry:
     key: str
     value: Any
     siblings: list[Any]
+    #: Names these versions in the condition of a write. Only an entry from `read` has it.
+    etag: str | None = field(default=None, compare=False, repr=False)
 
 
 @dataclass(frozen=True)

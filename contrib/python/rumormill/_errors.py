@@ -17,7 +17,8 @@ _UNKNOWN_PARAMETER = "unknown query parameter"
 class Error(Exception):
     """A request has failed. `status` and `body` are those of the answer, if there was one.
 
-    `may_have_taken_effect` is about that request. Once the error has left the block of a lock, it is about the block.
+    `may_have_taken_effect` is about the call, also if that has made several requests. Once the error has left the block
+    of a lock, it is about the block.
     """
 
     may_have_taken_effect = False
@@ -28,6 +29,10 @@ class Error(Exception):
         super().__init__(text)
         self.status = status
         self.body = body or {}
+        #: The number of keys or messages that a call for many has completed. Of a list, those are the first ones.
+        self.done: int = self.body.get("deleted", 0)
+        if self.done:
+            self.may_have_taken_effect = True
 
 
 class Unavailable(Error):
@@ -52,6 +57,10 @@ class Conflict(Refused):
     """The key has only values that this client has not read, or too many siblings. Read it first."""
 
 
+class ConditionFailed(Refused):
+    """A key is not as the write has expected. `body["key"]` is that key."""
+
+
 class LockTaken(Refused):
     """Another program has held the lock for the whole wait. `body["holder"]` is its peer."""
 
@@ -73,19 +82,23 @@ def error_of(answer: Answer, is_write: bool, has_session: bool) -> Error:
         text = "this address is that of a seed or of another program; use the --http of a peer of 0.1.8 or later"
     elif text.startswith(_UNKNOWN_PARAMETER):
         text += "; this client needs a peer of release 0.1.8 or later"
+    if "key" in body:
+        text += f" (the key {body['key']!r})"
+
     kind: type[Error] = Refused
     if body.get("lost_writes"):
         kind = WritesLost
         # The reason names the lock, and ends with the command `peer --attach ADDR give-up NAME`.
         text = f"{body.get('reason', text)} (or call held.give_up_lost_writes())"
-    elif status == 503 and answer.headers.get("retry-after"):
+    elif status == 503 and answer.headers.get("retry-after") and not body.get("deleted"):
         kind = Unavailable
         if has_session and text.startswith("Causal dependencies"):
             text += f"; to do without those writes, set client.metadata = None, or {WITHOUT_SESSION}"
     elif status >= 500 and status not in (501, 507):
         kind = Uncertain if is_write else Unavailable
     elif status == 412:
-        kind = LockLost
+        # The client sends each condition in a batch, whose refusal names the key.
+        kind = ConditionFailed if "key" in body else LockLost
     elif status == 409 and "holder" in body:
         kind = LockTaken
     elif status == 409 and "causal-metadata" in body:

@@ -100,9 +100,9 @@ def ask(
 
         try:
             return (yield from grants[-1].ask(method, path, query, body, outer=grants[:-1], send=send))
-        except LockLost:
+        except LockLost as error:
             # The cause may be a release that has overtaken the request. A refused request has changed nothing.
-            if not any(grant.has_left_block for grant in grants):
+            if error.done or not any(grant.has_left_block for grant in grants):
                 raise
 
     if not (entries := peer.command_locks.entries()):

@@ -140,6 +140,8 @@ class Grant(Lease):
                     text = f"one of the locks {names} is lost{self._peer.command_locks.advice()}"
                     raise LockLost(text, error.status, error.body) from error
                 self._lose()
+                if error.done:
+                    raise
             except WritesLost as error:
                 error.args = (f"{error}{self._peer.command_locks.advice()}",)
                 raise
@@ -159,8 +161,8 @@ class Grant(Lease):
             for grant in grants:
                 grant._writes.add(limit)
             return (yield from request)
-        except (Refused, Unavailable):
-            may_have_taken_effect = False
+        except Error as error:
+            may_have_taken_effect = error.may_have_taken_effect
             raise
         finally:
             for grant in grants:

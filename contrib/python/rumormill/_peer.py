@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import re
 import socket
 from collections.abc import Callable, Generator, Iterator, Mapping
@@ -12,6 +11,7 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from ._answer import Answer, Garbled
+from ._body import encode_body
 from ._command import CommandLocks
 from ._connection import Broken, Connection, Limit, Shortage, Silence, TimedOut
 from ._errors import Error, Refused, Unavailable, Uncertain, WritesLost, error_of, log
@@ -28,8 +28,6 @@ _ORDINARY_REFUSALS = (404, 409, 412, 507)
 # Bytes of a body above which it is not sent. No peer accepts that many, and one that gets far more closes the
 # connection while the client still sends.
 _LONGEST_BODY = 2 << 20
-
-_to_json = json.JSONEncoder(allow_nan=False, ensure_ascii=False).encode
 
 Query = Mapping[str, Any]
 
@@ -193,9 +191,9 @@ class Peer:
         return connection
 
     def _request(self, method: str, path: str, query: Query, body: Any, last_id: str | None = None) -> bytes:
-        content = b"" if body is None else _to_json(body).encode()
+        content = b"" if body is None else encode_body(body)
         if len(content) > _LONGEST_BODY:
-            text = f"the request is too long: {len(content)} bytes; a value or message has at most 1 MiB"
+            text = f"the request is too long: {len(content)} bytes; a value, message or batch has at most 1 MiB"
             raise Refused(text, 413, {"error": text})
 
         head = f"{method} {_target(path, query)} HTTP/1.1\r\n{self._headers}"
@@ -245,7 +243,8 @@ class Peer:
     ) -> Steps[Any]:
         """Sends a request once, and returns the JSON of its answer. By default it waits until the peer is silent.
 
-        The caller has its place in the budget. An urgent request may use the connections kept for renewals.
+        The caller has its place in the budget. An urgent request may use the connections kept for renewals. The ETag of
+        a key is added to the JSON as `etag`.
         """
         request, answer, is_write = self._request(method, path, query, body), Answer(), method != "GET"
         connection, is_reusable = (yield from self._connect(limit or Silence(), is_urgent)), False
@@ -260,6 +259,8 @@ class Peer:
             is_text = path in ("/health", "/metrics")
             data: Any = answer.body if is_text else answer.json()
             self._has_served = True
+            if path.startswith("/kvs/") and "etag" in answer.headers:
+                data["etag"] = answer.headers["etag"]
             if "copies" in query and query["copies"] is None:
                 self._log_copies(has_one=data.get("copies") == 1)
             return data

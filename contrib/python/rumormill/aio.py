@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Generator, Iterable, Mapping
 from functools import partial
 from typing import Any, Generic, Literal, TypeVar, overload
 
-from . import _calls, _fence
+from . import _bulk, _calls, _fence
 from ._data import Change, Entry, Gap, Member, Message
 from ._held import HeldFacts
 from ._hub import Hubs
@@ -52,13 +52,45 @@ class Store:
         """The value of each key with this prefix, in the order of the keys."""
         return await run(_calls.items(self._ask, prefix))
 
-    async def put(self, key: str, value: Any, *, ttl: float | None = None, copies: int | None = None) -> bool:
+    async def put(
+        self,
+        key: str,
+        value: Any,
+        *,
+        ttl: float | None = None,
+        copies: int | None = None,
+        expect: _calls.Expected = ...,
+    ) -> bool:
         """Writes a value, as `rumormill.Store.put` does. A cancelled write may still take effect."""
-        return await run(_calls.put(self._ask, key, value, ttl, copies))
+        return await run(_calls.put(self._ask, key, value, ttl, copies, expect))
 
-    async def delete(self, key: str, *, copies: int | None = None) -> bool:
+    async def delete(self, key: str, *, copies: int | None = None, expect: _calls.Expected = ...) -> bool:
         """Deletes a key. Returns False if the key is absent."""
-        return await run(_calls.delete(self._ask, key, copies))
+        return await run(_calls.delete(self._ask, key, copies, expect))
+
+    async def batch(
+        self,
+        put: Mapping[str, Any] | None = None,
+        *,
+        delete: Iterable[str] = (),
+        expect: Mapping[str, Entry | None] | None = None,
+        ttl: float | None = None,
+        copies: int | None = None,
+    ) -> bool:
+        """Makes all of these changes or none, as `rumormill.Store.batch` does."""
+        return await run(_calls.batch(self._ask, put, delete, expect, ttl, copies))
+
+    async def put_many(self, values: Mapping[str, Any], *, ttl: float | None = None, copies: int | None = None) -> bool:
+        """Writes any number of keys, as `rumormill.Store.put_many` does. A cancelled call may have written some."""
+        return await run(_bulk.put_many(self._ask, _bulk.see_nothing, values, ttl, copies))
+
+    async def delete_many(self, keys: Iterable[str], *, copies: int | None = None) -> int:
+        """Deletes any number of keys. Returns how many of them existed."""
+        return await run(_bulk.delete_many(self._ask, _bulk.see_nothing, keys, copies))
+
+    async def delete_prefix(self, prefix: str, *, all: bool = False, copies: int | None = None) -> int:
+        """Deletes the keys with a prefix, and returns their number. An empty prefix needs `all=True`."""
+        return await run(_bulk.delete_prefix(self._ask, prefix, all, copies))
 
 
 class Held(HeldFacts):
@@ -175,6 +207,10 @@ class Client(Store):
     async def publish(self, topic: str, payload: str) -> str:
         """Sends a text to the subscribers of a topic at all peers. Returns the id of the message."""
         return await run(_calls.publish(self._ask_plainly, topic, payload))
+
+    async def publish_many(self, topic: str, payloads: Iterable[str]) -> list[str]:
+        """Publishes any number of texts in their order, as `rumormill.Client.publish_many` does."""
+        return await run(_bulk.publish_many(self._ask_plainly, topic, payloads))
 
     @overload
     def subscribe(
