@@ -8,6 +8,11 @@ from dataclasses import dataclass
 from typing import Any
 
 _text_of = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":")).encode
+# Characters from which a string is escaped by one search for each of the 34 bytes that need it. `json` visits each
+# character twice, which takes ten times as long for a long string with few escapes.
+_LONG_STRING = 2000
+# The backslash comes first, because the other escapes contain it.
+_ESCAPES = [(bytes([byte]), _text_of(chr(byte))[1:-1].encode()) for byte in [*b'\\"', *range(32)]]
 
 
 @dataclass(frozen=True)
@@ -20,6 +25,13 @@ class EncodedList:
 def encode(value: Any) -> bytes:
     if isinstance(value, EncodedList):
         return b"[%b]" % b",".join(value.items)
+
+    if type(value) is str and len(value) >= _LONG_STRING:
+        data = value.encode()
+        for byte, escape in _ESCAPES:
+            data = data.replace(byte, escape)
+        return b"".join([b'"', data, b'"'])
+
     return _text_of(value).encode()
 
 

@@ -1,5 +1,6 @@
 """When a connection is used again, what an answer may look like, and what an error blames."""
 
+import json
 import socket
 import unittest
 from unittest import mock
@@ -8,6 +9,7 @@ import rumormill
 from network import TIMEOUT, PeerCase, in_thread, until
 from proxy import Proxy
 from rumormill._answer import Answer
+from rumormill._body import encode
 from rumormill._connection import Broken, Connection, Limit
 from rumormill._steps import Steps
 
@@ -67,6 +69,13 @@ class ConnectionTest(PeerCase):
         with self.assertRaisesRegex(rumormill.Refused, "at most 1 MiB") as refused:
             client.put("key", "x" * (50 << 20))
         self.assertEqual([refused.exception.status, client.put("key", "x" * ((1 << 20) - 2))], [413, True])
+
+
+class BodyTest(unittest.TestCase):
+    def test_a_long_string_is_encoded_as_json_does(self) -> None:
+        text = "".join(map(chr, range(3000))) + '\\n\\\\"\U0001f600'
+        self.assertEqual(encode(text), json.dumps(text, ensure_ascii=False).encode())
+        self.assertRaises(ValueError, encode, text + "\ud800")
 
 
 class AnswerTest(unittest.TestCase):
