@@ -11,8 +11,13 @@ from ._connection import Broken
 
 # Most bytes of the headers, and of any other line. It ends the reading of a program that sends something else.
 _LONGEST_HEAD = 1 << 16
-_STATUS_LINE = re.compile(r"HTTP/1\.([01]) +([0-9]{3})( .*)?")
-_HEADER_LINES = re.compile(rb"(?:[^\r\n].*\n)*\r?\n")
+_STATUS_LINE = re.compile(rb"HTTP/1\.([01]) +([0-9]{3})(?: .*)?\r?\n")
+_HEAD = re.compile(_STATUS_LINE.pattern + rb"(?:[^\r\n].*\n)*\r?\n")
+# The headers that the client uses. Skipping the others halves the time for a head.
+_HEADER = re.compile(
+    r"\n(connection|content-length|content-type|etag|max-renewals|retry-after|server|transfer-encoding|via)"
+    r":[ \t]*([^\r\n]*)"
+)
 _CHUNK_LINE = re.compile(r"([0-9a-fA-F]+) *(;.*)?")
 
 
@@ -26,64 +31,89 @@ class Answer:
     def __init__(self) -> None:
         #: 0 until the whole head has arrived.
         self.status = 0
-        #: By their names in lower case.
+        #: Those of `_HEADER`, with names and values in lower case.
         self.headers: dict[str, str] = {}
         #: What has arrived of the body. The reader of a stream removes what it has read.
         self.body = bytearray()
         self.is_complete = self.will_close = False
-        self._unread, self._has_ended = bytearray(), False
-        self._parser = self._parse()
+        self._unread = bytearray()
+        # The head sets one of these, unless the body ends with the connection.
+        self._length: int | None = None
+        self._chunks: Generator[None, None, None] | None = None
 
     def add(self, piece: bytes) -> None:
         """An empty piece is the end of the connection."""
         self._unread += piece
-        self._has_ended = not piece
-        next(self._parser, None)
-        if self._has_ended and not self.is_complete:
+        while not self.status and self._take_head():
+            pass
+
+        if self._chunks:
+            next(self._chunks, None)
+        elif self._length is not None:
+            self._length -= self._take_body(self._length)
+            self.is_complete = self._length == 0
+        elif self.status:
+            self._take_body(len(self._unread))
+            self.is_complete = not piece
+
+        if not piece and not self.is_complete:
             raise Broken("the connection was closed")
 
     def json(self) -> Any:
         try:
-            return json.loads(self.body)
+            return json.loads(self.body.decode())
         # Any other ValueError may be the program's own, from a signal handler.
         except (json.JSONDecodeError, UnicodeDecodeError) as error:
             raise Garbled(f"the answer is no JSON: {error}") from error
 
-    def _parse(self) -> Generator[None, None, None]:
-        """Yields whenever it needs more bytes."""
-        while self.status == 0:
-            yield from self._head()
-        length = "0" if self.status in (204, 304) else self.headers.get("content-length", "")
-        if self.headers.get("transfer-encoding", "").lower() == "chunked":
-            while size := int((yield from self._line_like(_CHUNK_LINE))[1], 16):
-                yield from self._body(size)
-                yield from self._line()
-            while (yield from self._line()):
-                pass
+    def _take_head(self) -> bool:
+        """Returns False if it needs more bytes."""
+        if not (head := _HEAD.match(self._unread)):
+            if len(self._unread) > _LONGEST_HEAD or (b"\n" in self._unread and not _STATUS_LINE.match(self._unread)):
+                raise Garbled("the answer is no HTTP")
+            return False
+
+        text, version, status = head[0], head[1], int(head[2])
+        del self._unread[: len(text)]
+        # A proxy may send an interim answer first.
+        if status < 200:
+            return True
+
+        self.status = status
+        self.headers = headers = dict(_HEADER.findall(text.lower().decode("latin-1")))
+        self.will_close = version == b"0" or "close" in headers.get("connection", "")
+        length = "0" if status in (204, 304) else headers.get("content-length", "").rstrip()
+        if "chunked" in headers.get("transfer-encoding", ""):
+            self._chunks = self._take_chunks()
         elif length.isdecimal():
-            yield from self._body(int(length))
+            self._length = int(length)
         else:
             self.will_close = True
-            while not self._has_ended:
-                yield from self._body(len(self._unread))
+        return True
+
+    def _take_body(self, most: int) -> int:
+        """Returns the number of bytes that it has taken."""
+        piece = self._unread[:most]
+        del self._unread[:most]
+        self.body += piece
+        return len(piece)
+
+    def _take_chunks(self) -> Generator[None, None, None]:
+        """Yields whenever it needs more bytes."""
+        while size := (yield from self._chunk_size()):
+            while size := size - self._take_body(size):
                 yield
+            yield from self._line()
+
+        # The trailers end with an empty line.
+        while (yield from self._line()):
+            pass
         self.is_complete = True
 
-    def _head(self) -> Generator[None, None, None]:
-        version, status, _ = (yield from self._line_like(_STATUS_LINE)).groups()
-        while not (lines := _HEADER_LINES.match(self._unread)):
-            if len(self._unread) > _LONGEST_HEAD:
-                raise Garbled("the answer is no HTTP")
-            yield
-
-        self.headers = {}
-        for line in lines[0].decode("latin-1").split("\n")[:-2]:
-            name, _, value = line.partition(":")
-            self.headers[name.lower()] = value.strip()
-        del self._unread[: lines.end()]
-        self.will_close = version == "0" or "close" in self.headers.get("connection", "").lower()
-        # A proxy may send an interim answer first.
-        self.status = 0 if status.startswith("1") else int(status)
+    def _chunk_size(self) -> Generator[None, None, int]:
+        if found := _CHUNK_LINE.fullmatch((yield from self._line())):
+            return int(found[1], 16)
+        raise Garbled("the answer is no HTTP")
 
     def _line(self) -> Generator[None, None, str]:
         while (end := self._unread.find(b"\n")) < 0:
@@ -93,18 +123,3 @@ class Answer:
         line = self._unread[:end].decode("latin-1").rstrip("\r")
         del self._unread[: end + 1]
         return line
-
-    def _line_like(self, form: re.Pattern[str]) -> Generator[None, None, re.Match[str]]:
-        if found := form.fullmatch((yield from self._line())):
-            return found
-        raise Garbled("the answer is no HTTP")
-
-    def _body(self, length: int) -> Generator[None, None, None]:
-        while True:
-            piece = self._unread[:length]
-            del self._unread[:length]
-            self.body += piece
-            length -= len(piece)
-            if length == 0:
-                return
-            yield

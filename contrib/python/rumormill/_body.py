@@ -35,6 +35,13 @@ def encode(value: Any) -> bytes:
     return _text_of(value).encode()
 
 
-def encode_body(fields: Mapping[str, Any]) -> bytes:
-    """The names of the fields are the client's own, and need no escapes."""
-    return b"{%b}" % b",".join([b'"%b":%b' % (name.encode(), encode(value)) for name, value in fields.items()])
+def encode_body(fields: Mapping[str, Any]) -> list[bytes]:
+    """The pieces of the body. The caller joins them with the head, so a large value is copied only once more."""
+    pieces = [b"{"]
+    separator = b""
+    for name, value in fields.items():
+        # The names are the client's own, and need no escapes.
+        pieces += b'%b"%b":' % (separator, name.encode()), encode(value)
+        separator = b","
+    pieces.append(b"}")
+    return pieces

@@ -42,6 +42,11 @@ def _ask_key(ask: Ask, method: str, key: str, query: Query) -> Steps[Any]:
         raise
 
 
+def get(ask: Ask, key: str, default: Any) -> Steps[Any]:
+    found = yield from _ask_key(ask, "GET", key, {})
+    return default if found is None else found["value"]
+
+
 def read(ask: Ask, key: str) -> Steps[Entry | None]:
     found = yield from _ask_key(ask, "GET", key, {})
     return None if found is None else Entry(key, found["value"], found.get("siblings", []), found.get("etag"))

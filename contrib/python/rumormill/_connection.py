@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ._gevent import for_caller
-from ._steps import Called, Ready, Result, Steps
+from ._steps import Called, Ready, Result, Steps, input_check
 from ._waiting import FOR_EVER, now
 
 # Seconds for which a peer may be silent during a request. They exceed the time for which it waits for missing writes.
@@ -49,7 +49,7 @@ class Silence(Limit):
 
     def __init__(self, longest: float = FOR_EVER) -> None:
         self._seconds = min(longest, TIMEOUT)
-        super().__init__(self._seconds)
+        self.end = now() + self._seconds
 
     @property
     def since(self) -> float:
@@ -118,6 +118,7 @@ class Connection:
         self.last_used = now()
         self._process = os.getpid()
         self._socket: socket.socket = for_caller(socket, "socket")(family)
+        self._has_input = input_check(self._socket)
 
     @classmethod
     def open(cls, host: bytes, port: int, limit: Limit) -> Steps[Connection]:
@@ -157,13 +158,8 @@ class Connection:
         """Whether an idle connection still leads to the peer. A write over a closed one would be uncertain."""
         if self._process != os.getpid() or now() - self.last_used > _IDLE:
             return False
-        try:
-            with _SystemCall():
-                self._socket.recv(1, socket.MSG_PEEK)
-                return False
-        except Broken:
-            return False
-        return True
+        # A peer sends nothing between two requests, except for the end of the connection.
+        return not self._has_input()
 
     def hang_up(self, sides: int = socket.SHUT_RDWR) -> None:
         """Ends the connection, even if a child has a copy of the socket. Any thread may call this."""
@@ -182,13 +178,13 @@ class Connection:
         self._socket.close()
 
     def send(self, data: bytes) -> Steps[None]:
-        rest = memoryview(data)
+        sent = 0
         self._check_process()
         # The system takes the first bytes whether or not the peer reads, so they are no progress.
         with _SystemCall():
-            rest = rest[self._socket.send(rest) :]
-        while rest:
-            rest = rest[(yield from self._transfer(self._socket.send, rest, to_write=True)) :]
+            sent = self._socket.send(data)
+        while sent < len(data):
+            sent += yield from self._transfer(self._socket.send, memoryview(data)[sent:], to_write=True)
 
     def receive(self) -> Steps[bytes]:
         """Empty once the peer has closed the connection."""

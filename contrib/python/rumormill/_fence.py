@@ -89,6 +89,15 @@ def ask(
     peer: Peer, plainly: Ask, send: Send, method: str, path: str, query: Query, body: Mapping[str, Any]
 ) -> Steps[Any]:
     """A request to the store. It goes through `send` if locks fence it, and otherwise through `plainly`."""
+    if not _blocks.get() and not peer.command_locks.entries():
+        return plainly(method, path, query, body)
+    return _ask_under_locks(peer, plainly, send, method, path, query, body)
+
+
+def _ask_under_locks(
+    peer: Peer, plainly: Ask, send: Send, method: str, path: str, query: Query, body: Mapping[str, Any]
+) -> Steps[Any]:
+    """The request is plain after all if the blocks do not apply to it, or no longer do."""
     while grants := _grants_of(peer):
         if left := [grant for grant in grants if grant.has_left_block]:
             if not (yield from left[0].wait_for_release()):

@@ -15,7 +15,9 @@ from typing import Any
 
 def _gevent() -> Any:
     """The module, if it is used in that way."""
-    is_patched = getattr(sys.modules.get("gevent.monkey"), "is_module_patched", None)
+    if "gevent.monkey" not in sys.modules:
+        return None
+    is_patched = getattr(sys.modules["gevent.monkey"], "is_module_patched", None)
     return sys.modules["gevent"] if is_patched and is_patched("socket") and not is_patched("threading") else None
 
 

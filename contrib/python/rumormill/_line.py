@@ -32,8 +32,11 @@ class Place:
     the place.
     """
 
+    #: `Line.wait` sets it. Most requests never wait.
+    wakeup: Wakeup
+
     def __init__(self) -> None:
-        self.thread, self.loop, self.wakeup = thread_id(), running_loop(), Wakeup(is_calm=True)
+        self.thread, self.loop = thread_id(), running_loop()
         self.has_turn = self.has_left = False
 
     def is_gone(self) -> bool:
@@ -76,8 +79,7 @@ class Line:
             return own.has_turn or own.has_left
 
         # A loop that stops tells nobody, so the caller behind its tasks has to look.
-        if self._last_loop not in (None, own.loop):
-            own.wakeup = Wakeup()
+        own.wakeup = Wakeup(is_calm=self._last_loop in (None, own.loop))
         self._last_loop = own.loop or self._last_loop
 
         self._waiting.append(own)
@@ -91,7 +93,8 @@ class Line:
         if not own.has_turn:
             self._stop_waiting(own)
         self._turns.discard(own)
-        self._advance()
+        if self._waiting:
+            self._advance()
 
     def _advance(self) -> None:
         while first := self._waiting[:1]:
@@ -147,7 +150,8 @@ class Requests(Line):
         try:
             if not self._enter_at_once(own):
                 yield from self.wait(own)
-            yield from self._wait_for_slice()
+            if len(self._turns.users) > RESERVE:
+                yield from self._wait_for_slice()
 
             failure, waited = self._failure, now() - arrival
             queued = max(self._served_at - arrival, 0) if failure else waited

@@ -8,7 +8,7 @@ import socket
 from collections.abc import Callable, Generator, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
-from urllib.parse import quote, urlencode
+from urllib.parse import quote, quote_plus, urlencode
 
 from ._answer import Answer, Garbled
 from ._body import encode_body
@@ -59,9 +59,11 @@ def _target(path: str, query: Query) -> str:
         if isinstance(value, int):
             # This also gives "true" and "false".
             pairs.append(f"{name}={value}".lower())
-        elif value is not None:
-            pairs.append(urlencode({name: value}, doseq=True))
-    return f"{path}?{'&'.join(filter(None, pairs))}".rstrip("?")
+        elif isinstance(value, str):
+            pairs.append(f"{name}={quote_plus(value)}")
+        elif value is not None and (pair := urlencode({name: value}, doseq=True)):
+            pairs.append(pair)
+    return f"{path}?{'&'.join(pairs)}" if pairs else path
 
 
 def retry(attempt: Callable[[], Steps[Result]], retry_for: float) -> Steps[Result]:
@@ -169,12 +171,7 @@ class Peer:
         while connection := self.pool.take():
             connection.close()
 
-    def _connect(self, limit: Limit, is_urgent: bool = False) -> Steps[Connection]:
-        while connection := self.pool.take(is_urgent):
-            if connection.is_reusable():
-                connection.limit = limit
-                return connection
-            connection.close()
+    def _connect(self, limit: Limit) -> Steps[Connection]:
         try:
             connection = yield from Connection.open(self._host, self._port, limit)
         except Shortage as error:
@@ -191,17 +188,18 @@ class Peer:
         return connection
 
     def _request(self, method: str, path: str, query: Query, body: Any, last_id: str | None = None) -> bytes:
-        content = b"" if body is None else encode_body(body)
-        if len(content) > _LONGEST_BODY:
-            text = f"the request is too long: {len(content)} bytes; a value, message or batch has at most 1 MiB"
+        content = [] if body is None else encode_body(body)
+        length = sum(map(len, content))
+        if length > _LONGEST_BODY:
+            text = f"the request is too long: {length} bytes; a value, message or batch has at most 1 MiB"
             raise Refused(text, 413, {"error": text})
 
         head = f"{method} {_target(path, query)} HTTP/1.1\r\n{self._headers}"
         if last_id is not None:
             head += f"Last-Event-ID: {last_id}\r\n"
         if method != "GET":
-            head += f"Content-Length: {len(content)}\r\n"
-        return f"{head}\r\n".encode() + content
+            head += f"Content-Length: {length}\r\n"
+        return b"".join([f"{head}\r\n".encode(), *content])
 
     def _unanswered(self, error: Broken, answer: Answer, is_write: bool) -> Error:
         if isinstance(error, TimedOut):
@@ -228,7 +226,7 @@ class Peer:
         """As `send`, once the budget has room. Requests that may be slow for different reasons differ in their kind."""
         route, is_fenced, copies = path.split("/")[1], "claim" in query, query.get("copies")
         kind = (method, route, is_fenced, copies is None, copies == 1, is_urgent)
-        requests, limit = self.pool.requests(kind), limit or Silence()
+        requests, limit = self._pool.get().requests(kind), limit or Silence()
         return requests.run(self.send(method, path, query, body, limit, undo, is_urgent), limit)
 
     def send(
@@ -247,20 +245,23 @@ class Peer:
         a key is added to the JSON as `etag`.
         """
         request, answer, is_write = self._request(method, path, query, body), Answer(), method != "GET"
-        connection, is_reusable = (yield from self._connect(limit or Silence(), is_urgent)), False
+        pool, limit, is_reusable = self._pool.get(), limit or Silence(), False
+        connection = pool.reuse(limit, is_urgent) or (yield from self._connect(limit))
         try:
             yield from connection.send(request)
             yield from _read(connection, answer)
-            self.has_proxy = "server" in answer.headers or "via" in answer.headers
-            self.renews_many |= "max-renewals" in answer.headers and not self.has_proxy
+            headers = answer.headers
+            self.has_proxy = "server" in headers or "via" in headers
+            self.renews_many |= "max-renewals" in headers and not self.has_proxy
             is_reusable = not answer.will_close and (answer.status < 300 or answer.status in _ORDINARY_REFUSALS)
             if answer.status >= 300:
                 raise error_of(answer, is_write, has_session="causal-metadata" in (body or query))
             is_text = path in ("/health", "/metrics")
             data: Any = answer.body if is_text else answer.json()
             self._has_served = True
-            if path.startswith("/kvs/") and "etag" in answer.headers:
-                data["etag"] = answer.headers["etag"]
+            if "etag" in headers and path.startswith("/kvs/"):
+                # A proxy that compresses makes the ETag weak, and the peer would not know that prefix in lower case.
+                data["etag"] = headers["etag"].removeprefix("w/")
             if "copies" in query and query["copies"] is None:
                 self._log_copies(has_one=data.get("copies") == 1)
             return data
@@ -272,10 +273,10 @@ class Peer:
             raise
         finally:
             if is_reusable:
-                self.pool.keep(connection)
+                pool.keep(connection)
             else:
                 connection.close()
-            self.pool.after_request()
+            pool.after_request()
 
     def _log_copies(self, has_one: bool) -> None:
         """Logs only changes, because at a peer that is alone each write has one copy."""
@@ -311,7 +312,7 @@ class Peer:
         This blocks, so only the thread of a stream calls it.
         """
         request = self._request("GET", path, query, None, last_id)
-        connection, answer = run(self._connect(Silence())), Answer()
+        connection, answer = self.pool.reuse(Silence()) or run(self._connect(Silence())), Answer()
         try:
             run(connection.send(request))
             while not answer.status:

@@ -60,7 +60,7 @@ class Pool:
         Only renewals and releases may take those. A new connection would fail once the program has used up its files.
         """
         threads = self.locks.threads() + self.registrations.threads()
-        return len(self._idle) - max(threads - len(self._lent), 0)
+        return len(self._idle) - (threads and max(threads - len(self._lent), 0))
 
     def take(self, is_urgent: bool = False) -> Connection | None:
         try:
@@ -71,12 +71,21 @@ class Pool:
             self._lent.add(connection)
         return connection
 
+    def reuse(self, limit: Limit, is_urgent: bool = False) -> Connection | None:
+        """Takes an idle connection that still leads to the peer, for a request with this limit."""
+        while connection := self.take(is_urgent):
+            if connection.is_reusable():
+                connection.limit = limit
+                return connection
+            connection.close()
+        return None
+
     def keep(self, connection: Connection) -> None:
         connection.last_used = now()
         self._lent.discard(connection)
         self._idle.append(connection)
         # A program that makes one request at a time gets no thread, so it can still fork safely.
-        if self.spare() > 1:
+        if len(self._idle) > 1 and self.spare() > 1:
             budget.get().add_idle(self)
 
     def after_request(self) -> None:
@@ -92,7 +101,7 @@ class Pool:
             self._end_burst()
 
     def _is_burst_over(self) -> bool:
-        if self.spare() <= _KEPT:
+        if len(self._idle) <= _KEPT or self.spare() <= _KEPT:
             return False
 
         # Some calls may never pause. Calls wait in line only while the reserve is in use.

@@ -15,9 +15,10 @@ import select
 import socket
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
+from functools import partial
 from typing import TypeVar
 
-from ._gevent import for_caller
+from ._gevent import for_caller, original
 from ._waiting import FOR_EVER, LONGEST_SLEEP, Wakeup, now
 
 Result = TypeVar("Result")
@@ -45,6 +46,17 @@ class Ready:
             return bool(poll.poll(1000 * seconds))
         own = [self.socket]
         return any(select.select([] if self.to_write else own, own if self.to_write else [], own, seconds))
+
+
+def input_check(own: socket.socket) -> Callable[[], object]:
+    """A function that tells at once whether a socket can be read. Each request calls it, so it is prepared once."""
+    if not hasattr(select, "poll"):
+        return Ready(own, False, 0).block
+
+    # A check that never waits needs no help from gevent.
+    poll = original(select, "poll")()
+    poll.register(own, select.POLLIN)
+    return partial(poll.poll, 0)
 
 
 @dataclass

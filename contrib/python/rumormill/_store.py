@@ -25,8 +25,7 @@ class Store:
 
     def get(self, key: str, default: Any = None) -> Any:
         """The value of a key, which is the latest one if it has siblings."""
-        entry = self.read(key)
-        return default if entry is None else entry.value
+        return run(_calls.get(self._ask, key, default))
 
     def read(self, key: str) -> Entry | None:
         """A key with all its values. The next `put` replaces them all."""

@@ -41,8 +41,7 @@ class Store:
 
     async def get(self, key: str, default: Any = None) -> Any:
         """The value of a key, which is the latest one if it has siblings."""
-        entry = await self.read(key)
-        return default if entry is None else entry.value
+        return await run(_calls.get(self._ask, key, default))
 
     async def read(self, key: str) -> Entry | None:
         """A key with all its values."""
