@@ -8,7 +8,7 @@ from typing import Any
 from ._budget import Share
 from ._errors import log
 from ._process import Worker
-from ._waiting import LONGEST_PAUSE, Wakeup, now
+from ._waiting import FOR_EVER, LONGEST_PAUSE, LONGEST_SLEEP, Wakeup, now
 
 # Share of its ttl by which a renewal may be early, so that many are done together.
 _EARLY = 1 / 12
@@ -52,12 +52,21 @@ def _companions(first: Lease, leases: set[Lease]) -> list[Lease]:
 
 
 class _Renewer:
-    """One thread and its leases. It has a connection of the budget while it has leases, and so waits in no line."""
+    """One thread and its leases. It has a connection of the budget while it has leases, and so waits in no line.
+
+    Starting or waking a thread costs more than the requests for a lock. So if short leases follow each other, the
+    thread sleeps on between them. It ends once it wakes up and finds none, which takes at most `LONGEST_SLEEP`.
+    """
 
     def __init__(self, share: Share[_Renewer]) -> None:
         self.leases: set[Lease] = set()
         self._share, self._worker, self._wakeup = share, Worker("renewals"), Wakeup()
+        #: Whether its thread waits for the peer, perhaps for a lease that has been removed since.
+        self.is_renewing = False
         self._has_news = False
+        # The time at which the thread takes its next step by itself. It is `FOR_EVER` unless the thread sleeps.
+        self._next_step = FOR_EVER
+        self._emptied_at = -FOR_EVER
 
     def requests_a_second(self) -> float:
         return sum(lease.size / lease.period for lease in self.leases.copy())
@@ -66,8 +75,9 @@ class _Renewer:
         self.leases.add(lease)
         self._share.add(self)
 
-        self._has_news = True
-        self._wakeup.notify()
+        if lease.due < self._next_step:
+            self._has_news = True
+            self._wakeup.notify()
         self._worker.ensure(self.leases, self._step)
 
     def remove(self, lease: Lease) -> None:
@@ -75,10 +85,15 @@ class _Renewer:
         if not self.leases:
             # A lease that another thread adds just now is renewed all the same.
             self._share.discard(self)
-            self._wakeup.notify()
+
+            # After a single lock the thread ends at once, so the program can fork without a warning about threads.
+            before, self._emptied_at = self._emptied_at, now()
+            if self._emptied_at > before + LONGEST_SLEEP:
+                self._wakeup.notify()
 
     def _step(self) -> None:
         self._has_news = False
+        self._next_step = FOR_EVER
         for lease in self.leases.copy():
             if lease.is_over:
                 self.remove(lease)
@@ -89,13 +104,16 @@ class _Renewer:
             first = min(due, key=lambda lease: lease.due + lease.ttl - lease.period)
             others = _companions(first, leases)
             try:
+                self.is_renewing = True
                 first.renew_with(others)
             except Exception as error:
                 # The leases need this thread, whatever has answered at the peer's port.
                 for lease in [first, *others]:
                     lease.plan(error)
+            self.is_renewing = False
         elif leases:
-            self._wakeup.wait_for(lambda: self._has_news or not self.leases, min(lease.due for lease in leases))
+            self._next_step = min(lease.due for lease in leases)
+            self._wakeup.wait_for(lambda: self._has_news or not self.leases, self._next_step)
 
 
 class Renewals:
@@ -106,6 +124,8 @@ class Renewals:
 
     def __init__(self, share: Share[_Renewer]) -> None:
         self._share = share
+        # Takes a lease while there is no other, because its thread may still be there.
+        self._first = _Renewer(share)
 
     def threads(self) -> int:
         return len(self._share.users)
@@ -121,8 +141,11 @@ class Renewals:
 
     def _assign(self, lease: Lease) -> None:
         renewer = min(self._share.users.copy(), key=_Renewer.requests_a_second, default=None)
-        is_full = renewer and renewer.requests_a_second() + lease.size / lease.period > _REQUESTS_A_SECOND
-        if renewer is None or (is_full and self._share.has_room()):
+        if renewer is None:
+            if self._first.is_renewing:
+                self._first = _Renewer(self._share)
+            renewer = self._first
+        elif renewer.requests_a_second() + lease.size / lease.period > _REQUESTS_A_SECOND and self._share.has_room():
             renewer = _Renewer(self._share)
         renewer.add(lease)
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import threading
 from typing import Any
 from unittest import mock
 
@@ -224,6 +225,40 @@ class LineTest(PeerCase):
 
 
 class RenewalTest(PeerCase):
+    @mock.patch("rumormill._renewals.LONGEST_SLEEP", 10 * TIMEOUT)
+    @mock.patch("rumormill._waiting.LONGEST_SLEEP", 10 * TIMEOUT)
+    def test_locks_that_follow_each_other_share_a_thread_which_wakes_for_a_shorter_ttl(self) -> None:
+        proxy = Proxy(self)
+        with rumormill.connect(proxy.address) as client:
+            with mock.patch.object(
+                threading.Thread, "start", autospec=True, side_effect=threading.Thread.start
+            ) as start:
+                for _ in range(20):
+                    with client.lock("job", ttl=600):
+                        pass
+            self.assertLess(sum("renewals" in call.args[0].name for call in start.call_args_list), 10)
+
+            with client.lock("job", ttl=3):
+                proxy.requests.clear()
+                until("it is renewed", lambda: proxy.requests)
+
+    def test_a_lock_does_not_wait_behind_the_renewal_of_a_released_one(self) -> None:
+        client, has_begun, may_end = self.peer.connect(), threading.Event(), threading.Event()
+        self.addCleanup(may_end.set)
+
+        def hang(_: object) -> None:
+            has_begun.set()
+            may_end.wait()
+
+        with client.lock("old", ttl=600) as old, mock.patch.object(old._grant, "renew_with", hang):
+            old._grant.due = 0
+            client._peer.pool.locks.reassign(old._grant)
+            self.assertTrue(has_begun.wait(TIMEOUT))
+
+        with client.lock("new", ttl=3) as new:
+            first_end = new._grant._valid_until
+            until("it is renewed", lambda: new._grant._valid_until > first_end)
+
     def test_many_locks_are_kept_although_each_renewal_is_slow(self) -> None:
         proxy = Proxy(self)
         client = rumormill.connect(proxy.address)
