@@ -37,10 +37,9 @@ class Backlogs:
         self._feeds = feeds
         self._room, self._measuring = _MOST_BYTES, threading.Lock()
 
-    def count(self, message: Message, places: int) -> None:
-        """Counts a message that was added to this many queues, and keeps the limit."""
-        size = bytes_of(message) + _PLACE_BYTES * places
-        self._room -= size
+    def count(self, size: int, places: int) -> None:
+        """Counts a message of this size that was added to this many queues, and keeps the limit."""
+        self._room -= size + _PLACE_BYTES * places
         if self._room < 0:
             with self._measuring:
                 if self._room < 0:

@@ -18,7 +18,6 @@ from __future__ import annotations
 import contextlib
 import copy
 import functools
-import json
 from collections import Counter, deque
 from typing import Any
 
@@ -27,6 +26,7 @@ from ._budget import RESERVE, Share
 from ._connection import Connection
 from ._data import Gap, Message
 from ._errors import log
+from ._events import Event
 from ._fanout import Fanout, Ids
 from ._peer import Peer, Query
 from ._process import Worker
@@ -176,15 +176,19 @@ class _Reader:
         self._has_shrunk = self._needs_new_filter = False
         topics = filter_for(Topics.union([feed.topics for feed in self._fanout.feeds]), tuple(self._avoided))
         query: Query = {"watch": True, "repeats": True, "clock": True, **topics.query()}
-        with contextlib.closing(self._hubs.peer.events("/gossip", query, hub.last_id, self._opened)) as events:
-            for event in events:
-                self._handle(event)
-                self._remove_left()
-                if self._needs_new_filter or not self._fanout.feeds or (hub.joined and hub.synced is hub.connection):
-                    return
-                if hub.received >= self._pause_at:
-                    hub.wakeup.wait_for(self._is_awaited)
-                    self._pause_at = hub.received + _READ_AHEAD_BYTES
+        with contextlib.closing(self._hubs.peer.events("/gossip", query, hub.last_id, self._opened)) as arrivals:
+            for events in arrivals:
+                # A sign of life is a chance to notice a change of the subscriptions too.
+                for event in events or [{}]:
+                    self._handle(event)
+                    if hub.left:
+                        self._remove_left()
+                    has_newcomers = hub.joined and hub.synced is hub.connection
+                    if self._needs_new_filter or not self._fanout.feeds or has_newcomers:
+                        return
+                    if hub.received >= self._pause_at:
+                        hub.wakeup.wait_for(self._is_awaited)
+                        self._pause_at = hub.received + _READ_AHEAD_BYTES
 
     def _is_awaited(self) -> bool:
         """Until then the stream pauses, so messages that nobody reads cost no time."""
@@ -194,18 +198,18 @@ class _Reader:
     def _opened(self, connection: Connection) -> None:
         self._hub.connection = connection
 
-    def _handle(self, event: dict[str, str]) -> None:
+    def _handle(self, event: Event) -> None:
         kind = event.get("event")
         self._hub.last_id = event.get("id", self._hub.last_id)
         if kind == "missed":
             for feed in self._fanout.feeds:
                 if feed.has_begun:
-                    feed.has_lost_position |= json.loads(event["data"])["missed"] is None
+                    feed.has_lost_position |= event["data"]["missed"] is None
                     feed.add(Gap())
         elif kind == "synced":
-            self._begin(json.loads(event["data"])["clock"])
+            self._begin(event["data"]["clock"])
         elif kind is None and "data" in event:
-            self._deliver(json.loads(event["data"]))
+            self._deliver(event["data"])
 
     def _deliver(self, data: dict[str, Any]) -> None:
         topic, origin = _shared_text(data.get("topic", "")), _shared_text(data["origin"])
@@ -218,9 +222,9 @@ class _Reader:
         if feeds and self._hubs.ids.add(self._hub, message):
             for feed in feeds:
                 feed.add(message)
-            self._hubs.backlogs.count(message, len(feeds))
 
             size = bytes_of(message)
+            self._hubs.backlogs.count(size, len(feeds))
             self._hub.received += size
             if flood := self._traffic.count(topic, size, data["clock"]):
                 self._separate(flood)

@@ -15,6 +15,7 @@ from ._body import encode_body
 from ._command import CommandLocks
 from ._connection import Broken, Connection, Limit, Shortage, Silence, TimedOut
 from ._errors import Error, Refused, Unavailable, Uncertain, WritesLost, error_of, log
+from ._events import Event, EventParser
 from ._pool import Pool
 from ._process import PerProcess
 from ._steps import Cancelled, Result, Steps, pause, run
@@ -86,12 +87,13 @@ def _read(connection: Connection, answer: Answer) -> Steps[None]:
 
 
 def _lines(connection: Connection, answer: Answer) -> Iterator[str]:
-    """The lines of a stream. The time that the caller takes for a line does not count as silence."""
+    """Yields the whole lines that have arrived, as one text. The time that the caller takes is no silence."""
     searched = 0
     while True:
-        if answer.body.find(b"\n", searched) >= 0:
-            *lines, answer.body = answer.body.split(b"\n")
-            yield from (line.decode().rstrip("\r") for line in lines)
+        if (end := answer.body.rfind(b"\n", searched)) >= 0:
+            lines = answer.body[:end].decode()
+            del answer.body[: end + 1]
+            yield lines
         if answer.is_complete:
             return
         searched = len(answer.body)
@@ -306,8 +308,8 @@ class Peer:
 
     def events(
         self, path: str, query: Query, last_id: str | None, opened: Callable[[Connection], None]
-    ) -> Generator[dict[str, str], None, None]:
-        """Yields the fields of each server-sent event, until the stream breaks. A sign of life has no fields.
+    ) -> Generator[list[Event], None, None]:
+        """Yields the server-sent events that have arrived together, until the stream breaks. A sign of life has none.
 
         This blocks, so only the thread of a stream calls it.
         """
@@ -322,16 +324,7 @@ class Peer:
                 raise error_of(answer, is_write=False, has_session=False)
             self._has_served = True
             opened(connection)
-            fields: dict[str, str] = {}
-            for line in _lines(connection, answer):
-                name, _, value = line.partition(":")
-                if name:
-                    fields[name] = value.removeprefix(" ")
-                elif not value:
-                    yield fields
-                    fields = {}
-                else:
-                    yield {}
+            yield from map(EventParser().events_in, _lines(connection, answer))
             raise Unavailable(f"{self.address} has ended the stream")
         except Broken as error:
             raise self._unanswered(error, answer, is_write=False) from error

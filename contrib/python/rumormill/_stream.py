@@ -129,7 +129,7 @@ class Stream(FeedOwner[_Item]):
     def next(self, timeout: float | None = None) -> _Item | None:
         """The next item, or None if there is none within `timeout`. Raises StopIteration once the stream is closed."""
         feed, end = self._feed, deadline(timeout)
-        while feed.wakeup.wait_for(feed.has_news, end):
+        while feed.has_news() or feed.wakeup.wait_for(feed.has_news, end):
             if feed.is_closed:
                 raise StopIteration
             try:

@@ -84,7 +84,10 @@ class MessageFeed(Feed[Any]):
     def add(self, item: Message | Gap) -> None:
         with self._writing:
             self._append(item)
-        self.wakeup.notify()
+            # A reader waits only while there is no item. Its wake-up is slow, and many further items come meanwhile.
+            may_have_waited = len(self.items) <= 1
+        if may_have_waited:
+            self.wakeup.notify()
 
     def backlog(self) -> list[Message | Gap]:
         """The unread items, oldest first."""

@@ -59,6 +59,9 @@ class Wakeup:
         self.waiters: set[Waiter] = set()
 
     def notify(self) -> None:
+        if not self.waiters:
+            return
+
         for waiter in self.waiters.copy():
             # Another thread may have woken this waiter already.
             with contextlib.suppress(RuntimeError):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import sys
 import threading
 from collections import deque
@@ -13,6 +12,7 @@ from typing import Any
 from ._connection import Connection, Silence
 from ._data import Change
 from ._errors import Refused, Unavailable, log
+from ._events import Event
 from ._peer import Peer
 from ._process import PerProcess, file_limit
 from ._steps import Steps, run, until
@@ -34,7 +34,10 @@ _OTHER_FILES = 192
 _open: PerProcess[set[KeyFeed]] = PerProcess(set)
 
 
-def _is_same(one: Change, other: Change) -> bool:
+def _is_same(one: Change, other: Change | None) -> bool:
+    """None stands for an absent key."""
+    if other is None:
+        return one.value is None
     # Python takes 1 and True for equal.
     return one == other and repr(one) == repr(other)
 
@@ -59,7 +62,7 @@ class KeyFeed(Feed[Change]):
         self._sizes: deque[int] = deque()
         self._queued_bytes = 0
         # The keys that have changed since the queue was full, each with its last state before that.
-        self._merged: dict[str, Change] = {}
+        self._merged: dict[str, Change | None] = {}
 
     def _connect(self) -> None:
         files, watches = file_limit(), _open.get()
@@ -84,8 +87,8 @@ class KeyFeed(Feed[Change]):
     def _run(self) -> None:
         while self._is_wanted():
             try:
-                with contextlib.closing(self._peer.events("/kvs", self._query, None, self._opened)) as events:
-                    self._read(events)
+                with contextlib.closing(self._peer.events("/kvs", self._query, None, self._opened)) as arrivals:
+                    self._read(arrivals)
             except Exception as error:
                 self.fail(failure_of(error, self._peer))
                 if self._is_wanted():
@@ -127,38 +130,33 @@ class KeyFeed(Feed[Change]):
     def _state_of(self, key: str) -> Change:
         return self._known.get(key) or Change(key, None, [])
 
-    def _read(self, events: Iterator[dict[str, str]]) -> None:
+    def _read(self, arrivals: Iterator[list[Event]]) -> None:
+        # The first keys, until `synced`.
         listed: dict[str, tuple[Change, int]] = {}
         # The changes of a batch, until its last one has arrived. They are dropped if the stream breaks before that.
         step: list[tuple[Change, int]] = []
         listing, fetched = Silence(), 0
         try:
-            for event in events:
-                kind, is_first = event.get("event"), not listed
-                if kind == "missed" or not self._is_wanted():
+            for events in arrivals:
+                if not self._is_wanted():
                     return
-                if kind == "synced":
-                    self._replace_all(listed)
-                    listed, self._heard_at, self._is_synced = {}, now(), True
-                    self._pauses = backoff()
-                    self.mark_working()
-                elif kind is None and "data" in event:
-                    data, size = json.loads(event["data"]), len(event["data"]) + _CHANGE_BYTES
-                    change = Change(data["key"], data["value"], data.get("siblings", []))
-                    if self._is_synced:
-                        step.append((change, size))
-                        if not data.get("more"):
-                            self._apply_all(step)
-                            step.clear()
-                    else:
-                        # The program gets each of the first keys, however many there are.
-                        listed[change.key] = change, size if self.has_begun else 0
+
+                # Only the first key of the list has an id. A peer that waits for the data goes on to send comments, and
+                # the changes of its own clients with an id each. Those are no progress.
+                is_progress = bool(events) and (not listed or any("id" not in event for event in events))
+                for event in events:
+                    kind = event.get("event")
+                    if kind is None and "data" in event:
+                        self._take_change(event, listed, step)
+                    elif kind == "synced":
+                        self._begin(listed)
+                    elif kind == "missed":
+                        return
+
                 if self._is_synced:
                     self._heard_at = now()
                     self.wakeup.notify()
-                elif event and ("id" not in event or is_first):
-                    # Only the first key of the list has an id. A peer that waits for the data goes on to send comments,
-                    # and the changes of its own clients with an id each. Those are no progress.
+                elif is_progress:
                     listing.note_progress()
                 elif now() > listing.end:
                     before, fetched = fetched, run(self._peer.bytes_while_fetching())
@@ -168,6 +166,31 @@ class KeyFeed(Feed[Change]):
         finally:
             if self._is_synced:
                 self._broken_at, self._is_synced = now(), False
+                # Changes may have arrived together with the end of the stream.
+                self.wakeup.notify()
+
+    def _take_change(self, event: Event, listed: dict[str, tuple[Change, int]], step: list[tuple[Change, int]]) -> None:
+        data, size = event["data"], event["size"] + _CHANGE_BYTES
+        change = Change(data["key"], data["value"], data.get("siblings", []))
+        if not self._is_synced:
+            # The program gets each of the first keys, however many there are.
+            listed[change.key] = change, size if self.has_begun else 0
+            return
+
+        step.append((change, size))
+        if not data.get("more"):
+            self._apply_all(step)
+            step.clear()
+
+    def _begin(self, listed: dict[str, tuple[Change, int]]) -> None:
+        """Replaces the copy by the listed keys, and empties `listed`."""
+        deleted = [(Change(key, None, []), _CHANGE_BYTES) for key in self._known if key not in listed]
+        self._apply_all([*listed.values(), *deleted])
+        listed.clear()
+
+        self._heard_at, self._is_synced = now(), True
+        self._pauses = backoff()
+        self.mark_working()
 
     def _note_lack_of_data(self) -> None:
         self.failure = Unavailable(
@@ -176,10 +199,6 @@ class KeyFeed(Feed[Change]):
         if not self.has_begun:
             raise self.failure
 
-    def _replace_all(self, listed: dict[str, tuple[Change, int]]) -> None:
-        deleted = [(Change(key, None, []), _CHANGE_BYTES) for key in self._known if key not in listed]
-        self._apply_all([*listed.values(), *deleted])
-
     def _apply_all(self, changes: list[tuple[Change, int]]) -> None:
         """The program sees all of these changes or none, because `values` takes the mutex too."""
         with self._mutex:
@@ -187,11 +206,11 @@ class KeyFeed(Feed[Change]):
                 self._apply(change, size)
 
     def _apply(self, change: Change, size: int) -> None:
-        before = self._state_of(change.key)
+        before = self._known.get(change.key)
         if _is_same(change, before):
             return
 
-        values = self._values_to_change()
+        values = self._values_to_change() if self._is_lent else self._values
         if change.value is None:
             self._known.pop(change.key, None)
             values.pop(change.key, None)
@@ -207,12 +226,12 @@ class KeyFeed(Feed[Change]):
 
         After `watch.values[key]` it has none, so no copy is made.
         """
-        if self._is_lent and (self._own_references is None or self._references() != self._own_references):
+        if self._own_references is None or self._references() != self._own_references:
             self._values = self._values.copy()
         self._is_lent = False
         return self._values
 
-    def _enqueue(self, change: Change, before: Change, size: int) -> None:
+    def _enqueue(self, change: Change, before: Change | None, size: int) -> None:
         while len(self._sizes) > len(self.items):
             self._queued_bytes -= self._sizes.popleft()
         if not self._merged and self._queued_bytes < _QUEUE_BYTES:

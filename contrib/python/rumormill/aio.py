@@ -24,13 +24,17 @@ from ._steps import until
 from ._stream import FeedOwner
 from ._subscription import Item, MessageFeed
 from ._topics import Topics
-from ._waiting import deadline
+from ._waiting import deadline, now
 from ._watch import KeyFeed
 
 __all__ = ["Client", "Held", "Store", "Subscription", "Watch", "connect"]
 
 _Item = TypeVar("_Item")
 _AnyStream = TypeVar("_AnyStream", bound="_Stream[Any]")
+
+# Time in seconds for which a task takes waiting items of a stream without letting the other tasks run. A round of the
+# loop for each item would take longer than reading the item.
+_TURN = 0.001
 
 
 class Store:
@@ -112,6 +116,8 @@ class Held(HeldFacts):
 class _Stream(FeedOwner[_Item]):
     """An asynchronous iterator over a stream of the peer, which connects again for as long as it takes."""
 
+    _turn_end = 0.0
+
     async def __aenter__(self: _AnyStream) -> _AnyStream:
         return self
 
@@ -130,7 +136,7 @@ class _Stream(FeedOwner[_Item]):
     async def next(self, timeout: float | None = None) -> _Item | None:
         """The next item, or None if there is none within `timeout`. Raises StopAsyncIteration once it is closed."""
         feed, end = self._feed, deadline(timeout)
-        while await run(until(feed.wakeup, feed.has_news, end)):
+        while await self._wait_for_news(end):
             if feed.is_closed:
                 raise StopAsyncIteration
             # No await follows the taking of an item, so no cancellation can lose it.
@@ -140,6 +146,14 @@ class _Stream(FeedOwner[_Item]):
         return None
 
     __anext__ = next
+
+    async def _wait_for_news(self, end: float) -> bool:
+        if now() < self._turn_end and self._feed.has_news():
+            return True
+
+        has_news = await run(until(self._feed.wakeup, self._feed.has_news, end))
+        self._turn_end = now() + _TURN
+        return has_news
 
 
 class Watch(_Stream[Change]):

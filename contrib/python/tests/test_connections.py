@@ -11,6 +11,7 @@ from proxy import Proxy
 from rumormill._answer import Answer
 from rumormill._body import encode
 from rumormill._connection import Broken, Connection, Limit
+from rumormill._events import EventParser
 from rumormill._steps import Steps
 
 
@@ -76,6 +77,16 @@ class BodyTest(unittest.TestCase):
         text = "".join(map(chr, range(3000))) + '\\n\\\\"\U0001f600'
         self.assertEqual(encode(text), json.dumps(text, ensure_ascii=False).encode())
         self.assertRaises(ValueError, encode, text + "\ud800")
+
+
+class EventTest(unittest.TestCase):
+    def test_an_event_may_arrive_in_parts_with_a_comment_in_between(self) -> None:
+        lines = ["id: 1", ": still here", 'data: {"a": "b: c"}\r', "\r", ": still here", "", "event:x", "data: 2", ""]
+        expected = [{"id": "1", "data": {"a": "b: c"}, "size": 13}, {"event": "x", "data": 2, "size": 1}]
+        for cut in range(1, len(lines)):
+            parser = EventParser()
+            events = [event for part in [lines[:cut], lines[cut:]] for event in parser.events_in("\n".join(part))]
+            self.assertEqual(events, expected)
 
 
 class AnswerTest(unittest.TestCase):
