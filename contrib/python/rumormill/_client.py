@@ -34,8 +34,18 @@ class Client(Store):
     It is one session of the store: it sees nothing older than before, and a write replaces only the values that it has
     seen. A program that stays at one peer and merges no siblings should use `connect` instead.
 
+    A session may count as having seen more than it has read, and its writes then replace those values too. After its
+    first request, `put_many` or `delete_many`, it counts as having seen all that its peer has. After reading a value,
+    it also counts as having seen the earlier writes of the peer that wrote it.
+
+    It has not seen what a forked child or `Held.store` writes, nor its own last write of a key if an exception
+    interrupted that or a signal handler made it. Its own requests inside the block of a lock keep their metadata.
+
+    Unlike with `connect`, `values` of a closed watch logs a warning and returns the last values.
+
     `token` is the content of the peer's --http-token-file. A request that has changed nothing is repeated for up to
-    `retry_for` seconds, which outlasts a restart of the peer.
+    `retry_for` seconds, which outlasts a restart of the peer. A client can be pickled, as for `multiprocessing`, and
+    the copy opens its own connections.
     """
 
     # Released programs may read the values of a closed watch.
@@ -122,8 +132,11 @@ class Client(Store):
     ) -> Subscription[Any]:
         """Follows the messages that are published once this has returned, with one of these topics or prefixes.
 
-        `subscribe(None)` follows all messages, also those without a topic.
-        With `gaps`, it also yields a `Gap` as soon as messages may have been missed.
+        `subscribe(None)` follows all messages, also those without a topic, whose `topic` is "".
+
+        With `gaps`, it also yields a `Gap` as soon as messages may have been missed. While the peer is down it only
+        waits, and the gap comes when the peer is back. Behind a load balancer, a further subscription may move this one
+        to another peer, which is a gap too.
         """
         return Subscription(MessageFeed(self._hubs.get().hub_for, Topics.of(topic, prefix), gaps, self._retry_for))
 
@@ -132,6 +145,7 @@ class Client(Store):
         """Keeps a key for as long as the block runs. If this process dies or hangs, the key ends after `ttl`.
 
         A thread writes it again and again, so it returns after an outage of the peer. Use a key of this process alone.
+        A peer that was frozen or cut off has missed those writes, so its watchers may see the key vanish and return.
         """
         registration = Registration(self._peer, key, value, ttl)
         run(registration.begin(self._retry_for))
@@ -151,7 +165,15 @@ class Client(Store):
         block raises `LockLost` if the lock was lost before.
 
         Inside the block, the lock fences this client's reads and writes, as it does those of `Held.store`. That covers
-        tasks that are created there, but no other thread.
+        tasks that are created there, but no other thread. The release first waits up to 2 s for fenced writes that are
+        under way. A write that takes longer may be `Uncertain`.
+
+        If the peer has stopped, the release fails without an error. The lock then stays taken until its `ttl` ends, and
+        the next holder's `last_holder` is "lost". So it is after an exception such as Ctrl-C at the very moment of
+        entering or leaving the block.
+
+        The waiters of one client get the lock in the order of their calls. Only the first of them stands in the
+        network's line, so clients take turns, however many waiters each has.
         """
         grant = run(take(self._peer, name, ttl, wait))
         try:

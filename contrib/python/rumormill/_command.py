@@ -2,6 +2,10 @@
 
 `lock` passes its grant in environment variables, and renews and releases it. So the client only names that grant in its
 requests to the store, as `peer --attach` does, and the peer decides whether it is over.
+
+Inside `client.lock(..)`, a request needs both locks, and a lock of the same name waits for the surrounding one. After
+the release of a lock with --keep-children, the peer serves a request as a plain one, within the time limit of a fenced
+one.
 """
 
 from __future__ import annotations

@@ -127,7 +127,11 @@ class Stream(FeedOwner[_Item]):
     def next(self, timeout: float) -> _Item | None: ...
 
     def next(self, timeout: float | None = None) -> _Item | None:
-        """The next item, or None if there is none within `timeout`. Raises StopIteration once the stream is closed."""
+        """The next item, or None if there is none within `timeout`. Raises StopIteration once the stream is closed.
+
+        If the peer refuses the stream, as after a change of the HTTP token, this raises `Refused`, and may be called
+        again. An exception that interrupts the wait, such as Ctrl-C or `gevent.Timeout`, leaves the stream as it was.
+        """
         feed, end = self._feed, deadline(timeout)
         while feed.has_news() or feed.wakeup.wait_for(feed.has_news, end):
             if feed.is_closed:

@@ -244,7 +244,11 @@ class KeyFeed(Feed[Change]):
 
 
 class Watch(Stream[Change]):
-    """Yields each key of a prefix, and then each change of their values."""
+    """Yields each key of a prefix, and then each change of their values. The renewal of a registration is none.
+
+    Its start waits for a new peer that fetches the data of the network. Such a peer counts as hanging if it receives
+    less than about 2 kB a second. That takes up to 18 s to notice, or 36 s if the peer had begun to fetch the store.
+    """
 
     _feed: KeyFeed
 
@@ -258,6 +262,9 @@ class Watch(Stream[Change]):
     def values(self) -> dict[str, Any]:
         """The present value of each key, whether or not the program iterates. The dict does not change afterwards.
 
-        While the stream is broken, this waits for up to `retry_for`, and then raises `Unavailable`.
+        While the stream is broken, this waits for up to `retry_for`, and then raises `Unavailable`. Later in a
+        long outage it raises at once. A closed watch raises `Refused`.
+
+        Any thread may read this. Holding on to an old dict makes the next change copy all keys.
         """
         return run(self._feed.values())

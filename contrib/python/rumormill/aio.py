@@ -256,7 +256,15 @@ class Client(Store):
 
     @contextlib.asynccontextmanager
     async def lock(self, name: str, *, ttl: float = 10, wait: float | None = None) -> AsyncIterator[Held]:
-        """Holds a lock for as long as the block runs, as `rumormill.Client.lock` does."""
+        """Holds a lock for as long as the block runs, as `rumormill.Client.lock` does.
+
+        A cancelled task waits up to 4 s for the peer to confirm that it has left the line or released the lock. If the
+        peer does not, the lock ends with its ttl. So does one that is granted behind a proxy such as nginx just as its
+        wait is cancelled.
+
+        A task that is cancelled during the release itself does not wait, and a thread completes the release. That is
+        always so in a cancel scope of anyio. A `lock(name, wait=0)` right afterwards may then raise `LockTaken`.
+        """
         grant = await run(take(self._peer, name, ttl, wait))
         try:
             grant.start_renewals()

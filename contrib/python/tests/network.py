@@ -49,10 +49,9 @@ def in_thread(call: Callable[[], Any]) -> "Future[Any]":
     return future
 
 
-def file_of_page(name: str) -> str:
-    """A file of docs/python.md, as it is printed."""
-    page = (Path(__file__).parents[3] / "docs/python.md").read_text()
-    return page.split(f"`{name}`:\n\n```python\n")[1].split("```")[0]
+def example(name: str) -> str:
+    """The text of a file in the folder `examples`."""
+    return (Path(__file__).parents[1] / "examples" / name).read_text()
 
 
 def answers(url: str | urllib.request.Request) -> bool:

@@ -1,4 +1,4 @@
-"""The web service of docs/python.md, as it is printed, under gunicorn with workers that are recycled."""
+"""The example app.py under gunicorn with workers that are recycled."""
 
 import os
 import signal
@@ -10,14 +10,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import httpx
 import rumormill
-from network import TIMEOUT, NetworkCase, file_of_page, until
+from network import TIMEOUT, NetworkCase, example, until
 
 
 class GunicornTest(NetworkCase):
     def start(self, *options: str, app: str = "") -> None:
         """Starts the service, with further lines for app.py."""
-        (self.folder / "app.py").write_text(file_of_page("app.py") + app)
-        (self.folder / "gunicorn.conf.py").write_text(file_of_page("gunicorn.conf.py"))
+        (self.folder / "app.py").write_text(example("app.py") + app)
+        (self.folder / "gunicorn.conf.py").write_text(example("gunicorn.conf.py"))
         listener = socket.create_server(("127.0.0.1", 0))
         self.addCleanup(listener.close)
         words = [sys.executable, "-m", "gunicorn", "--bind", f"fd://{listener.fileno()}", "--no-control-socket"]

@@ -2,20 +2,16 @@
 
 import asyncio
 import os
-import re
 import shutil
 import subprocess
 import sys
-from pathlib import Path
 from typing import Any
 from unittest import mock
 
 import rumormill
 import rumormill.aio
 from cancelling import cancel_at_each_await
-from network import PROGRAMS, Node, PeerCase, file_of_page
-
-PAGE = Path(__file__).parents[3] / "docs" / "python.md"
+from network import PROGRAMS, Node, PeerCase, example
 
 
 class LostWritesTest(PeerCase):
@@ -86,20 +82,20 @@ class LostWritesTest(PeerCase):
         Node(self, "peer").start()
         module: dict[str, Any] = {"__name__": "__main__"}
         with mock.patch.dict(os.environ, PEER=self.peer.address):
-            exec(file_of_page(file), module)
+            exec(example(file), module)
         self.addCleanup(module["client"].close)
         return module["deposit"]()
 
-    def test_the_deposit_of_the_manual_goes_on(self) -> None:
+    def test_the_deposit_of_the_example_goes_on(self) -> None:
         self.assertEqual(self.deposit_after_a_loss("app.py"), {"balance": 1})
 
     def test_the_deposit_for_asyncio_goes_on(self) -> None:
         self.assertEqual(asyncio.run(self.deposit_after_a_loss("aio_app.py")), {"balance": 1})
 
-    def test_the_service_of_the_manual_reports_the_loss_and_goes_on(self) -> None:
+    def test_the_service_of_the_example_reports_the_loss_and_goes_on(self) -> None:
         self.lose_a_write_under("leader")
         Node(self, "peer").start()
-        script = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)[0]
+        script = example("service.py")
         service = self.run_process([sys.executable, "-c", script, self.peer.address, "one"], subprocess.PIPE)
         assert service.stdout
         lines = (line for line in service.stdout if not line.startswith("instances/"))

@@ -1,13 +1,14 @@
-"""The chat and the fixture of docs/python.md, and the readme of the package, as they are printed."""
+"""The examples of a chat and a fixture, and the code that docs/python.md and the readme of the package print."""
 
 import os
+import re
 import socket
 import subprocess
 import sys
 from pathlib import Path
 
 import httpx
-from network import PROGRAMS, TIMEOUT, NetworkCase, file_of_page, until
+from network import PROGRAMS, TIMEOUT, NetworkCase, example, until
 
 CHAT = """
 import asyncio, contextlib, os, resource, fastapi
@@ -35,7 +36,7 @@ GAP = "messages may be missing"
 
 class PageTest(NetworkCase):
     def test_a_chat_with_1000_rooms_and_256_files_outlasts_a_restart_of_its_peer(self) -> None:
-        (self.folder / "rooms.py").write_text(file_of_page("rooms.py") + CHAT)
+        (self.folder / "rooms.py").write_text(example("rooms.py") + CHAT)
         listener = socket.create_server(("127.0.0.1", 0))
         self.addCleanup(listener.close)
         words = [sys.executable, "-m", "uvicorn", "--fd", str(listener.fileno()), "--log-level", "error", "rooms:app"]
@@ -64,15 +65,24 @@ class PageTest(NetworkCase):
 
     def test_the_readme_of_the_package_runs_and_its_licence_is_that_of_the_repository(self) -> None:
         package = Path(__file__).parents[1]
-        example = (package / "README.md").read_text().split("```python\n")[1].split("```")[0]
-        self.assertEqual(self.output_of(example.replace("127.0.0.1:8000", self.peer.address)), ["hello"])
+        script = (package / "README.md").read_text().split("```python\n")[1].split("```")[0]
+        self.assertEqual(self.output_of(script.replace("127.0.0.1:8000", self.peer.address)), ["hello"])
         self.assertEqual((package / "LICENSE").read_text(), (package.parents[1] / "LICENSE").read_text())
+
+    def test_the_code_of_the_manual_runs(self) -> None:
+        page = (Path(__file__).parents[3] / "docs/python.md").read_text()
+        script = "".join(re.findall(r"```python\n(.*?)```", page, re.DOTALL))
+        script += 'print(client.items(), client.read("visits").siblings)'
+        self.assertEqual(
+            self.output_of(script.replace("127.0.0.1:8000", self.peer.address)),
+            ["{'balance': 1, 'db/password': 'secret', 'db/user': 'app', 'flags/dark': True, 'visits': 1} []"],
+        )
 
     def test_the_fixture_gives_each_test_an_empty_network(self) -> None:
         test = (
             "(client):\n    with client.lock('job') as held: assert not held.store.items() and client.put('key', 1)\n"
         )
-        (self.folder / "conftest.py").write_text(file_of_page("conftest.py"))
+        (self.folder / "conftest.py").write_text(example("conftest.py"))
         (self.folder / "test_service.py").write_text(f"def test_one{test}def test_two{test}")
         words = [sys.executable, "-m", "pytest", "--basetemp", "temporary"]
         pytest = self.run_process(words, subprocess.PIPE, env={**os.environ, "PATH": str(PROGRAMS)})

@@ -1,4 +1,4 @@
-"""The web service for asyncio of docs/python.md, as it is printed, under uvicorn."""
+"""The example aio_app.py under uvicorn."""
 
 import os
 import signal
@@ -8,7 +8,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import httpx
-from network import TIMEOUT, NetworkCase, file_of_page, in_thread, until
+from network import TIMEOUT, NetworkCase, example, in_thread, until
 
 # Further routes. The first one cancels a deposit through anyio, as Starlette does with a request.
 ROUTES = """
@@ -28,7 +28,7 @@ async def alive():
 
 class UvicornTest(NetworkCase):
     def test_the_service_counts_through_cancellations_and_an_outage(self) -> None:
-        (self.folder / "aio_app.py").write_text(file_of_page("aio_app.py") + ROUTES)
+        (self.folder / "aio_app.py").write_text(example("aio_app.py") + ROUTES)
         listener = socket.create_server(("127.0.0.1", 0))
         self.addCleanup(listener.close)
         words = [sys.executable, "-m", "uvicorn", "--fd", str(listener.fileno()), "--log-level", "error", "aio_app:app"]

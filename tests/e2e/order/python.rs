@@ -1,15 +1,16 @@
-//! The services of docs/python.md, as they are printed. `.ci/python` has the other tests of that client.
+//! The services of contrib/python/examples. `.ci/python` has the other tests of that client.
 
 use super::cluster::Cluster;
 use crate::harness::{Piped, wait_until_ready};
 use crate::support::require::require;
 use crate::support::wait::until;
 
-const PAGE: &str = include_str!("../../../docs/python.md");
+const SERVICE: &str = include_str!("../../../contrib/python/examples/service.py");
+const APP: &str = include_str!("../../../contrib/python/examples/app.py");
 const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/contrib/python");
 
-/// Runs the function `deposit` of the page for each line of stdin, and prints its result. Before the first write after
-/// the line `pause`, it waits for one more line.
+/// Runs the function `deposit` of [`APP`] for each line of stdin, and prints its result. Before the
+/// first write after the line `pause`, it waits for one more line.
 const TELLER: &str = r#"
 import sys
 import rumormill
@@ -46,8 +47,7 @@ fn the_service_for_python_gets_a_new_leader_when_its_peer_is_cut_off() {
     require!(Program("python3"));
     Cluster::on_hosts(3, |mut cluster| {
         let peers = cluster.start_processes(0..3);
-        let script = PAGE.split("```python\n").nth(1).unwrap().split("```").next().unwrap();
-        cluster.network.sandbox.write("service.py", script);
+        cluster.network.sandbox.write("service.py", SERVICE);
         let start = |host: usize, name: &str| {
             python(&cluster, host, &["service.py", &peers[host].to_string(), name])
         };
@@ -70,7 +70,7 @@ fn the_deposit_for_python_loses_nothing_when_its_peer_is_cut_off() {
     require!(Program("python3"));
     Cluster::on_hosts(3, |mut cluster| {
         let peers = cluster.start_processes(0..3);
-        let deposit = PAGE[PAGE.find("\ndef deposit").unwrap()..].split("\n\n\n").next().unwrap();
+        let deposit = APP[APP.find("\ndef deposit").unwrap()..].split("\n\n\n").next().unwrap();
         let [mut one, mut other] = [0, 1]
             .map(|host| python(&cluster, host, &["-c", TELLER, &peers[host].to_string(), deposit]));
         assert_eq!([one.ask(""), other.ask("")], ["1", "2"]);
