@@ -181,8 +181,9 @@ class Client(Store):
             with _fence.fenced_block(self._peer, grant):
                 yield Held(grant)
         finally:
-            # As in `register`, no call comes first.
-            grant.is_over = True
+            # As in `register`, no call comes first. A signal's exception may have skipped the end of `Grant.block`, and
+            # the grant would then fence this thread for ever.
+            grant.is_over = grant.has_left_block = True
             run(grant.release())
 
 

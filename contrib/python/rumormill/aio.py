@@ -271,6 +271,7 @@ class Client(Store):
             with _fence.fenced_block(self._peer, grant):
                 yield Held(grant)
         finally:
+            grant.has_left_block = True
             await finish(grant.release())
 
 

@@ -75,6 +75,16 @@ class SignalTest(PeerCase):
         """
         self.assertEqual(self.output_of(script), ["1"])
 
+    def test_an_exception_at_the_start_of_a_block_leaves_no_fence_behind(self) -> None:
+        script = """
+            def interrupt(_): raise KeyboardInterrupt
+            rumormill._lock.Grant.block = interrupt
+            try:
+                with client.lock("job"): pass
+            except KeyboardInterrupt: print(client.put("key", 1))
+        """
+        self.assertEqual(self.output_of(script), ["True"])
+
     def test_an_interrupted_stream_goes_on(self) -> None:
         script = """
             import gevent
