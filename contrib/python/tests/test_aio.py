@@ -69,7 +69,7 @@ class CallTest(PeerCase):
     @in_loop
     async def test_the_errors_are_those_of_connect(self, client: aio.Client) -> None:
         with self.assertRaisesRegex(rumormill.Refused, "Key is too long"):
-            await client.put("k" * 500, 1)
+            await client.put("k" * 1025, 1)
         with self.assertRaises(rumormill.LockLost) as lost:
             async with client.lock("job", ttl=2) as held:
                 with self.assertRaises(rumormill.LockTaken):

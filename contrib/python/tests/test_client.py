@@ -26,7 +26,7 @@ class StoreTest(NetworkCase):
         client.put("brief", 1, ttl=0.2)
         until("it expires", lambda: client.get("brief", "gone") == "gone")
         with self.assertRaisesRegex(rumormill.Refused, "Key is too long.*--max-key-bytes"):
-            client.put("k" * 500, 1)
+            client.put("k" * 1025, 1)
         self.assertIsNone(client.get("sync"))
         with self.assertRaisesRegex(rumormill.Refused, "Key is reserved"):
             client.put("sync", 1)

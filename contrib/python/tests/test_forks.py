@@ -86,7 +86,7 @@ class ForkTest(PeerCase):
                 for each in [client, rumormill.connect(address)]:
                     each.put("key", 1)
                     print(pool.apply(each.get, ["key"]), pool.apply(getattr, [each, "metadata"]) == each.metadata)
-                try: pool.apply(client.put, ["k" * 500, 1])
+                try: pool.apply(client.put, ["k" * 1025, 1])
                 except rumormill.Refused as error: print(error.status)
             client_for_tasks = rumormill.aio.connect(address)
             asyncio.run(client_for_tasks.put("key", 2))
