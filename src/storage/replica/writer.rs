@@ -31,12 +31,13 @@ use crate::storage::{OpenDatabase, builder, catch_panic};
 /// Bytes of changes from which a record of the journal takes no further ones. A record is in memory
 /// twice while it is written, and no budget covers that.
 const RECORD_BYTES: usize = 16 << 20;
-/// Journal size in bytes at which a checkpoint begins.
+/// Journal size in bytes at which a checkpoint begins on a small volume.
 const MAX_JOURNAL: u64 = 1 << 20;
-/// That size on a roomy volume. The more keys a checkpoint has, the more of them share a page.
-const MAX_JOURNAL_WHEN_ROOMY: u64 = 4 << 20;
-/// Free bytes from which a volume counts as roomy.
-const ROOMY: u64 = 256 << 20;
+/// That size on a roomy volume. The more keys a checkpoint has, the more of them share a page, and
+/// a burst below this size waits for no checkpoint. A start after a crash has to apply it all.
+const MAX_JOURNAL_WHEN_ROOMY: u64 = 32 << 20;
+/// Free bytes of the volume for each byte of the journal, between those two sizes.
+const FREE_PER_JOURNAL_BYTE: u64 = 64;
 /// Journal size in bytes at which a checkpoint begins on a nearly full volume, where the journal
 /// may have to fit into the reserve.
 const MAX_JOURNAL_WHEN_FULL: u64 = 64 << 10;
@@ -486,10 +487,9 @@ impl ReplicaWriter {
 
         let max_journal = if self.volume.is_nearly_full() {
             MAX_JOURNAL_WHEN_FULL
-        } else if self.volume.usable() >= ROOMY {
-            MAX_JOURNAL_WHEN_ROOMY
         } else {
-            MAX_JOURNAL
+            (self.volume.usable() / FREE_PER_JOURNAL_BYTE)
+                .clamp(MAX_JOURNAL, MAX_JOURNAL_WHEN_ROOMY)
         };
         if self.journal.length() >= max_journal {
             return true;
