@@ -62,19 +62,18 @@ fn a_full_store_refuses_only_writes_that_grow_it() {
 #[test]
 fn the_key_length_limit_is_configurable() {
     let network = two(&["--max-key-bytes", "60"]);
-    let [longer, usual] = network.peers.as_slice() else { panic!("two peers") };
+    let [limited, usual] = network.peers.as_slice() else { panic!("two peers") };
     let path = |length: usize| format!("/kvs/{}", "%C3%BC".repeat(length));
     let put = |node: &Node, length: usize| ask(node, "PUT", &path(length), &json!({"value": 1}));
     let too_long = (400, error("Key is too long"));
-    assert_eq!(put(longer, 60).0, 201, "characters, not bytes");
-    assert_eq!(told(put(longer, 61)).0, too_long);
-    assert_eq!(put(usual, 50).0, 201);
-    assert_eq!(told(put(usual, 51)).0, too_long);
-    assert_eq!(told(put(usual, 60)).0, too_long);
+    assert_eq!(put(limited, 60).0, 201, "characters, not bytes");
+    assert_eq!(told(put(limited, 61)).0, too_long);
+    assert_eq!(put(usual, 1_024).0, 201);
+    assert_eq!(told(put(usual, 1_025)).0, too_long);
     // This replica also stores a value that another peer has accepted.
-    until(|| get(usual, &path(60)).0 == 200);
-    assert_eq!(ask(usual, "DELETE", &path(60), &Value::Null).0, 200);
-    until(|| get(longer, &path(60)).0 == 404);
+    until(|| get(limited, &path(1_024)).0 == 200);
+    assert_eq!(ask(limited, "DELETE", &path(1_024), &Value::Null).0, 200);
+    until(|| get(usual, &path(1_024)).0 == 404);
 }
 
 /// A tree of such a megabyte would take a hundred.
