@@ -29,6 +29,8 @@ _ORDINARY_REFUSALS = (404, 409, 412, 507)
 # Bytes of a body above which it is not sent. No peer accepts that many, and one that gets far more closes the
 # connection while the client still sends.
 _LONGEST_BODY = 2 << 20
+# Seconds between two probes of a peer that deletes a prefix, and for the answer to one.
+_WORK_PROBE = 2.0
 
 Query = Mapping[str, Any]
 
@@ -127,6 +129,24 @@ class Undo:
             connection.close()
             if answer.status < 300:
                 yield from self.revert(answer.json())
+
+
+class _WhileWorking(Limit):
+    """The limit of a request that is silent for as long as its work takes. Each answered probe counts as progress."""
+
+    def __init__(self, peer: Peer, limit: Limit) -> None:
+        super().__init__(_WORK_PROBE)
+        self._peer, self._limit = peer, limit
+
+    def left(self) -> Steps[float]:
+        if self.end <= now():
+            if (yield from self._peer.is_alive(Limit(_WORK_PROBE))):
+                self.note_progress()
+            self.end = now() + _WORK_PROBE
+        return min((yield from self._limit.left()), _WORK_PROBE)
+
+    def note_progress(self) -> None:
+        self._limit.note_progress()
 
 
 class Peer:
@@ -248,6 +268,9 @@ class Peer:
         """
         request, answer, is_write = self._request(method, path, query, body), Answer(), method != "GET"
         pool, limit, is_reusable = self._pool.get(), limit or Silence(), False
+        if method == "DELETE" and path == "/kvs":
+            # A million keys with a prefix may take longer than a peer may be silent.
+            limit = _WhileWorking(self, limit)
         connection = pool.reuse(limit, is_urgent) or (yield from self._connect(limit))
         try:
             yield from connection.send(request)

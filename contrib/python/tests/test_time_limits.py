@@ -28,6 +28,18 @@ class RequestTest(PeerCase):
             self.assertEqual([request.result(TIMEOUT) for request in [first, behind, *others]], [values] * 5)
             proxy.pause = 0
 
+    @mock.patch("rumormill._connection.TIMEOUT", 2)
+    @mock.patch("rumormill._peer._WORK_PROBE", 0.5)
+    def test_a_delete_by_prefix_waits_while_its_peer_answers(self) -> None:
+        client = self.peer.connect(retry_for=0)
+        client.put("tree/key", 1)
+        # A peer that is alone waits 5 s for the second copy, and sends nothing meanwhile.
+        with self.assertRaisesRegex(rumormill.Uncertain, "no other peer has it"):
+            client.delete_prefix("tree/", copies=2)
+
+        self.peer.freeze()
+        self.assertRaisesRegex(rumormill.Uncertain, "timed out", client.delete_prefix, "tree/")
+
     @mock.patch("rumormill._connection.TIMEOUT", 4)
     def test_a_watch_ends_at_a_peer_without_the_data_whether_or_not_its_keys_change(self) -> None:
         # With seeds, such a peer refuses a watch at once.
