@@ -354,6 +354,7 @@ fn anchor_of(heading: &str) -> String {
 fn manual() -> Vec<PathBuf> {
     let pages = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"];
     let mut pages = pages.map(|name| root().join(name)).to_vec();
+    pages.push(root().join("contrib/kubernetes/README.md"));
     files(&root().join("docs"), ".md", &mut pages);
     pages
 }
