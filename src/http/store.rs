@@ -185,8 +185,9 @@ async fn read(
     let mut parameters = parameters_of(&uri)?;
     let fence = Fence::take(&mut parameters)?;
     let with_versions = flag_of(&mut parameters, "versions")?;
-    let is_framed = flag_of(&mut parameters, "framed")?;
+    // Only the frame shows an import that an export has left keys out.
     let prefix = parameters.remove("prefix");
+    let is_framed = flag_of(&mut parameters, "framed")? || prefix.is_some();
     let condition = condition_of(&headers)?;
     let seen = sent_metadata.seen(&routes.peer, &body).await?;
     let key = path_of(key)?;
@@ -198,7 +199,7 @@ async fn read(
     let export = |seen| Box::pin(export(&routes, seen, exported, is_framed));
     let lines_or_json =
         (key == EXPORT).then(|| accept::compare(&headers, LINES, "application/json"));
-    if is_framed || prefix.is_some() || lines_or_json == Some(Ordering::Greater) {
+    if is_framed || lines_or_json == Some(Ordering::Greater) {
         let settle = |store: Store| async move { store.settle(None).await };
         if fence.names_claim() {
             fence.run(routes.peer.store(), settle).await??;

@@ -20,6 +20,7 @@ use crate::proto::kv::request::{KeyError, MAX_EDITS, Request, StoreError, check_
 use crate::proto::peer::PeerMachine;
 
 const CUT: &str = "the export is cut off: it lacks keys or its last line; use a whole copy";
+const ADDED: &str = "the export has more keys than its last line counts; if you have edited it, remove its first and last line";
 
 /// The query of an import.
 #[derive(Default)]
@@ -161,6 +162,11 @@ impl<'a> Import<'a> {
                     if self.frame.as_ref().is_some_and(|frame| frame.is_whole(keys)) =>
                 {
                     self.frame = None;
+                }
+                Ok(ImportLine::End(keys))
+                    if self.frame.as_ref().is_some_and(|frame| frame.keys > keys) =>
+                {
+                    return self.abort(number, ADDED).await;
                 }
                 // A frame within a frame, or an end that does not fit, shows that lines are
                 // missing.

@@ -126,7 +126,10 @@ fn warn_of_refused(answer: &Value) {
         if !error.starts_with(&format!("line {first}: {reason}")) {
             warn("peer", &format!("{}: {reason}", named(&lines)));
         } else if !others.is_empty() {
-            warn("peer", &format!("{}: refused like line {first}", named(others)));
+            warn(
+                "peer",
+                &format!("{}: refused for the same reason as line {first}", named(others)),
+            );
         }
     }
 }

@@ -308,7 +308,7 @@ pub(crate) struct Import {
     /// Write and prune only the keys that begin so
     #[arg(long, value_parser = prefix)]
     pub prefix: Option<String>,
-    /// Delete the keys that the file lacks, unless it is cut or a line is refused
+    /// Delete the keys that the file lacks, unless it is a cut export or a line is refused
     #[arg(long)]
     pub prune: bool,
     /// Print the changes, and make none

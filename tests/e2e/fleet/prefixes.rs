@@ -8,8 +8,9 @@ use serde_json::{Value, json};
 
 use super::members::{Fleet, Member};
 use crate::harness::{Piped, Running};
+use crate::support::http::send;
 use crate::support::process::PEER;
-use crate::support::wait::until;
+use crate::support::wait::{TIMEOUT, until};
 
 /// The lines of an import, with the same value for each key.
 fn lines<K: AsRef<str>>(keys: impl IntoIterator<Item = K>, value: i32) -> String {
@@ -131,6 +132,10 @@ fn only_a_whole_file_prunes_and_only_within_its_prefix() {
     let (whole, tree) =
         (fleet.attach(&peer, "export").1, fleet.attach(&peer, "export --prefix a/").1);
     assert_eq!(tree.lines().count(), 4, "{tree}");
+    let over_http =
+        send(peer.addr, "GET /kvs/export?prefix=a/", &["Host: localhost"], b"", TIMEOUT);
+    assert_eq!(over_http.unwrap().body, tree, "the frame has the prefix");
+
     let added = (0..1_500).map(|number| format!("a/new/{number}"));
     import(&fleet, &peer, &(lines(added, 2) + &lines(["b/1", "b/2"], 2)), "");
     let before = values(&peer);
@@ -139,6 +144,7 @@ fn only_a_whole_file_prunes_and_only_within_its_prefix() {
         (&tree[..tree.rfind("{\"end").unwrap()], "--prefix a/", "cut off"),
         (&tree[..tree.len() - 30], "--prefix a/", "cut off"),
         (&(lines(["a/1"], 1) + "{\"key\": \"a/2\"}"), "--prefix a/", "line 2"),
+        (&tree.replacen('\n', &format!("\n{}", lines(["a/1"], 1)), 1), "--prefix a/", "more keys"),
         (&tree, "", "only the keys with the prefix \"a/\""),
         (&tree, "--prefix b/", "only the keys with the prefix \"a/\""),
         (&lines(["1"], 1), "--prefix a/", "no key with the prefix"),

@@ -189,14 +189,14 @@ fn a_rollback_restores_a_tree_and_its_configuration_file() {
     hosts.run(WEB, save).unwrap();
     hosts.start(BALANCER, &blocks("A configuration file")[0]);
     put(&hosts, r#"put app/db/host "two"\nput app/db/user "new"\nput other 1"#);
-    until_rendered(&hosts, "host=two\nport=5\nuser=new\n");
+    until_rendered(&hosts, "host=\"two\"\nport=5\nuser=\"new\"\n");
 
     let counts = "written=2 unchanged=1 deleted=1";
     assert_eq!(
         hosts.run(WEB, go_back).unwrap(),
         format!("replace app/db/host\ndelete app/db/user\ndry run {counts}\nimported {counts}\n")
     );
-    until_rendered(&hosts, "host=one\nport=5\n");
+    until_rendered(&hosts, "host=\"one\"\nport=5\n");
     assert_eq!(hosts.run(WEB, "peer --attach 127.0.0.1:8000 get other").unwrap(), "1\n");
 }
 
