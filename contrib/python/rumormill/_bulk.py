@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import bisect
 import itertools
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from ._body import EncodedList, encode
@@ -20,14 +20,6 @@ from ._steps import Steps
 _MOST_PAYLOADS = 10_000
 # Most bytes of the items in one request. A body may have 1 MiB, and the rest is for the metadata or the topic.
 _PART_BYTES = (1 << 20) - (8 << 10)
-
-#: Lets a session count as having seen all that its peer has, so that its next writes replace all values.
-SeeAll = Callable[[], Steps[None]]
-
-
-def see_nothing() -> Steps[None]:
-    """The `SeeAll` without a session. A write without metadata replaces all values anyway."""
-    yield from ()
 
 
 def _part_at(items: list[bytes], start: int, most: int) -> list[bytes]:
@@ -44,12 +36,10 @@ def _note_progress(error: Error, done: int, progress: str) -> None:
     error.args = (f"{error}; {progress}{doubt}",)
 
 
-def _write_all(ask: Ask, see_all: SeeAll, writes: list[bytes], copies: int | None, verb: str) -> Steps[list[Any]]:
+def _write_all(ask: Ask, writes: list[bytes], copies: int | None, verb: str) -> Steps[list[Any]]:
     """Returns the answer to each part."""
     answers, done = [], 0
     try:
-        if writes:
-            yield from see_all()
         while part := _part_at(writes, done, MOST_WRITES):
             # The peer refuses a batch that deletes a key twice.
             answers.append((yield from write_batch(ask, list(dict.fromkeys(part)), copies)))
@@ -60,18 +50,16 @@ def _write_all(ask: Ask, see_all: SeeAll, writes: list[bytes], copies: int | Non
     return answers
 
 
-def put_many(
-    ask: Ask, see_all: SeeAll, values: Mapping[str, Any], ttl: float | None, copies: int | None
-) -> Steps[bool]:
+def put_many(ask: Ask, values: Mapping[str, Any], ttl: float | None, copies: int | None) -> Steps[bool]:
     fields = ttl_field(ttl)
     writes = [put_of(key, value, fields) for key, value in values.items()]
-    answers = yield from _write_all(ask, see_all, writes, copies, "written")
+    answers = yield from _write_all(ask, writes, copies, "written")
     return not any("siblings" in answer for answer in answers)
 
 
-def delete_many(ask: Ask, see_all: SeeAll, keys: Iterable[str], copies: int | None) -> Steps[int]:
+def delete_many(ask: Ask, keys: Iterable[str], copies: int | None) -> Steps[int]:
     check_many(keys, "keys")
-    answers = yield from _write_all(ask, see_all, [delete_of(key) for key in keys], copies, "deleted")
+    answers = yield from _write_all(ask, [delete_of(key) for key in keys], copies, "deleted")
     return sum(answer["results"].count("deleted") for answer in answers)
 
 

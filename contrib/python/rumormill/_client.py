@@ -25,8 +25,6 @@ from ._topics import Topics
 from ._turns import Turns
 from ._watch import Watch
 
-_IMPORT = ("POST", "/kvs/import")
-
 
 class Client(Store):
     """A client of the peer that serves HTTP at `address`, as HOST:PORT. Threads may share it.
@@ -68,8 +66,8 @@ class Client(Store):
         return self._turns.run(partial(self._ask_in_turn, method, path, query, body or {}))
 
     def _ask_in_turn(self, method: str, path: str, query: Query, body: Mapping[str, Any], limit: Limit) -> Steps[Any]:
-        if method == "GET" or (method, path) == _IMPORT:
-            # Some balancers refuse a GET with a body, and that of an import has only its lines.
+        if method == "GET":
+            # Some balancers refuse a GET with a body.
             query, content = {**query, "causal-metadata": json.dumps(self.metadata, separators=(",", ":"))}, None
         else:
             content = {**body, "causal-metadata": self.metadata}
@@ -82,11 +80,6 @@ class Client(Store):
             raise
         self.metadata = answer["causal-metadata"]
         return answer
-
-    def _see_all(self) -> Steps[None]:
-        # An import without lines changes nothing. The peer waits for the writes that this session has seen, and answers
-        # with metadata that covers all it has. Writes without metadata would lose that wait behind a balancer.
-        yield from self._ask(*_IMPORT, {"copies": 1}, {})
 
     def close(self) -> None:
         """Closes the idle connections. A later request opens a new one."""
@@ -192,9 +185,6 @@ class _Sessionless(Client):
 
     def _ask(self, method: str, path: str, query: Query, body: Mapping[str, Any]) -> Steps[Any]:
         return _fence.ask(self._peer, self._ask_plainly, self._peer.ask, method, path, query, body)
-
-    def _see_all(self) -> Steps[None]:
-        return _bulk.see_nothing()
 
     @property
     def metadata(self) -> Any:

@@ -20,9 +20,6 @@ class Store:
     def _ask(self, method: str, path: str, query: Query, body: Mapping[str, Any]) -> Steps[Any]:
         raise NotImplementedError
 
-    def _see_all(self) -> Steps[None]:
-        return _bulk.see_nothing()
-
     def get(self, key: str, default: Any = None) -> Any:
         """The value of a key, which is the latest one if it has siblings."""
         return run(_calls.get(self._ask, key, default))
@@ -78,13 +75,13 @@ class Store:
     def put_many(self, values: Mapping[str, Any], *, ttl: float | None = None, copies: int | None = None) -> bool:
         """Writes any number of keys, in several batches. After an error, its `done` first keys are written.
 
-        It replaces all values that the peer has, also in a session. The arguments and the result are those of `put`.
+        The arguments and the result are those of `put`.
         """
-        return run(_bulk.put_many(self._ask, self._see_all, values, ttl, copies))
+        return run(_bulk.put_many(self._ask, values, ttl, copies))
 
     def delete_many(self, keys: Iterable[str], *, copies: int | None = None) -> int:
         """Deletes any number of keys, in the way of `put_many`. Returns how many of them existed."""
-        return run(_bulk.delete_many(self._ask, self._see_all, keys, copies))
+        return run(_bulk.delete_many(self._ask, keys, copies))
 
     def delete_prefix(self, prefix: str, *, all: bool = False, copies: int | None = None) -> int:
         """Deletes all values that the peer has under a prefix, and returns the number of their keys.

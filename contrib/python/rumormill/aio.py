@@ -85,11 +85,11 @@ class Store:
 
     async def put_many(self, values: Mapping[str, Any], *, ttl: float | None = None, copies: int | None = None) -> bool:
         """Writes any number of keys, as `rumormill.Store.put_many` does. A cancelled call may have written some."""
-        return await run(_bulk.put_many(self._ask, _bulk.see_nothing, values, ttl, copies))
+        return await run(_bulk.put_many(self._ask, values, ttl, copies))
 
     async def delete_many(self, keys: Iterable[str], *, copies: int | None = None) -> int:
         """Deletes any number of keys. Returns how many of them existed."""
-        return await run(_bulk.delete_many(self._ask, _bulk.see_nothing, keys, copies))
+        return await run(_bulk.delete_many(self._ask, keys, copies))
 
     async def delete_prefix(self, prefix: str, *, all: bool = False, copies: int | None = None) -> int:
         """Deletes the keys with a prefix, and returns their number. An empty prefix needs `all=True`."""

@@ -43,16 +43,23 @@ class ManyKeysTest(PeerCase):
     def test_rewrites_leave_no_sibling_and_deletes_leave_no_value(self) -> None:
         other = self.peer.connect()
         for client in [self.peer.connect(), self.peer.client()]:
-            # A session has seen none of the other client's values, and its metadata cannot list 2,100 of its own.
-            client.put("own", 1)
             for writer, value in [(other, "a"), (client, "b"), (client, "c")]:
                 self.assertTrue(writer.put_many(numbered(2100, value)))
             self.assertEqual(other.read("key/00000"), rumormill.Entry("key/00000", "c", []))
             self.assertEqual(client.items("key/"), numbered(2100, "c"))
 
-            other.put("key/00007", "unseen")
             self.assertEqual(client.delete_many(["absent", "key/00000", *numbered(2100, "")]), 2100)
-            self.assertEqual(other.items(), {"own": 1})
+            self.assertEqual(other.items(), {})
+
+    def test_a_session_removes_no_value_that_it_has_not_seen(self) -> None:
+        session, other = self.peer.client(), self.peer.connect()
+        session.put_many({"a": "own", "b": "own"})
+        other.put_many({"a": "unseen", "b": "unseen"})
+
+        self.assertFalse(session.put_many({"a": "new"}))
+        self.assertFalse(session.put("b", "new"))
+        for key in "ab":
+            self.assertEqual(other.read(key), rumormill.Entry(key, "new", ["new", "unseen"]))
 
     def test_items_are_split_by_their_bytes(self) -> None:
         values = {**numbered(5, "ü" * 150_000), "longest": LONGEST, 'a "key"': [1.5, {"a": None}]}
