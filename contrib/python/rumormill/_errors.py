@@ -81,7 +81,7 @@ def error_of(answer: Answer, is_write: bool, has_session: bool) -> Error:
     if text.startswith("no such path") or text.endswith("ask a peer"):
         text = "this address is that of a seed or of another program; use the --http of a peer of 0.1.8 or later"
     elif text.startswith(_UNKNOWN_PARAMETER):
-        text += "; this client needs a peer of release 0.1.8 or later"
+        text += "; upgrade the peer to the release of this client"
     if "key" in body:
         text += f" (the key {body['key']!r})"
 

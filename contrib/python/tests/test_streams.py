@@ -115,7 +115,7 @@ class StreamTest(PeerCase):
         proxy = Proxy(self)
         proxy.refusal = (400, 'unknown query parameter "changed"')
         client = rumormill.Client(proxy.address, retry_for=0)
-        self.assertRaisesRegex(rumormill.Refused, "needs a peer of release 0.1.8", client.watch, "")
+        self.assertRaisesRegex(rumormill.Refused, "upgrade the peer", client.watch, "")
 
     def test_a_change_does_not_copy_the_other_keys(self) -> None:
         client = self.peer.client()

@@ -33,7 +33,7 @@ pub(crate) fn failure_of(error: &ClientError) -> Failure {
     let text = match error {
         ClientError::Refused { reason, .. } if is_unknown_request(reason) => {
             return Failure::running(
-                "this needs a peer, and that node is a seed or too old for the command; attach to a peer of 0.1.8 or later",
+                "this needs a peer, and that node is a seed or too old for the command; attach to a peer of the same release as this program",
             );
         }
         // A frozen or overloaded process accepts the connection, so its address may be right.
