@@ -202,7 +202,7 @@ impl<'a> Import<'a> {
 
         self.report.expired += expired;
         if let Some(pruning) = &mut self.pruning {
-            pruning.keep(&key);
+            pruning.note_key(&key, !values.is_empty());
         }
 
         // If all values of the line before had expired, nothing has replaced the key's present

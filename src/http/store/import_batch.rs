@@ -62,7 +62,9 @@ pub(super) struct Batches<'a> {
     /// The lines that are not written yet. Only one that adds may repeat a key.
     lines: Vec<Line>,
     keys: HashSet<Arc<str>>,
-    /// Bytes of the values of those lines.
+    /// Number of the values of those lines.
+    values: usize,
+    /// Bytes of those values.
     pub bytes: usize,
     /// Whether the file has no further line.
     has_ended: bool,
@@ -76,6 +78,7 @@ impl<'a> Batches<'a> {
             max_bytes,
             lines: Vec::new(),
             keys: HashSet::new(),
+            values: 0,
             bytes: 0,
             has_ended: false,
         }
@@ -83,12 +86,13 @@ impl<'a> Batches<'a> {
 
     /// Adds a line. The lines so far are written first, if it does not fit among them.
     pub(super) async fn add(&mut self, line: Line, report: &mut Report) -> Result<(), ApiError> {
-        let is_full = self.lines.len() >= BATCH_VALUES || self.bytes >= BATCH_BYTES;
+        let is_full = self.values >= BATCH_VALUES || self.bytes >= BATCH_BYTES;
         let replaces_again = !line.adds && self.keys.contains(&line.key);
         if is_full || replaces_again {
             self.flush(report).await?;
         }
 
+        self.values += line.values.len();
         self.bytes += line.values.iter().map(|value| value.text().len()).sum::<usize>();
         self.keys.insert(line.key.clone());
         self.lines.push(line);
@@ -140,6 +144,7 @@ impl<'a> Batches<'a> {
     async fn compare(&mut self) -> Result<Vec<(Line, Option<&'static str>)>, ApiError> {
         let lines = std::mem::take(&mut self.lines);
         self.keys.clear();
+        self.values = 0;
         self.bytes = 0;
 
         let compare = move |machine: &PeerMachine| {

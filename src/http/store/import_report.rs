@@ -93,6 +93,12 @@ impl Report {
     fn state(&self, which: &str) -> String {
         match self.changes {
             Some(_) => "a dry run has changed nothing".to_owned(),
+            None if self.progress.is_ahead() => {
+                format!(
+                    "the {which} {} keys are written, but the last of them may have only one copy",
+                    self.written
+                )
+            }
             None => format!("the {which} {} keys are written", self.written),
         }
     }

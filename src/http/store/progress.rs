@@ -107,15 +107,25 @@ impl Progress {
         writer: &Writer,
         found_work_done: bool,
     ) -> Result<(), ApiError> {
-        if self.unconfirmed > 0 || found_work_done {
+        if self.is_ahead() || found_work_done {
             self.copies = writer.confirm_present_state(routes).await?;
             self.unconfirmed = 0;
         }
         Ok(())
     }
 
-    /// Marks the error that has ended the request. A plain 503 would mean that nothing has changed.
-    pub(super) fn mark(&self, failure: ApiError) -> ApiError {
+    /// Whether the last batches have not waited for their copies.
+    pub(super) fn is_ahead(&self) -> bool {
+        self.unconfirmed > 0
+    }
+
+    /// Marks the error that has ended the request with the state of its batches.
+    pub(super) fn mark(&self, mut failure: ApiError) -> ApiError {
+        if self.is_ahead() {
+            failure = failure.with("copies", 1);
+        }
+
+        // A plain 503 would mean that nothing has changed.
         let is_partial = self.has_written && failure.status() == StatusCode::SERVICE_UNAVAILABLE;
         if is_partial { failure.uncertain() } else { failure }
     }

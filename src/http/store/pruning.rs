@@ -56,10 +56,13 @@ impl Pruning {
         Ok(())
     }
 
-    /// Takes a key of the file that has the prefix.
-    pub(super) fn keep(&mut self, key: &str) {
+    /// Takes a key of the file that has the prefix. If all its values there have expired, it counts
+    /// as lacking. Otherwise a rollback would keep a later value of that key.
+    pub(super) fn note_key(&mut self, key: &str, has_values: bool) {
         self.has_content = true;
-        if let Ok(index) = self.present.binary_search_by(|present| (*present.key).cmp(key)) {
+        if has_values
+            && let Ok(index) = self.present.binary_search_by(|present| (*present.key).cmp(key))
+        {
             self.present[index].is_in_file = true;
         }
     }

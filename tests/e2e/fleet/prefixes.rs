@@ -168,6 +168,30 @@ fn only_a_whole_file_prunes_and_only_within_its_prefix() {
     assert_eq!(values(&peer), json!({ "a/1": 1, "a/2": 1, "b/1": 2, "b/2": 2 }));
     import(&fleet, &peer, &whole, "--prune");
     assert_eq!(values(&peer), json!({ "a/1": 1, "a/2": 1, "b/1": 1 }));
+
+    let expired = json!({ "key": "b/1", "value": 0, "expires": "2020-01-01T00:00:00Z" });
+    import(&fleet, &peer, &expired.to_string(), "--prune --prefix b/");
+    assert_eq!(values(&peer), json!({ "a/1": 1, "a/2": 1 }));
+}
+
+#[test]
+fn an_import_that_ends_early_names_the_keys_without_their_copies() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    let token = peer.ask("PUT /claims/job?wait=1m&ttl=10m", &Value::Null).1["token"].take();
+    let fence = format!("RUMORMILL_CLAIM_FENCE=job RUMORMILL_CLAIM_TOKEN={token}");
+    let line = format!("{fence} exec {PEER} --attach {} import --copies 2", peer.addr);
+
+    // The first batch is written once a further line follows it.
+    let mut import = Piped::console(&mut fleet.sandbox.sh(&line));
+    import.say(&lines((0..501).map(|number| number.to_string()), 1));
+    until("the first batch", || (values(&peer)["0"] == 1).then_some(()));
+    peer.ask(&format!("DELETE /claims/job?token={token}"), &Value::Null);
+    import.end_input();
+
+    let (code, error, _) = import.unheard().end();
+    let state = "the first 500 keys are written, but the last of them may have only one copy";
+    assert!(code == Some(1) && error.contains(state), "{error}");
 }
 
 #[test]
