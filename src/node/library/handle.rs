@@ -4,6 +4,7 @@
 //! machine, so any task of the process may have one.
 
 use std::any::Any;
+#[cfg(feature = "http")]
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -27,7 +28,6 @@ use crate::node::host::log::NodeLog;
 use crate::node::host::place::Place;
 use crate::node::host::platform::Platform;
 use crate::proto::base::address::Addr;
-#[cfg(feature = "http")]
 use crate::proto::base::time::Time;
 #[cfg(feature = "http")]
 use crate::proto::machine::Conn;

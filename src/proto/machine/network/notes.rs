@@ -1,5 +1,6 @@
 //! What a node keeps about its seeds across a restart.
 
+#[cfg(feature = "durable")]
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
@@ -8,7 +9,6 @@ use super::course::LastConfig;
 use super::{Config, Hint, Network, course};
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
-#[cfg(feature = "durable")]
 use crate::proto::membership::seed_list::SeedList;
 
 /// Maximum number of seeds in all lists that a peer keeps or teaches. That is about 80 changes of
