@@ -441,6 +441,8 @@ mod tests {
                         }
                         sinks.write();
                     }
+                    // A write waits only briefly for the file.
+                    assert!(sinks.file.flush(Duration::from_secs(60)));
                 });
             }
         });
