@@ -153,9 +153,12 @@ impl Client {
 
         // An import with skipped lines has an error status, but has written the others. So
         // `written`, and not the status, shows whether it has run.
-        // The refusal of a lock's holder has the way out in its own fields.
         let answer = self.read(answer).await?;
-        let is_refused_whole = answer.body["written"] == 0 && answer.body.get("reason").is_some();
+        let count = |name: &str| answer.body[name].as_u64().unwrap_or(0);
+        let has_changed_keys = count("written") > count("unchanged") || count("deleted") > 0;
+
+        // The refusal of a lock's holder has the way out in its own fields.
+        let is_refused_whole = !has_changed_keys && answer.body.get("reason").is_some();
         if answer.body.get("written").is_none() || is_refused_whole {
             return Err(answer.refused());
         }
