@@ -43,7 +43,7 @@ pub(crate) struct Log {
     /// Whether the node runs in the program `seed` or `peer`, and is not embedded in an
     /// application.
     pub is_of_program: bool,
-    /// The lines about messages that the sink does not drop.
+    /// The lines about messages and writes that the sink does not drop.
     pub costly_lines: CostlyLines,
     pub clock: Clock,
 }
