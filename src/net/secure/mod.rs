@@ -25,6 +25,7 @@ pub(crate) use known_seeds::NotKept;
 pub use noise::{Accepting, Dialling, MAX_RECORD, Session};
 pub(crate) use noise::{Opener, Sealer};
 pub use secret::Secret;
+use signatures::Verifier;
 
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
@@ -59,13 +60,15 @@ struct Shared {
     keys: watch::Sender<NetworkKeys>,
     secret: Secret,
     seeds: KnownSeeds,
+    verifier: Verifier,
 }
 
 impl Security {
     /// Encrypts links with these network keys. `secret` proves the identity of this process.
     /// `seeds` has the identities of the seeds, and new ones are added to it.
     pub fn new(keys: NetworkKeys, secret: Secret, seeds: KnownSeeds) -> Self {
-        let shared = Shared { keys: watch::Sender::new(keys), secret, seeds };
+        let keys = watch::Sender::new(keys);
+        let shared = Shared { keys, secret, seeds, verifier: Verifier::default() };
         Self { shared: Arc::new(shared), seed_checks: SeedChecks::Handshake }
     }
 
@@ -177,6 +180,6 @@ impl Signer for Security {
             return self.sign(statement) == *signature;
         }
 
-        signatures::has_signed(who, statement, signature)
+        self.shared.verifier.has_signed(who, statement, signature)
     }
 }

@@ -95,7 +95,7 @@ pub(super) fn dh_key_of(identity: &Identity) -> Option<[u8; 32]> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::signatures::has_signed;
+    use super::super::signatures::Verifier;
     use super::*;
 
     #[test]
@@ -119,6 +119,7 @@ mod tests {
         assert_eq!(signature, one.sign(&this));
         let mut spoilt = signature.to_bytes();
         spoilt[9] ^= 1;
+        let verifier = Verifier::default();
         for (what, who, statement, signature, expected) in [
             ("its own", &one, &this, signature, true),
             ("somebody else's", &other, &this, signature, false),
@@ -126,10 +127,11 @@ mod tests {
             ("spoilt", &one, &this, Signature::from_bytes(&spoilt), false),
             ("none", &one, &this, Signature::from_bytes(&[0; 64]), false),
         ] {
-            assert_eq!(has_signed(&who.identity(), statement, &signature), expected, "{what}");
+            let is_valid = verifier.has_signed(&who.identity(), statement, &signature);
+            assert_eq!(is_valid, expected, "{what}");
         }
         let nobody = Identity([0xff; 32]);
-        assert!(!has_signed(&nobody, &this, &signature), "no point of the curve");
+        assert!(!verifier.has_signed(&nobody, &this, &signature), "no point of the curve");
     }
 
     #[test]
