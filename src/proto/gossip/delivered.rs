@@ -15,7 +15,7 @@ use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::Remote;
 use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::delivery::{Audience, Delivered, Delivery, Incomplete};
-use crate::proto::machine::event::Event;
+use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::id::{MessageId, message_id, tag};
 use crate::proto::message::{Gossip, Tag};
@@ -79,9 +79,8 @@ pub struct Deliveries {
     /// The new messages that the part `order` has not taken yet.
     arrivals: VecDeque<Arrival>,
     pub(crate) logged: Logged,
-    /// Whether the log line of a received message names its origin, for which the released event
-    /// has no field.
-    pub(crate) logs_origins: bool,
+    /// The level down to which the log line of a received message names its origin.
+    pub(crate) origins_level: Option<Severity>,
 }
 
 impl Deliveries {
@@ -197,8 +196,7 @@ impl Deliveries {
         let from = from.map(|from| from.addr);
         match from {
             Some(_) if was_logged => {}
-            Some(from) if self.logs_origins => turn.log(Event::received_from(&gossip, from)),
-            Some(from) => turn.log(Event::GossipReceived { message: gossip.payload.clone(), from }),
+            Some(from) => turn.log(Event::received(&gossip, from, self.origins_level)),
             None => turn.log(Event::GossipSent { message: gossip.payload.clone() }),
         }
 

@@ -31,8 +31,8 @@ pub enum Severity {
 /// program whose level would drop them does without.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CostlyLines {
-    /// Whether `gossip received` names the origin.
-    pub has_origins: bool,
+    /// The level down to which `gossip received` names the origin. None if it never does.
+    pub origins_level: Option<Severity>,
     /// Whether each copy that is sent, or dropped as a duplicate, gets a line.
     pub has_copies: bool,
     /// Whether each write and delete of a key gets a line.
@@ -43,7 +43,7 @@ impl CostlyLines {
     /// The lines that a log of this level shows.
     pub(crate) fn at(level: Severity) -> Self {
         let is_debug = Severity::Debug <= level;
-        Self { has_origins: Severity::Info <= level, has_copies: is_debug, has_writes: is_debug }
+        Self { origins_level: Some(level), has_copies: is_debug, has_writes: is_debug }
     }
 }
 
@@ -168,15 +168,17 @@ impl Event {
         Event::Note { severity: self.severity(), what, keys: keys.collect() }
     }
 
-    /// [`Event::GossipReceived`] with the origin of the message.
-    pub(crate) fn received_from(message: &Gossip, from: Addr) -> Self {
+    /// The line about a received message. It names the origin if a log of `origins_level` shows it.
+    /// [`Event::GossipReceived`] has no field for that, but costs nothing until it is written.
+    pub(crate) fn received(message: &Gossip, from: Addr, origins_level: Option<Severity>) -> Self {
+        let severity = severity_of_gossip(&message.payload);
+        if origins_level.is_none_or(|level| level < severity) {
+            return Event::GossipReceived { message: message.payload.clone(), from };
+        }
+
         let fields = gossip(&message.payload).into_iter().map(|(key, value)| (key, value.text()));
         let addresses = [("from", from.to_string()), ("origin", message.origin.to_string())];
-        Event::Note {
-            severity: severity_of_gossip(&message.payload),
-            what: "gossip received",
-            keys: fields.chain(addresses).collect(),
-        }
+        Event::Note { severity, what: "gossip received", keys: fields.chain(addresses).collect() }
     }
 
     /// Whether a busy node logs this event thousands of times a second.

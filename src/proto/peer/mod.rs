@@ -594,7 +594,7 @@ enum Part {
 impl PeerMachine {
     /// Chooses the costly lines that this peer logs.
     pub(crate) fn logging(mut self, lines: CostlyLines) -> Self {
-        self.gossip.deliveries.logs_origins = lines.has_origins;
+        self.gossip.deliveries.origins_level = lines.origins_level;
         self.gossip.logs_copies = lines.has_copies;
         self.replica.logs_writes = lines.has_writes;
         self
