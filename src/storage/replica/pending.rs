@@ -202,19 +202,23 @@ impl Keys {
     fn set(&mut self, entry: KeyEntry) {
         let (key, mut versions) = entry.restored();
 
-        // The journal has the text of a long sibling only in the first change with that version.
-        let earlier = self.written.get(&key).map_or(&[][..], Vec::as_slice);
-        siblings::take_texts(&mut versions, earlier);
+        if versions.is_empty() {
+            let replaced = self.written.remove(&key);
+            self.bytes -= replaced.map_or(0, |replaced| bytes_of(&key, &replaced));
+            self.deleted.insert(key);
+            return;
+        }
 
-        let replaced = if versions.is_empty() {
-            self.deleted.insert(key.clone());
-            self.written.remove(&key)
-        } else {
-            self.deleted.remove(&key);
-            self.bytes += bytes_of(&key, &versions);
-            self.written.insert(key.clone(), versions)
-        };
-        self.bytes -= replaced.map_or(0, |replaced| bytes_of(&key, &replaced));
+        self.deleted.remove(&key);
+        let earlier = self.written.entry(key.clone()).or_default();
+        if !earlier.is_empty() {
+            self.bytes -= bytes_of(&key, earlier);
+        }
+
+        // The journal has the text of a long sibling only in the first change with that version.
+        siblings::take_texts(&mut versions, earlier);
+        self.bytes += bytes_of(&key, &versions);
+        *earlier = versions;
     }
 
     /// Removes a deleted key.
