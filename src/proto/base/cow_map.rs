@@ -76,6 +76,13 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
         }
     }
 
+    /// Number of entries from the position `first` up to the position `end`, which is not earlier.
+    #[cfg(any(test, feature = "http"))]
+    pub(crate) fn count_between(&self, first: Cursor, end: Cursor) -> usize {
+        let chunks = self.chunks.iter().take(end.chunk).skip(first.chunk);
+        chunks.map(|chunk| chunk.len()).sum::<usize>() + end.index - first.index
+    }
+
     /// The entry at a position. None at the end.
     pub(crate) fn at(&self, cursor: Cursor) -> Option<(&K, &V)> {
         self.chunks.get(cursor.chunk)?.get(cursor.index).map(|(key, value)| (key, value))
@@ -379,6 +386,8 @@ mod tests {
                 prop_assert_eq!(sorted.nth(&ends, map.len()), None);
                 for from in (0..400).step_by(37) {
                     let mut cursor = sorted.seek(|key| *key < from);
+                    let end = sorted.seek(|key| *key < 2 * from);
+                    prop_assert_eq!(sorted.count_between(cursor, end), map.range(from..2 * from).count());
                     prop_assert!(std::iter::from_fn(|| sorted.advance(&mut cursor)).eq(map.range(from..)));
                 }
                 let mut again = CowMap::default();

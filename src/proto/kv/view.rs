@@ -32,10 +32,10 @@ impl View {
     /// Number of keys with this prefix.
     #[cfg(feature = "http")]
     pub(crate) fn count_keys(&self, prefix: &str) -> usize {
-        let table = &self.store.table;
-        let listing = Listing { prefix: prefix.to_owned(), ..Listing::default() };
-        let mut cursor = ListCursor::new(table, &listing);
-        std::iter::from_fn(|| cursor.next(table)).count()
+        let keys = self.store.table.versions();
+        let first = keys.seek(|key| **key < *prefix);
+        let end = keys.seek(|key| **key < *prefix || key.starts_with(prefix));
+        keys.count_between(first, end)
     }
 
     /// The value of [`StoreState::replaced_while_shared`] when this view was taken.
