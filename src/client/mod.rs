@@ -6,7 +6,7 @@
 //! seen. A write that may have been applied is never retried.
 
 #[cfg(feature = "programs")]
-mod backup;
+mod bulk;
 mod connection;
 mod error;
 mod events;
