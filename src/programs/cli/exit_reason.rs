@@ -123,7 +123,8 @@ pub(super) fn of_clap_error<A: Parser>(error: clap::Error) -> ExitReason {
         return ExitReason::Help(error);
     }
 
-    let program = A::command().get_name().to_owned();
+    let command = A::command();
+    let program = command.get_bin_name().unwrap_or(command.get_name());
     let mut text = condensed(&error.to_string());
 
     // clap names only CONFIG as missing, although `--peers` would do as well.

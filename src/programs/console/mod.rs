@@ -326,7 +326,7 @@ impl CommandLoop {
 
             match read {
                 Ok(text) => {
-                    if !self.serve_text(&text)? {
+                    if !self.serve_lines(lines(&text))? {
                         return Ok(());
                     }
                 }
@@ -358,7 +358,11 @@ impl CommandLoop {
                     format!("a command has at most {MAX_LINE} bytes")
                 }
                 Err(_) => "a command is UTF-8 text".to_owned(),
-                Ok(text) if self.serve_text(text)? => continue,
+                Ok(text) if has_only_carriage_returns(text) => {
+                    "the lines end with carriage returns; save them with line feeds".to_owned()
+                }
+                // A carriage return within a line is text. Otherwise data could begin a command.
+                Ok(text) if self.serve_lines(text.lines())? => continue,
                 Ok(_) => return Ok(()),
             };
             self.line_number += 1;
@@ -366,15 +370,15 @@ impl CommandLoop {
         }
     }
 
-    /// Serves the lines of one read. They are several if they were pasted, or if they end with a
-    /// bare carriage return. Returns false if the console ends.
-    fn serve_text(&mut self, text: &str) -> io::Result<bool> {
+    /// Serves the lines of one read, which are several if they were pasted. Returns false if the
+    /// console ends.
+    fn serve_lines<'t>(&mut self, lines: impl Iterator<Item = &'t str>) -> io::Result<bool> {
         // At a terminal, an earlier Ctrl-C does not concern what the user has typed after it.
         if !self.is_script {
             self.foreground.0.skips_input.store(false, Ordering::Relaxed);
         }
 
-        for line in lines(text) {
+        for line in lines {
             if self.foreground.0.skips_input.load(Ordering::Relaxed) {
                 return Ok(!self.is_script);
             }
@@ -458,4 +462,10 @@ impl CommandLoop {
         printed?;
         Ok(done)
     }
+}
+
+/// Whether the last read of a script has several lines that bare carriage returns separate. As one
+/// line, they would become the text of the first command.
+fn has_only_carriage_returns(text: &str) -> bool {
+    !text.ends_with('\n') && text.trim_end().contains('\r')
 }

@@ -74,6 +74,29 @@ fn a_script_ends_at_ctrl_c_and_fails_if_its_peer_dies() {
 }
 
 #[test]
+fn a_carriage_return_in_a_piped_line_begins_no_command() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    fleet.sandbox.write("script", "put k 1\r\nput --text note 10%\rdelete k\r\n");
+    assert_eq!(fleet.attach(&peer, "< script").0, 0);
+    assert_eq!(peer.get("/kvs/note")["value"], "10%\rdelete k");
+
+    fleet.sandbox.write("script", "put --text k two\rdelete k\r");
+    let (code, _, error) = fleet.attach(&peer, "< script");
+    assert!(code == 1 && error.contains("line 1: the lines end with carriage returns"), "{error}");
+    assert_eq!(peer.get("/kvs/k")["value"], 1);
+}
+
+#[test]
+fn a_mistake_in_a_command_points_to_the_help_of_the_commands() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    let (code, _, error) = fleet.attach(&peer, "gte k");
+    assert!(code == 2 && error.contains("see peer --attach <HTTP-ADDR> -h"), "{error}");
+    assert!(fleet.attach(&peer, "-h").1.contains("publish"));
+}
+
+#[test]
 fn each_input_may_be_utf_16_as_powershell_writes_it() {
     let fleet = Fleet::new();
     let peer = fleet.start("");
