@@ -141,9 +141,9 @@ fn token_of(text: &str) -> Result<Token, &'static str> {
     if u64::try_from(text.len()).is_ok_and(|length| length > MAX_FILE) {
         return Err("it is too long for an HTTP token");
     }
-    // This character stands for bytes that are no text.
-    if text.contains(char::REPLACEMENT_CHARACTER) {
-        return Err("it is not text");
+    // The first character stands for bytes that are no text. UTF-16 without a mark has zeros.
+    if text.contains([char::REPLACEMENT_CHARACTER, '\0']) {
+        return Err("it is not text in UTF-8");
     }
 
     let text = text.trim();
@@ -218,6 +218,7 @@ mod tests {
             ("0123456789abcde", "too short"),
             ("0123456789abcdef\n0123456789abcdef", "several lines"),
             ("0123456789abcdef\r0123456789abcdef", "several lines"),
+            ("0\x001\0\n\0", "UTF-8"),
             ("0123456789abcdef 0123456789abcdef", "blank"),
             ("0123456789abcdef\u{e9}", "not ASCII"),
             ("0123456789abcdef\x07x", "not ASCII"),
