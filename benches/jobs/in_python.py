@@ -40,6 +40,10 @@ class PeerPython(Contestant):
         for key, value in self.work.items.items():
             self.client.put(key, value)
 
+    def put_one_copy(self) -> None:
+        for key, value in self.work.items.items():
+            self.client.put(key, value, copies=1)
+
     def put_two_copies(self) -> None:
         for key, value in self.work.items.items():
             self.client.put(key, value, copies=2)
@@ -54,8 +58,14 @@ class PeerPython(Contestant):
     def put_many(self) -> None:
         self.client.put_many(self.work.items)
 
+    def put_many_one_copy(self) -> None:
+        self.client.put_many(self.work.items, copies=1)
+
     def delete_many(self) -> None:
         self.client.delete_many(list(self.work.items))
+
+    def delete_many_one_copy(self) -> None:
+        self.client.delete_many(list(self.work.items), copies=1)
 
     def delete_prefix(self) -> None:
         self.client.delete_prefix(self.work.prefix)
@@ -121,7 +131,9 @@ class RedisPython(Contestant):
         for keys in self.work.batches(self._scan(), REDIS_BATCH):
             self.client.delete(*keys)
 
-    import_all = put_many
+    put_one_copy = put
+    import_all = put_many_one_copy = put_many
+    delete_many_one_copy = delete_many
     export_all = watch = items
 
     def publish(self) -> None:

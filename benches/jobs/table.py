@@ -51,10 +51,13 @@ FEATURES = [
     Feature("get", Effect.READS, {**CALLS, "small": Input(1000)}, "equal"),
     Feature("put", Effect.WRITES, CALLS, DISKS),
     Feature("put_two_copies", Effect.WRITES, {"small": Input(200)}, "equal: `SET` and `WAIT 1`"),
+    Feature("put_one_copy", Effect.WRITES, CALLS, "equal"),
     Feature("delete", Effect.DELETES, CALLS, DISKS),
     Feature("items", Effect.READS, KEYS, "equal: `SCAN` and `MGET`"),
     Feature("put_many", Effect.WRITES, KEYS, DISKS),
+    Feature("put_many_one_copy", Effect.WRITES, KEYS, "equal"),
     Feature("delete_many", Effect.DELETES, KEYS, DISKS),
+    Feature("delete_many_one_copy", Effect.DELETES, KEYS, "equal"),
     Feature("delete_prefix", Effect.DELETES, KEYS, DISKS),
     Feature("import_all", Effect.WRITES, KEYS, DISKS),
     Feature("export_all", Effect.READS, KEYS, "only ours shows one moment"),
@@ -76,7 +79,8 @@ INTERFACES: dict[str, dict[str, type[Contestant]]] = {
     "library": {"rumormill": PeerLibrary, "Redis": RedisPython, "etcd": EtcdHttp},
 }
 RUST = ["client", "library"]
-NOT_IN_RUST = ["put_two_copies", "import_all", "export_all"]
+OTHER_COPIES = ["put_one_copy", "put_two_copies", "put_many_one_copy", "delete_many_one_copy"]
+NOT_IN_RUST = [*OTHER_COPIES, "import_all", "export_all"]
 
 #: Inputs in place of those of the feature. A call in the shell starts a process, and so does each received message.
 INPUTS = {
@@ -102,10 +106,13 @@ GOALS = {
     "shell.lock.small": 0.7,
     "python.get.small": 1.3,
     "python.put.large": 1,
+    "python.put_one_copy.large": 1,
     "python.put_two_copies.small": 1,
     "python.items.large": 0.7,
     "python.put_many.large": 1,
+    "python.put_many_one_copy.large": 1,
     "python.delete_many.large": 1,
+    "python.delete_many_one_copy.large": 1,
     "python.watch.large": 1,
     "python.publish.small": 1.3,
     "python.publish_many.large": 2,
