@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::*;
 use crate::proto::base::time::Time;
@@ -314,6 +314,27 @@ fn a_deadline_is_the_same_after_a_crash_and_after_a_stop() {
     for dir in [copy.path(), dir.path(), dir.path()] {
         let found = OpenReplica::open(dir).unwrap().store().get("k")[0].value.deadline().unwrap();
         assert!(found.micros().abs_diff(deadline.micros()) < 50_000, "{found} for {deadline}");
+    }
+}
+
+#[test]
+#[ignore = "deep suite"]
+fn the_time_of_steady_writes_is_no_downtime_after_a_crash() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut running = Running::start(dir.path());
+    let began = Instant::now();
+
+    // These writes neither fill the journal nor leave the writer an idle second.
+    loop {
+        running.put("key", one());
+        let ran_for = began.elapsed();
+        let copy = crashed(dir.path());
+        let downtime = OpenReplica::open(copy.path()).unwrap().store().downtime.unwrap();
+        if downtime < ran_for / 2 {
+            return;
+        }
+        assert!(ran_for < Duration::from_secs(60), "all of {downtime:?} counts as downtime");
+        std::thread::sleep(Duration::from_millis(100));
     }
 }
 

@@ -41,6 +41,10 @@ const FREE_PER_JOURNAL_BYTE: u64 = 64;
 /// Journal size in bytes at which a checkpoint begins on a nearly full volume, where the journal
 /// may have to fit into the reserve.
 const MAX_JOURNAL_WHEN_FULL: u64 = 64 << 10;
+/// Age of the journal's first record at which a checkpoint begins, although the writer is not idle.
+/// So only a burst makes the journal long. A checkpoint also stores the time, and a start after a
+/// crash takes all later time for downtime.
+const MAX_JOURNAL_AGE: Duration = Duration::from_secs(5);
 /// Maximum number of keys in one slice of a checkpoint. The next write waits for the slice.
 const SLICE_KEYS: usize = 256;
 /// Maximum bytes of the keys in one slice.
@@ -167,6 +171,8 @@ pub(super) struct ReplicaWriter {
     handle: File,
     journal: Journal,
     pending: Pending,
+    /// The time of the first write since the last checkpoint.
+    first_write: Option<Instant>,
     timeline: Timeline,
     volume: Volume,
     /// Number of volatile slices of the checkpoint under way, if there is one.
@@ -229,6 +235,7 @@ impl ReplicaWriter {
             file,
             journal,
             pending,
+            first_write: None,
             timeline,
             volume,
             slices: None,
@@ -392,6 +399,7 @@ impl ReplicaWriter {
         }
 
         // The changes now wait for a checkpoint, which moves them into the database.
+        self.first_write.get_or_insert_with(Instant::now);
         let keys = entries.iter().map(Entry::keys).sum();
         let has_piece =
             entries.iter().any(|entry| matches!(entry, Entry::Piece(keys) if !keys.is_empty()));
@@ -491,7 +499,8 @@ impl ReplicaWriter {
             (self.volume.usable() / FREE_PER_JOURNAL_BYTE)
                 .clamp(MAX_JOURNAL, MAX_JOURNAL_WHEN_ROOMY)
         };
-        if self.journal.length() >= max_journal {
+        let is_old = self.first_write.is_some_and(|first| first.elapsed() >= MAX_JOURNAL_AGE);
+        if self.journal.length() >= max_journal || is_old {
             return true;
         }
 
@@ -623,6 +632,7 @@ impl ReplicaWriter {
     /// the journal may be overwritten.
     fn end_checkpoint(&mut self) -> Result<(), redb::Error> {
         self.pending = Pending::default();
+        self.first_write = None;
         self.slices = None;
         self.stuck = None;
         self.journal.rewind();

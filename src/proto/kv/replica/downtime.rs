@@ -5,9 +5,10 @@
 //! neighbour how much time some of its recovered values have left there. The error is the same for
 //! all those values, so it puts all their deadlines off by the greatest difference.
 //!
-//! It never takes back more than its downtime, so running time always counts. Until it is synced
-//! and its neighbours have answered, the downtime does not count at all, because its network may
-//! come up late. A peer that is synced without a neighbour is alone, and trusts its clock.
+//! It never takes back more than its *downtime*, which is the time from its last checkpoint to its
+//! start. Until it is synced and its neighbours have answered, the downtime does not count at all,
+//! because its network may come up late. A peer that is synced without a neighbour is alone, and
+//! trusts its clock.
 
 use std::sync::Arc;
 use std::time::Duration;
