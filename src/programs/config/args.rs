@@ -401,7 +401,7 @@ pub struct PeerArgs {
     pub gossip_count: u64,
 
     /// With --key-file: do not check the signatures of messages, and stop signing when no member
-    /// checks any more. This saves 25 to 70 µs a message at each peer, and lets any member publish
+    /// checks any more. This saves 40 to 70 µs a message at each peer, and lets any member publish
     /// in another's name
     #[arg(long, env = "RUMORMILL_UNSIGNED_GOSSIP")]
     pub unsigned_gossip: bool,

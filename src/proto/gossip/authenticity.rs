@@ -300,7 +300,7 @@ const MAX_REFUSED: usize = MAX_MESSAGES_OF_PEER;
 /// are not in the list.
 pub(super) const MAX_PLACEHOLDERS: usize = MAX_WAITING + MAX_REFUSED;
 /// Leaky-bucket cost of one refused message, which allows 1,000 a second. `REFUSAL_BURST` is the
-/// bucket size. Checking a signature takes 25 to 70 µs.
+/// bucket size. Checking a signature takes 40 to 70 µs.
 const REFUSAL_COST: Duration = Duration::from_millis(1);
 const REFUSAL_BURST: Duration = Duration::from_secs(17);
 /// Maximum time for which a message waits for its origin's member record. Seeds report a new member

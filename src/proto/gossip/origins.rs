@@ -42,7 +42,7 @@ const AGE_MARGIN: Duration = Duration::from_secs(30);
 /// processor.
 const MESSAGE_COST: Duration = Duration::from_micros(20);
 const BYTE_COST: Duration = Duration::from_nanos(1);
-/// Leaky-bucket cost of one check of a signature, which takes 25 to 70 µs.
+/// Leaky-bucket cost of one check of a signature, which takes 40 to 70 µs.
 pub(super) const CHECK_COST: Duration = Duration::from_micros(200);
 /// Cost of a message in the stricter bucket for guests: without a signature, and with one.
 const GUEST_UNSIGNED_COST: Duration = Duration::from_micros(200);

@@ -295,7 +295,7 @@ pub struct BroadcastConfig {
     pub gather: Duration,
     /// Whether origins sign their messages and peers check the signatures, over encrypted links. By
     /// default they do. Otherwise any member could publish in the name of another. Verification
-    /// costs each peer 25 to 70 µs per message. A peer that checks nothing still signs while
+    /// costs each peer 40 to 70 µs per message. A peer that checks nothing still signs while
     /// another one checks.
     pub signed: bool,
 }
