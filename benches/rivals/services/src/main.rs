@@ -1,7 +1,8 @@
 //! The programs against etcd over gRPC, and against NATS. The systems take turns, each time with new processes.
 //!
 //! `benches/all services` runs it. The arguments are the folder with `seed` and `peer`, and optionally the number of rounds
-//! and the names of rows. It needs Debian's `etcd-server`, `nats-server`, `openssl` and `protobuf-compiler`.
+//! and the names of rows. It needs Debian's `etcd-server`, `nats-server`, `openssl`, `protobuf-compiler` and
+//! `libprotobuf-dev`.
 
 mod bursts;
 mod etcd;

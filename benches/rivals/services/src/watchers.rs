@@ -70,10 +70,8 @@ pub async fn of_peer(cluster: &Cluster) -> Figures {
 
 pub async fn of_etcd(etcd: &Etcd) -> Figures {
     let watch = async |arrived: mpsc::UnboundedSender<()>| {
-        let (watcher, mut stream) =
-            etcd::connect(etcd.members[0]).await.watch("key", None).await.unwrap();
+        let mut stream = etcd::connect(etcd.members[0]).await.watch("key", None).await.unwrap();
         async move {
-            let _watcher = watcher;
             while let Ok(Some(message)) = stream.message().await {
                 message.events().iter().for_each(|_| arrived.send(()).unwrap());
             }
