@@ -467,5 +467,5 @@ impl CommandLoop {
 /// Whether the last read of a script has several lines that bare carriage returns separate. As one
 /// line, they would become the text of the first command.
 fn has_only_carriage_returns(text: &str) -> bool {
-    !text.ends_with('\n') && text.trim_end().contains('\r')
+    !text.ends_with('\n') && text.trim().contains('\r')
 }
