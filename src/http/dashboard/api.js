@@ -57,11 +57,12 @@ export async function send(path, { method, body, headers, signal }) {
   });
   if (answer.status < 400) return answer;
 
-  // The error of a proxy is no JSON. The 503 of `ready` has no `error`, because it is a state.
   const copy = answer.clone();
   const fields = await copy.json().catch(() => undefined);
-  if (!fields) throw new Error(`${answer.status} ${answer.statusText}`);
-  if (fields.error) throw new Refusal(fields.error);
+  if (fields?.error) throw new Refusal(fields.error);
+
+  // The 503 of `ready` has no `error`, because it is a state. Any other such answer is a proxy's.
+  if (fields?.ready !== false) throw new Error(`${answer.status} ${answer.statusText}`);
   return answer;
 }
 

@@ -66,6 +66,22 @@ test('when the node is gone the page says so, and it recovers by itself', async 
   await tab.until('#lines li', (lines) => lines.length > 0 && !lines.includes(firstStart));
 });
 
+test('the error of a gateway is no answer, also if it is JSON', async (t) => {
+  const { peers } = await Network.ready(t, { seeds: 1, peers: 1 });
+  const tab = await Tab.open(t, peers[0], '');
+
+  let isBroken = true;
+  await tab.page.setRequestInterception(true);
+  tab.page.on('request', (request) => {
+    if (isBroken) request.respond({ status: 502, body: '{"message":"upstream unavailable"}' });
+    else request.continue();
+  });
+  await tab.shows('#feed', /^no answer/);
+
+  isBroken = false;
+  await tab.shows('#feed', /^live$/);
+});
+
 test('more windows of one peer than the browser has connections all follow it', async (t) => {
   const {
     peers: [peer],
