@@ -5,6 +5,7 @@ use std::time::Duration;
 use rumormill::internals::proto::base::bound::{Bound, Drawn};
 use rumormill::internals::proto::base::planted::{ClaimFlaw, OrderFlaw};
 use rumormill::internals::proto::base::time::Time;
+use rumormill::internals::proto::base::version_vector::Seen;
 use rumormill::internals::proto::kv::request::{ClientRequest, Copies, Request, StoreError};
 use rumormill::internals::proto::kv::value::Value;
 use rumormill::internals::proto::machine::RequestId;
@@ -496,6 +497,56 @@ fn a_wait_goes_on_while_large_values_and_messages_move_towards_a_far_peer() {
             let peer = load.world.nodes[*id].peer().unwrap();
             assert!(peer.incomplete_deliveries().all(|(_, count)| count == 0), "number {number}");
         }
+    });
+}
+
+/// Each pause gives the replica a new name, and a past has room only for the last few names.
+#[test]
+fn a_message_comes_after_the_writes_before_many_pauses_of_its_publisher() {
+    const PAUSES: usize = 8;
+    for_all(numbers(4, 24), |number| {
+        let mut load = network(number / 2, 5, None);
+        let writer = load.peers[0];
+        let is_cut = number % 2 == 0;
+        load.set_all_rates(Rates::mbit(1.0));
+        if is_cut {
+            load.world.cut_between(1 << writer, u64::MAX << load.peers[1]);
+        }
+
+        // The small writes are those of another client, which has not seen the large ones.
+        load.offer(writer, &Job::Write(value(900_000)), 4, Duration::ZERO);
+        load.run_until(60 * SECOND, |load| load.unaccepted() == 0).unwrap();
+        for pause in 0..PAUSES {
+            let write = ClientRequest {
+                token: u64::MAX,
+                request: Request::put(format!("small-{pause}").as_str(), value(10)),
+                seen: Some(Seen::default()),
+                copies: Copies::One,
+                fences: Vec::new(),
+            };
+            load.world.command(writer, write);
+            load.run_for(SECOND / 2);
+            load.world.hang(writer);
+            load.run_for(5 * SECOND / 2);
+            load.world.resume(writer);
+        }
+        load.offer(writer, &Job::Publish(10), 1, Duration::ZERO);
+        load.run_until(60 * SECOND, |load| load.unaccepted() == 0).unwrap();
+        assert!(load.logged("was asleep") >= PAUSES as u64, "number {number}");
+        assert!(load.undelivered(&load.peers) > 0, "number {number}: the link has caught up");
+        load.world.heal();
+
+        let is_early = |load: &Workload| {
+            load.peers.iter().any(|id| {
+                let peer = load.world.nodes[*id].peer().unwrap();
+                let lacks_writes = peer.replica().store().iter().count() < 4 + PAUSES;
+                let has_flag = peer.incomplete_deliveries().any(|(_, count)| count > 0);
+                !load.delivered[id].is_empty() && lacks_writes && !has_flag
+            })
+        };
+        let has_ended = |load: &Workload| is_early(load) || load.undelivered(&load.peers) == 0;
+        load.run_until(600 * SECOND, has_ended).unwrap();
+        assert!(!is_early(&load), "number {number}");
     });
 }
 
