@@ -8,8 +8,8 @@ use std::fmt;
 
 /// The version of releases 0.1.7 and 0.1.8.
 pub const VERSION_16: ProtocolVersion = ProtocolVersion(16);
-/// Adds the members that have the data on their disks, and the question for the time that values
-/// have left.
+/// The version of release 0.2.0. It adds the members that have the data on their disks, and the
+/// question for the time that values have left.
 pub(crate) const VERSION_17: ProtocolVersion = ProtocolVersion(17);
 
 /// Lowest version that this build speaks.
