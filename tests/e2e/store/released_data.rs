@@ -15,7 +15,7 @@ use crate::support::process::{PEER, SEED};
 use crate::support::require::{faketime, require};
 
 /// The releases in their order, each with what it was the first to store.
-const RELEASES: [&str; 9] = [
+const RELEASES: [&str; 10] = [
     "f3a36774", // registry format 1, store format 2
     "c52b766",  // registry format 4, store format 3
     "f5c14d9",  // claims, store format 4 with its journal
@@ -24,7 +24,8 @@ const RELEASES: [&str; 9] = [
     "0f89856c", // store format 6, last holders, given-seeds.json
     "ee711fe9", // lost holders
     "7198d166", // unconfirmed writes
-    "e863e8fc", // the last release
+    "e863e8fc", // nothing new: the release 0.1.8
+    "fc7f5889", // registry format 5
 ];
 
 fn is_since(release: &str, first: &str) -> bool {
