@@ -35,6 +35,9 @@ const TOLERATED_WITHOUT_LINK: Duration = Duration::from_secs(5);
 /// no rule of flow control.
 const RARE: usize = 200;
 const RARE_DELAY: Duration = Duration::from_secs(8);
+/// If at least half of the peers limp, one run in this many may harm the healthy ones. They cannot
+/// always tell then whose fault a delay is (docs/CONTRACT.md).
+const HARMED_BY_HALF: usize = 10;
 /// Time within which a limping member has to give a write and to get one. Its requests may wait
 /// behind its own data for many seconds.
 const EXCHANGE_TIME: Duration = Duration::from_secs(120);
@@ -107,6 +110,10 @@ impl Case {
         };
         let seeds = *[0, 3, 3].choose(rng).unwrap();
         Self { seeds, peers, posting, copies: Copies::Default, limp, limping }
+    }
+
+    fn is_half_limping(&self) -> bool {
+        2 * self.limping.len() >= self.peers
     }
 
     /// Five peers, each of which writes 4 kB and publishes a note every 0.7 s.
@@ -343,9 +350,44 @@ fn assert_unharmed(results: Vec<Result<Delay, String>>) {
     assert!(delayed.len() <= results.len() / RARE, "these numbers wait too long: {delayed:.1?}");
 }
 
+fn assert_mostly_unharmed(results: Vec<Result<Delay, String>>) {
+    let runs = results.len();
+    let mut harmed = Vec::new();
+    for result in results {
+        match result {
+            Ok(Delay { number, longer, tolerated }) if longer > tolerated => {
+                harmed.push(format!("number {number}: longer by {longer:.1?}"));
+            }
+            Ok(_) => {}
+            Err(what) => harmed.push(what),
+        }
+    }
+
+    let report = format!("{} of {runs} runs do harm:\n{}", harmed.len(), harmed.join("\n"));
+    println!("with at least half of the peers limping, {report}");
+    assert!(harmed.len() <= runs / HARMED_BY_HALF, "{report}");
+}
+
 #[test]
 fn a_limping_member_harms_only_itself() {
-    assert_unharmed(for_all(numbers(12, 12), |number| run(number, &Case::draw(number))));
+    let results = for_all(numbers(12, 12), |number| {
+        let case = Case::draw(number);
+        (case.is_half_limping(), run(number, &case))
+    });
+
+    let (of_half, of_fewer): (Vec<_>, Vec<_>) =
+        results.into_iter().partition(|(is_half, _)| *is_half);
+    assert_mostly_unharmed(of_half.into_iter().map(|(_, result)| result).collect());
+    assert_unharmed(of_fewer.into_iter().map(|(_, result)| result).collect());
+}
+
+#[test]
+fn healthy_members_link_up_although_most_lag_behind_thin_uplinks() {
+    let numbers = [63, 710, 794];
+    assert_unharmed(for_all(0..numbers.len() as u64, |place| {
+        let number = numbers[place as usize];
+        run(number, &Case::draw(number))
+    }));
 }
 
 #[test]

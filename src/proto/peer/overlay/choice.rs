@@ -166,6 +166,12 @@ fn may_limp(cx: &Context, peer: &Addr, dead_ends: usize) -> bool {
         return false;
     }
 
+    // A neighbour whose own data reaches nobody passes nothing on either. That holds however many
+    // members lag, as long as this peer's own data does leave.
+    if own.unsent.is_zero() && !cx.slow_members.of(cx.now(), peer).unsent.is_zero() {
+        return true;
+    }
+
     // A neighbour may limp without noticing it. So up to `--links` neighbours are suspected on
     // indirect signs.
     let may_suspect = dead_ends < cx.config.topology.links;
