@@ -287,7 +287,7 @@ impl<'a> Run<'a> {
     fn compare(&mut self, number: u64, mut usual: Self) -> Result<Delay, String> {
         // The usual run shows the waits and the traffic. With the 2 s of its start, it has sent for
         // 10 s.
-        usual.watch(8 * SECOND, 8 * SECOND)?;
+        assert_eq!(usual.watch(8 * SECOND, 8 * SECOND), Ok(()), "number {number}");
         let world = &usual.net.world;
         let sent: Vec<f64> = (0..world.nodes.len()).map(|id| world.bytes_sent(id) / 10.0).collect();
         self.begin_trouble(&sent);
@@ -307,10 +307,11 @@ impl<'a> Run<'a> {
         let deadline = self.net.world.now + EXCHANGE_TIME;
         self.watch(40 * SECOND, limit)?;
         while self.can_exchange() && before.iter().zip(self.exchanged()).any(|(a, b)| *a == b) {
-            if self.net.world.now >= deadline {
-                let after = self.exchanged();
-                return Err(format!("the exchanged writes went from {before:?} to {after:?}"));
-            }
+            assert!(
+                self.net.world.now < deadline,
+                "number {number}: the exchanged writes went from {before:?} to {:?}",
+                self.exchanged()
+            );
             self.watch(SECOND, limit)?;
         }
 
