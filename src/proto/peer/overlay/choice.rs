@@ -127,7 +127,7 @@ fn needs_older_neighbour(cx: &Context, own_rank: usize) -> bool {
 /// or have disks that take no writes. Returns None if one of them counts as working.
 ///
 /// Each peer opens further links until it has such a working neighbour. So the healthy peers are
-/// connected among themselves, however many others are broken.
+/// connected among themselves, as far as they recognise the broken ones.
 fn older_dead_ends(cx: &Context) -> Option<usize> {
     let mine = seniority(&cx.members, &cx.me());
     let mut dead_ends = 0;
