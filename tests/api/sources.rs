@@ -7,13 +7,14 @@ pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// All files below a directory with this ending.
+/// All files below a directory with this ending. The builds of nested packages are left out.
 pub fn files(dir: &Path, ending: &str, found: &mut Vec<PathBuf>) {
     if !dir.is_dir() {
         return; // the published package has no examples
     }
     let mut paths: Vec<PathBuf> =
         fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+    paths.retain(|path| !path.ends_with("target"));
     paths.sort();
     for path in paths {
         if path.is_dir() {
