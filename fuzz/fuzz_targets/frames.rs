@@ -7,7 +7,7 @@ use rumormill::internals::net::codec::{self, HEADER, HIGHEST, VersionRange};
 
 fuzz_target!(|data: &[u8]| {
     let _ = codec::decode_opening(data).and_then(|opening| opening.greeting());
-    let _ = codec::decode_inner_greeting(data, VersionRange::ours());
+    let _ = codec::decode_inner_greeting(data);
     let _ = codec::decode_response(data, VersionRange::ours());
     // Each message that can be read can also be written, and is the same when read again.
     if let Ok(message) = codec::decode_envelope(data, HIGHEST) {

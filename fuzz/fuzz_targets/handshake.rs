@@ -54,7 +54,7 @@ fn member(says: &[u8], pieces: usize) {
     let Ok((third, mut ours)) = dialling.finish(&second, says) else { return };
     let (heard, mut theirs) = accepting.finish(&third).expect("it was not changed");
     assert_eq!(heard, says);
-    if let Ok((identity, hello)) = codec::decode_inner_greeting(&heard, VersionRange::ours()) {
+    if let Ok((identity, hello)) = codec::decode_inner_greeting(&heard) {
         assert_eq!(theirs.is_with(&identity), identity == one.identity());
         let _ = other.objection_to(&hello, &identity);
     }

@@ -4,7 +4,6 @@
 //! the short form of the store's messages, and `version` the protocol versions. The golden vectors
 //! in `tests/fixtures` pin the format.
 
-mod earlier_greeting;
 mod frame;
 mod numbering;
 mod opening;
@@ -29,8 +28,6 @@ pub use self::opening::{
 pub use self::version::VersionRange;
 #[cfg(feature = "planted")]
 pub use crate::proto::base::protocol_version::LOWEST;
-#[cfg(feature = "planted")]
-pub use crate::proto::base::protocol_version::VERSION_16;
 pub use crate::proto::base::protocol_version::{HIGHEST, ProtocolVersion};
 use crate::proto::message::{Envelope, Message, Records, ToPeer};
 

@@ -232,16 +232,16 @@ fn of_version_17() -> Vec<Envelope> {
             is_answer: true,
         }))
         .into(),
-        numbered_write(true, codec::HIGHEST),
+        numbered_batch(),
         Envelope::DeathVote(Box::new(vote)),
         ToClaimant::Waiters { number: 4, lines: vec![line] }.into(),
     ]
 }
 
-/// A message with one write, as the first one of a link. `more` writes of its batch may follow.
-fn numbered_write(more: bool, version: ProtocolVersion) -> Envelope {
-    let message = StoreSync::Writes(vec![Arc::new(Write { more, ..write() })]);
-    Numbering::default().shorten(&message.into(), version).unwrap()
+/// A message with one write of a batch, as the first one of a link.
+fn numbered_batch() -> Envelope {
+    let message = StoreSync::Writes(vec![Arc::new(Write { more: true, ..write() })]);
+    Numbering::default().shorten(&message.into()).unwrap()
 }
 
 fn of_version_13() -> Vec<Envelope> {
@@ -394,7 +394,7 @@ fn of_version_12() -> Vec<Envelope> {
 fn numbered() -> Vec<Envelope> {
     let all = golden().into_iter().map(Envelope::from).chain(of_flow()).chain(of_version_12());
     let mut link = Numbering::default();
-    all.filter_map(|message| link.shorten(&message, codec::LOWEST)).collect()
+    all.filter_map(|message| link.shorten(&message)).collect()
 }
 
 /// At least one example of each kind. A new one is added at the end.
@@ -442,7 +442,7 @@ pub fn examples() -> Vec<Envelope> {
     .concat()
 }
 
-pub fn greeting_without_seeds() -> Hello {
+fn greeting_without_seeds() -> Hello {
     let introduction = Introduction::new(addr(6001), true, [founding()].into_iter());
     Hello { config: Vec::new(), introduction: Some(introduction), ..hello() }
 }
@@ -476,11 +476,6 @@ fn frames(version: ProtocolVersion) -> Vec<(&'static str, Vec<u8>)> {
         frames.push((kind(&message), frame));
     }
     frames
-}
-
-#[test]
-fn version_16_carries_the_writes_of_a_batch_as_single_ones() {
-    assert_eq!(numbered_write(true, codec::VERSION_16), numbered_write(false, codec::VERSION_16));
 }
 
 #[test]

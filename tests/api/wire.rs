@@ -32,7 +32,7 @@ use rumormill::internals::proto::message::{
     Role, Round, StoreSync, Tags, ToPeer, ToSeed, Welcome,
 };
 
-use crate::envelopes::{examples, greeting_without_seeds};
+use crate::envelopes::examples;
 use crate::support::fixtures;
 
 pub fn addr(port: u16) -> Addr {
@@ -418,17 +418,6 @@ fn each_version_keeps_the_bytes_of_the_basic_messages() {
 }
 
 #[test]
-fn the_greetings_of_0_1_8_are_read() {
-    let read = |(_, frame): &(&str, Vec<u8>)| {
-        let opening = codec::decode_opening(&frame[4..]).unwrap();
-        assert_eq!(opening.speaks.common(VersionRange::ours()), Some(codec::VERSION_16));
-        opening.greeting().unwrap()
-    };
-    let greetings: Vec<Hello> = fixtures::frames("greetings-0.1.8.txt").iter().map(read).collect();
-    assert_eq!(greetings, [hello(), greeting_without_seeds()]);
-}
-
-#[test]
 fn a_retired_message_is_malformed() {
     // `Claims::List` of version 10, with the request 4.
     assert!(decode(&[0, 13, 4, 4], HIGHEST).is_err());
@@ -493,10 +482,7 @@ fn an_encrypted_opening_keeps_its_frames() {
     let mut outer = Vec::new();
     codec::encode_greeting(&hello(), VersionRange::ours(), &mut outer).unwrap();
     assert_eq!(inner, [&[9; 32][..], &outer[10..]].concat());
-    assert_eq!(
-        codec::decode_inner_greeting(&inner, VersionRange::ours()).unwrap(),
-        (identity, hello())
-    );
+    assert_eq!(codec::decode_inner_greeting(&inner).unwrap(), (identity, hello()));
 }
 
 #[test]

@@ -53,40 +53,30 @@ fn address(node: usize) -> SocketAddr {
     ([10, 0, 0, 1], 5000 + node as u16).into()
 }
 
-/// The names that differ between the trees.
-mod new_tree {
-    pub use new::internals::proto::machine::commands::PeerCommand as Command;
-    pub use new::internals::{net, proto};
-    pub use new::{Network, PeerConfig, SeedConfig};
-}
-
-mod old_tree {
-    pub use old::proto::machine::commands::ToPeerMachine as Command;
-    pub use old::{Network, PeerConfig, SeedConfig, net, proto};
-}
-
 /// Defines `start` for the machines of one tree. Any failure or suspicion panics.
-/// `put` makes the command for a request to the store.
-/// `sender` is a further argument of `decode_envelope`, which only 0.1.7 and 0.1.8 have.
 macro_rules! host {
-    ($module:ident, $tree:ident, $put:expr $(, $sender:expr)?) => {
+    ($module:ident, $tree:ident) => {
         mod $module {
             use std::time::Duration;
 
-            use crate::$tree::net::codec::{self, EncodeError, HEADER, ProtocolVersion, VersionRange};
-            use crate::$tree::proto::base::time::Time;
-            use crate::$tree::proto::kv::{request::Request, value::Value};
-            use crate::$tree::proto::machine::calls::{CallCommand, CallReply};
-            use crate::$tree::proto::machine::claims::{
+            use $tree::internals::net::codec::{
+                self, EncodeError, HEADER, ProtocolVersion, VersionRange,
+            };
+            use $tree::internals::proto::base::time::Time;
+            use $tree::internals::proto::kv::{request::Request, value::Value};
+            use $tree::internals::proto::machine::calls::{CallCommand, CallReply};
+            use $tree::internals::proto::machine::claims::{
                 ClaimCommand, ClaimReply, ClaimRequest, ClaimTerm, DataWait,
             };
-            use crate::$tree::proto::machine::commands::{MemberEvent, PeerCommand, ToHost};
-            use crate::$tree::proto::machine::interface::{Effect, Input, OpenFailure, StateMachine};
-            use crate::$tree::proto::machine::{OpenError, RequestId};
-            use crate::$tree::proto::message::call::CallKind;
-            use crate::$tree::proto::message::{Envelope, claims::FencingToken};
-            use crate::$tree::proto::{peer::PeerMachine, seed::SeedMachine};
-            use crate::$tree::{Command, Network, PeerConfig, SeedConfig};
+            use $tree::internals::proto::machine::commands::{MemberEvent, PeerCommand, ToHost};
+            use $tree::internals::proto::machine::interface::{
+                Effect, Input, OpenFailure, StateMachine,
+            };
+            use $tree::internals::proto::machine::{OpenError, RequestId};
+            use $tree::internals::proto::message::call::CallKind;
+            use $tree::internals::proto::message::{Envelope, claims::FencingToken};
+            use $tree::internals::proto::{peer::PeerMachine, seed::SeedMachine};
+            use $tree::{Network, PeerConfig, SeedConfig};
 
             use super::*;
 
@@ -120,13 +110,14 @@ macro_rules! host {
                         }
                         In::Closed(conn) => match self.1.remove(&conn)? {
                             Some(_) => Input::Closed { conn },
-                            None => Input::OpenFailed { conn, error: OpenError::Unreachable.into() },
+                            None => {
+                                Input::OpenFailed { conn, error: OpenError::Unreachable.into() }
+                            }
                         },
                         In::Frame(conn, bytes) => {
                             let frame = &bytes[HEADER..];
                             if let Some(version) = *self.1.get(&conn)? {
-                                let message =
-                                    codec::decode_envelope(frame, version $(, $sender)?).unwrap();
+                                let message = codec::decode_envelope(frame, version).unwrap();
                                 return Some(Input::Received { conn, message });
                             }
                             let (version, response) =
@@ -220,7 +211,7 @@ macro_rules! host {
                 }
             }
 
-            fn command(input: In) -> Result<Command, In> {
+            fn command(input: In) -> Result<PeerCommand, In> {
                 let (token, name) = (0, "job".into());
                 Ok(match input {
                     In::Publish(payload) => {
@@ -229,7 +220,7 @@ macro_rules! host {
                     In::Put(key) => {
                         let value = Value::new(&"v".repeat(key.len().pow(4)).into()).unwrap();
                         let request = Request::put(&*key, value);
-                        $put(token, request)
+                        PeerCommand::store(token, request, None)
                     }
                     In::Claim => {
                         let (lease, wait) = (Duration::from_secs(5), Duration::from_secs(60));
@@ -240,9 +231,9 @@ macro_rules! host {
                     In::Release(token) => {
                         ClaimCommand::Release { name, token: FencingToken(token) }.into()
                     }
-                    In::Follow => Command::FollowMembers,
+                    In::Follow => PeerCommand::FollowMembers,
                     In::Serve => CallCommand::Serve.into(),
-                    In::Call(to, number) => Command::from(CallCommand::Call {
+                    In::Call(to, number) => PeerCommand::from(CallCommand::Call {
                         request: RequestId(number),
                         to: address(to).into(),
                         kind: [CallKind::Query, CallKind::Program][number as usize % 2],
@@ -285,7 +276,10 @@ macro_rules! host {
                                 ToHost::Member(diff) => {
                                     for event in diff.events() {
                                         use MemberEvent::{Dead, Suspected};
-                                        assert!(!matches!(event, Suspected(_) | Dead(_)), "{event:?}");
+                                        assert!(
+                                            !matches!(event, Suspected(_) | Dead(_)),
+                                            "{event:?}"
+                                        );
                                     }
                                 }
                                 _ => {}
@@ -307,13 +301,8 @@ macro_rules! host {
     };
 }
 
-host!(of_new, new_tree, |token, request| PeerCommand::store(token, request, None));
-host!(
-    of_old,
-    old_tree,
-    |token, request| PeerCommand::Store { token, request, seen: None }.into(),
-    None
-);
+host!(of_new, new);
+host!(of_old, old);
 
 #[derive(Default)]
 struct World {

@@ -139,11 +139,6 @@ fn has_write(changes: &[StoreChange], replica: &Replica, count: u64) -> bool {
     })
 }
 
-/// True if `copy` is the `original` without the mark that further writes of its batch follow.
-fn is_unmarked_copy(copy: &Write, original: &Write) -> bool {
-    *copy == Write { more: false, ..original.clone() }
-}
-
 /// A request that has no answer yet.
 struct OpenRequest {
     keys: Vec<Arc<str>>,
@@ -191,10 +186,6 @@ pub struct Stores {
     ever_on_disk: BTreeMap<Addr, VersionVector>,
     /// Whether a replica has served a client without remembering all its anchors.
     has_lacked_anchors: bool,
-    /// Whether a message has passed a link of the earlier protocol version, which has no batches.
-    pub has_old_links: bool,
-    /// The writes that such a link has parted from the rest of their batch.
-    parted: Dots,
 }
 
 /// The writes, and the values of the replicas.
@@ -209,9 +200,6 @@ impl Stores {
             let StoreChange::Write(write) = change else { continue };
             match self.writes.get(&write.dot) {
                 Some(known) if known == write => {}
-                Some(known) if self.has_old_links && is_unmarked_copy(write, known) => {
-                    self.parted.insert(write.dot.clone());
-                }
                 Some(known) => return Some(format!("{write:?} has the dot of {known:?}")),
                 None if is_by(&write.dot, store.name()) || is_sealed_at(write, store.name()) => {
                     if write.is_seal() {
@@ -264,7 +252,7 @@ impl Stores {
         let mut last =
             context.iter().map(|(replica, count)| Dot { replica: replica.clone(), count });
         let is_marked = |dot: &Dot| self.writes.get(dot).is_some_and(|write| write.more);
-        let cut = last.find(|dot| is_marked(dot) && !self.parted.contains(dot))?;
+        let cut = last.find(is_marked)?;
         Some(format!("has {cut:?}, and not the rest of its batch"))
     }
 

@@ -48,9 +48,6 @@ impl World {
         }
 
         self.tally.one("frames of an earlier version");
-        if let Some(checks) = &mut self.checks {
-            checks.stores.has_old_links = true;
-        }
 
         let mut bytes = Vec::new();
         match codec::encode_envelope(&message, LOWEST, &mut bytes) {

@@ -6,12 +6,11 @@
 //! version.
 
 /// The files in `tests/fixtures`. `version` has the basic messages, and `envelopes` the others.
-const FILES: [(&str, &str); 5] = [
-    ("greetings-0.1.8.txt", include_str!("../fixtures/greetings-0.1.8.txt")),
-    ("version-16.txt", include_str!("../fixtures/version-16.txt")),
+const FILES: [(&str, &str); 4] = [
     ("version-17.txt", include_str!("../fixtures/version-17.txt")),
-    ("envelopes-16.txt", include_str!("../fixtures/envelopes-16.txt")),
+    ("version-18.txt", include_str!("../fixtures/version-18.txt")),
     ("envelopes-17.txt", include_str!("../fixtures/envelopes-17.txt")),
+    ("envelopes-18.txt", include_str!("../fixtures/envelopes-18.txt")),
 ];
 
 /// The recorded opening and basic messages of this version.

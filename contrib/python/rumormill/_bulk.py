@@ -13,7 +13,7 @@ from typing import Any
 
 from ._body import EncodedList, encode
 from ._calls import MOST_WRITES, Ask, check_many, check_topic, delete_of, put_of, ttl_field, write_batch
-from ._errors import Error, Refused, Uncertain
+from ._errors import Error, Uncertain
 from ._steps import Steps
 
 # Most payloads in one request. It is a limit of the peer.
@@ -73,9 +73,6 @@ def delete_prefix(ask: Ask, prefix: str, is_all: bool, copies: int | None) -> St
     try:
         return int((yield from ask("DELETE", "/kvs", query, {}))["deleted"])
     except Error as error:
-        if error.status == 405:
-            text = "delete_prefix needs a peer that is newer than 0.1.8; upgrade it, or call delete_many(items(prefix))"
-            raise Refused(text, error.status, error.body) from error
         _note_progress(error, error.done, f"{error.done} keys with the prefix {prefix!r} are deleted")
         raise
 

@@ -79,7 +79,7 @@ def error_of(answer: Answer, is_write: bool, has_session: bool) -> Error:
     body = answer.json() if answer.headers.get("content-type") == "application/json" else {}
     text = ": ".join(str(body[part]) for part in ("error", "reason") if part in body) or f"the answer is {status}"
     if text.startswith("no such path") or text.endswith("ask a peer"):
-        text = "this address is that of a seed or of another program; use the --http of a peer of 0.1.8 or later"
+        text = "this address is that of a seed or of another program; use the --http of a peer"
     elif text.startswith(_UNKNOWN_PARAMETER):
         text += "; upgrade the peer to the release of this client"
     if "key" in body:

@@ -115,9 +115,6 @@ class ManyKeysTest(PeerCase):
                     client.delete_prefix("a")
             self.assertEqual([raised.exception.done, raised.exception.may_have_taken_effect], [2000, True])
 
-        with failing(lambda _: (405, {})):
-            self.assertRaisesRegex(rumormill.Refused, "newer than 0.1.8", client.delete_prefix, "a")
-
     def test_a_lost_lock_refuses_each_call(self) -> None:
         calls: list[Callable[[rumormill.Store], object]] = [
             lambda store: store.put_many({"a": 2}),

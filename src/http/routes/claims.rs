@@ -180,13 +180,14 @@ fn grant_json(claim: &Claim) -> Value {
 async fn claims(State(peer): State<PeerHandle>) -> Served {
     let (claims, lines) = peer.look_up(None).await?;
     let claims = claims.iter().map(|claim| {
-        let mut shown = json!({ "name": claim.name, "holder": claim.holder, "token": claim.token });
-        if let Some(lines) = &lines {
-            let line = lines.get(&claim.name).cloned().unwrap_or_default();
-            shown["waiters"] = json!(line.first);
-            shown["waiting"] = line.length.into();
-        }
-        shown
+        let line = lines.get(&claim.name).cloned().unwrap_or_default();
+        json!({
+            "name": claim.name,
+            "holder": claim.holder,
+            "token": claim.token,
+            "waiters": line.first,
+            "waiting": line.length,
+        })
     });
     Ok(ok(&json!({ "claims": claims.collect::<Value>() })))
 }

@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::frame::DecodeError;
-use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_17};
 use crate::proto::base::replica_name::{Name, Replica};
 use crate::proto::base::version_vector::{Dot, MAX_CLOCK, Seen, VersionVector};
 use crate::proto::kv::numbered::{Entries, Numbered, NumberedMessage, NumberedWrite, ValueTtl};
@@ -66,7 +65,7 @@ impl Numbering {
     ///
     /// Later messages build on the result. So the caller has to send it, or replace this
     /// `Numbering` with a new one.
-    pub fn shorten(&mut self, message: &Envelope, version: ProtocolVersion) -> Option<Envelope> {
+    pub fn shorten(&mut self, message: &Envelope) -> Option<Envelope> {
         let band = &mut self.0[usize::from(message.goes_ahead())];
 
         // A band with too many names starts again. `is_first` makes the receiver do the same.
@@ -76,7 +75,7 @@ impl Numbering {
         let is_first = band.numbers.is_empty();
 
         // The receiver needs the names that this message numbers for the first time.
-        let message = band.message(message, version)?;
+        let message = band.message(message)?;
         let names = std::mem::take(&mut band.new_names);
         Some(Envelope::Numbered(Numbered { is_first, names, message }))
     }
@@ -100,16 +99,13 @@ impl Sent {
 
     /// Converts a message to its numbered form: numbers replace the names of replicas, and a
     /// context is reduced to its changes. None if this kind of message has no such form.
-    fn message(&mut self, message: &Envelope, version: ProtocolVersion) -> Option<NumberedMessage> {
+    fn message(&mut self, message: &Envelope) -> Option<NumberedMessage> {
         let numbered = match message {
             Envelope::Base(Message::StoreSync(sync)) => match sync {
                 StoreSync::Write(write) => {
                     NumberedMessage::Write(self.write(write).into(), sync.ttls())
                 }
-                // A neighbour with an earlier version gets the writes of a batch as single ones.
-                StoreSync::Writes(writes)
-                    if version >= VERSION_17 && writes.iter().any(|write| write.more) =>
-                {
+                StoreSync::Writes(writes) if writes.iter().any(|write| write.more) => {
                     let writes = writes.iter().map(|write| (self.write(write), write.more));
                     NumberedMessage::Batches(writes.collect(), sync.ttls())
                 }
@@ -344,7 +340,7 @@ mod tests {
     fn frame(sender: &mut Numbering, message: &Envelope) -> Vec<u8> {
         let mut bytes = Vec::new();
         assert!(Numbering::applies_to(message));
-        encode_envelope(&sender.shorten(message, HIGHEST).unwrap(), HIGHEST, &mut bytes).unwrap();
+        encode_envelope(&sender.shorten(message).unwrap(), HIGHEST, &mut bytes).unwrap();
         bytes
     }
 

@@ -4,7 +4,6 @@
 
 use bytes::{Buf, BufMut, BytesMut};
 
-use super::earlier_greeting::{self, FIRST_PRESENT_FORM};
 use super::frame::{DecodeError, EncodeError, HEADER, frame, put, whole};
 use super::version::VersionRange;
 use crate::proto::base::identity::Identity;
@@ -21,15 +20,6 @@ const SEALED_REPLY: u8 = 0xff;
 /// The refusal frame sent when there is no common protocol version. It must never change, because
 /// builds that predate version ranges understand only these bytes.
 pub const NO_VERSION: [u8; HEADER + 3] = [0, 0, 0, 3, 1, 0, 0];
-
-/// Decodes a greeting in the form of the lowest version that the caller `speaks`.
-fn take_greeting(bytes: &[u8], speaks: VersionRange) -> Result<Hello, DecodeError> {
-    if speaks.lowest().number() < FIRST_PRESENT_FORM {
-        earlier_greeting::read(bytes)
-    } else {
-        whole(bytes)
-    }
-}
 
 /// Appends a greeting as a frame: magic, the versions that the caller speaks, then the rest.
 ///
@@ -141,7 +131,7 @@ impl Opening<'_> {
     ///
     /// If the caller has sent anything else.
     pub fn greeting(&self) -> Result<Hello, DecodeError> {
-        if self.is_sealed { Err(DecodeError::Magic) } else { take_greeting(self.said, self.speaks) }
+        if self.is_sealed { Err(DecodeError::Magic) } else { whole(self.said) }
     }
 }
 
@@ -168,12 +158,9 @@ pub fn decode_opening(frame: &[u8]) -> Result<Opening<'_>, DecodeError> {
 /// # Errors
 ///
 /// If the bytes are anything else.
-pub fn decode_inner_greeting(
-    bytes: &[u8],
-    speaks: VersionRange,
-) -> Result<(Identity, Hello), DecodeError> {
+pub fn decode_inner_greeting(bytes: &[u8]) -> Result<(Identity, Hello), DecodeError> {
     let (identity, hello) = bytes.split_first_chunk().ok_or(DecodeError::Magic)?;
-    Ok((Identity(*identity), take_greeting(hello, speaks)?))
+    Ok((Identity(*identity), whole(hello)?))
 }
 
 /// Removes and returns the responder's identity, which precedes its answer. None if `bytes` is too

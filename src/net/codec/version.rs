@@ -48,11 +48,6 @@ impl VersionRange {
         }
     }
 
-    /// The lowest version. A hello has its form, because the called process may speak no later one.
-    pub(super) const fn lowest(self) -> ProtocolVersion {
-        ProtocolVersion(self.lowest)
-    }
-
     /// The two version bytes that follow the magic.
     pub(super) const fn bytes(self) -> [u8; 2] {
         [self.lowest, self.highest]

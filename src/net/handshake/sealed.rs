@@ -45,7 +45,7 @@ impl Incomplete {
 
         // The identity that the caller claims has to belong to the key that it has used in the
         // handshake.
-        let (identity, mut hello) = codec::decode_inner_greeting(&inner, opening.speaks)?;
+        let (identity, mut hello) = codec::decode_inner_greeting(&inner)?;
         if !session.is_with(&identity) {
             return Err(AcceptError::Impostor);
         }

@@ -163,7 +163,6 @@ impl Accepting {
         let builder = builder(&secret, prologue, key)?;
         let mut state = builder.build_responder().map_err(|_| NoiseError::Unable)?;
 
-        // The payload is ignored. A probe of protocol version 16 may have one.
         read_message(&mut state, message)?;
         let reply = write_message(&mut state, &[])?;
         Ok((Self { state, key: key.clone() }, reply))
@@ -356,23 +355,6 @@ mod tests {
             let met = meet(&process(&dials), &process(&accepts));
             assert_eq!(met.is_ok(), expected, "{met:?}");
         }
-    }
-
-    /// The probes of protocol version 16 have such a payload.
-    #[test]
-    fn a_payload_in_the_first_message_is_ignored() {
-        let key = NetworkKey::fresh().unwrap();
-        let (a, b) = (process(&[&key]), process(&[&key]));
-        let secret = a.shared.secret.dh_key();
-        let mut state = builder(&secret, PROLOGUE, &key).unwrap().build_initiator().unwrap();
-        let message = write_message(&mut state, b"there?").unwrap();
-        let first = [&key.hint(&message)[..], &message].concat();
-
-        let (accept, second) = Accepting::begin(&b, PROLOGUE, &first).unwrap();
-        let (third, ours) = Dialling { state, key: key.clone() }.finish(&second, b"hello").unwrap();
-        let (hello, theirs) = accept.finish(&third).unwrap();
-        assert_eq!(hello, b"hello");
-        assert!(ours.is_with(&b.identity()) && theirs.is_with(&a.identity()));
     }
 
     #[test]

@@ -54,7 +54,7 @@ type Found = Result<Vec<NamedClaim>, ClaimError>;
 
 /// A caller that waits for the holders of names.
 pub enum Lookup {
-    Once(oneshot::Sender<(Found, Option<WaitingLines>)>),
+    Once(oneshot::Sender<(Found, WaitingLines)>),
     Watch(mpsc::Sender<Found>),
 }
 
@@ -126,7 +126,7 @@ impl ClaimWaiters {
     }
 
     /// Passes on the result of a lookup. A watch ends if its caller does not keep up.
-    fn found(&mut self, id: RequestId, found: Found, lines: Option<WaitingLines>) {
+    fn found(&mut self, id: RequestId, found: Found, lines: WaitingLines) {
         match self.lookups.remove(&id) {
             Some(Lookup::Once(caller)) => drop(caller.send((found, lines))),
             Some(Lookup::Watch(caller)) => {

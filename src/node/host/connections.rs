@@ -260,9 +260,8 @@ impl<M: Hosted> Conns<M> {
         message: &Envelope,
     ) -> Result<(), EncodeError> {
         let link = self.open.get_mut(&conn);
-        let numbered = link.and_then(|link| {
-            link.numbers.get_or_insert_default().sent.shorten(message, link.version)
-        });
+        let numbered =
+            link.and_then(|link| link.numbers.get_or_insert_default().sent.shorten(message));
         let result = self.send_as_it_is(log, &[conn], numbered.as_ref().unwrap_or(message));
 
         // A message that could not be encoded is not sent, so the other side never learns the

@@ -430,7 +430,7 @@ impl PeerHandle {
     pub(crate) async fn look_up(
         &self,
         name: Option<Arc<str>>,
-    ) -> Result<(Vec<NamedClaim>, Option<WaitingLines>), ClaimError> {
+    ) -> Result<(Vec<NamedClaim>, WaitingLines), ClaimError> {
         let found = self.command_claims(|waiting, answer| {
             let request = waiting.next_request();
             waiting.claims.lookups.insert(request, Lookup::Once(answer));

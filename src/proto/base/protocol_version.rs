@@ -6,16 +6,15 @@
 
 use std::fmt;
 
-/// The version of releases 0.1.7 and 0.1.8.
-pub const VERSION_16: ProtocolVersion = ProtocolVersion(16);
-/// The version of release 0.2.0. It adds the members that have the data on their disks, and the
-/// question for the time that values have left.
-pub(crate) const VERSION_17: ProtocolVersion = ProtocolVersion(17);
+/// The version of release 0.2.0.
+const VERSION_17: ProtocolVersion = ProtocolVersion(17);
+/// The version of release 0.3.0.
+pub(crate) const VERSION_18: ProtocolVersion = ProtocolVersion(18);
 
 /// Lowest version that this build speaks.
-pub const LOWEST: ProtocolVersion = VERSION_16;
+pub const LOWEST: ProtocolVersion = VERSION_17;
 /// Highest version that this build speaks. Code that means one version names that version instead.
-pub const HIGHEST: ProtocolVersion = VERSION_17;
+pub const HIGHEST: ProtocolVersion = VERSION_18;
 
 /// A protocol version that this process speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

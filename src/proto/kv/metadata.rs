@@ -363,7 +363,7 @@ impl Packed {
             seen.extra.push(dot);
         }
 
-        // Release 0.1.8 spells the newest writes out as well, and they must not appear twice.
+        // Metadata that a client has stored may also spell the newest writes out.
         let listed: BTreeSet<Dot> = seen.extra.iter().cloned().collect();
         seen.extra.extend(spelled_out.into_iter().filter(|dot| !listed.contains(dot)));
 

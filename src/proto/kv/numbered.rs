@@ -40,7 +40,7 @@ pub enum NumberedMessage {
     Offer(Entries),
     Accept(Entries),
     Decline(Entries),
-    /// `Writes`, each with its `Write::more`. Since protocol version 17.
+    /// `Writes`, each with its `Write::more`.
     Batches(Vec<(NumberedWrite, bool)>, Vec<ValueTtl>),
 }
 
@@ -60,10 +60,6 @@ pub struct NumberedWrite {
 }
 
 impl Numbered {
-    pub(crate) fn has_batches(&self) -> bool {
-        matches!(self.message, NumberedMessage::Batches(..))
-    }
-
     /// Whether this message may overtake queued payloads. It is as urgent as the message that it
     /// stands for.
     pub(crate) fn goes_ahead(&self) -> bool {

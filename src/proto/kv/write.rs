@@ -127,7 +127,7 @@ pub struct Write {
     /// The new value. None in a delete or a seal.
     pub value: Option<Value>,
     /// Whether the next write of its replica belongs to the same batch. Other replicas then apply
-    /// both in one step. Only the numbered form of protocol version 17 carries it.
+    /// both in one step. Only the numbered form of a message carries it.
     #[serde(skip)]
     pub more: bool,
 }

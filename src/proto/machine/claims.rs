@@ -215,12 +215,8 @@ pub enum ClaimReply {
     /// Whether this peer held the claim that was to be ended.
     Ended { request: RequestId, was_held: bool },
     /// The claims that members hold, in order of name, or why they are unknown. A lookup of all
-    /// names also has `lines`, unless only seeds of protocol version 16 have answered.
-    Found {
-        request: RequestId,
-        claims: Result<Vec<NamedClaim>, ClaimError>,
-        lines: Option<WaitingLines>,
-    },
+    /// names also has `lines`.
+    Found { request: RequestId, claims: Result<Vec<NamedClaim>, ClaimError>, lines: WaitingLines },
 }
 
 /// The peers that wait for a name. A peer stands in line once, however many of its clients wait.

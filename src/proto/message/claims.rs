@@ -310,7 +310,7 @@ pub enum ToClaimant {
         unconfirmed: VersionVector,
     },
     /// Comes before the report that answers the `List` with this number. It has the lines of the
-    /// names in that report, unless they are empty. Since protocol version 17.
+    /// names in that report, unless they are empty.
     Waiters {
         number: u64,
         lines: Vec<ReportedLine>,

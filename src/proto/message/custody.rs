@@ -44,16 +44,15 @@ pub enum Custody {
     /// Comes before `Inspection::Writes`: the sender has started with its disk, and so has all
     /// writes of its address.
     Recovered,
-    /// The sender has restarted, and requests the time that these values have left. Since protocol
-    /// version 17.
+    /// The sender has restarted, and requests the time that these values have left.
     AskTimeLeft(Samples),
-    /// Those times, in the same order. Since protocol version 17.
+    /// Those times, in the same order.
     TimeLeft(Vec<Duration>),
-    /// Comes first on a link, unless it is empty. Since protocol version 17.
+    /// Comes first on a link, unless it is empty.
     Recap(Box<Recap>),
-    /// Comes in a round of anti-entropy, if it has changed. Since protocol version 17.
+    /// Comes in a round of anti-entropy, if it has changed.
     Digest(Digest),
-    /// A step of the audit that follows a different digest. Since protocol version 17.
+    /// A step of the audit that follows a different digest.
     Versions(Box<VersionList>),
 }
 

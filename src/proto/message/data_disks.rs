@@ -1,4 +1,4 @@
-//! The messages with which the seeds remember where the data is. Since protocol version 17.
+//! The messages with which the seeds remember where the data is.
 
 use serde::{Deserialize, Serialize};
 

@@ -179,7 +179,7 @@ impl Refused {
     pub const fn words(self) -> &'static str {
         match self {
             Refused::Version => {
-                "no protocol version in common: upgrade a network that is older than 0.1.7 to 0.1.8 \
+                "no protocol version in common: upgrade an older network to 0.2.0 \
                  first, or stop all its processes and start the new ones on the same data"
             }
             Refused::Network => "network name differs",

@@ -130,9 +130,9 @@ pub enum Envelope {
     Slow(Box<slowness::SlowReport>),
     /// The incarnation that a seed has known before the one that registers.
     EarlierIncarnation(address::Incarnation),
-    /// The members that have the data on their disks. Since protocol version 17.
+    /// The members that have the data on their disks.
     DataDisks(data_disks::DataDisks),
-    /// The sender's vote on a death, for the operators of other seeds. Since protocol version 17.
+    /// The sender's vote on a death, for the operators of other seeds.
     DeathVote(Box<seed::DeathVote>),
 }
 

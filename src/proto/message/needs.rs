@@ -7,7 +7,7 @@ use crate::proto::base::address::{Addr, Incarnation};
 /// A *need*: what one member requires of all others because of its release or settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Need {
-    /// This and the next are ignored. A neighbour of 0.1.8 reports them for older members.
+    /// This and the next are not sent. They keep the number of `Signatures`.
     Retired0,
     Retired1,
     /// Signed messages, because the member checks signatures or may do so.

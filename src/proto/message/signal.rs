@@ -38,7 +38,7 @@ pub enum Signal {
     Busy,
     /// The sender has found that the round trip of this link has changed to this.
     RoundTrip(Duration),
-    /// The sender's own link or processor limits it, or no longer does. Since protocol version 17.
+    /// The sender's own link or processor limits it, or no longer does.
     Limited(Option<RateLimit>),
 }
 

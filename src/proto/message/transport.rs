@@ -1,28 +1,18 @@
 //! How each message travels: the first protocol version that can carry it, and its place in a
 //! connection's queue.
 
-use super::claims::ToClaimant;
 use super::custody::Custody;
 use super::order::Ordered;
 use super::progress::Progress;
 use super::signal::{Exchange, Signal};
 use super::{Envelope, Message};
-use crate::proto::base::protocol_version::{LOWEST, ProtocolVersion, VERSION_17};
+use crate::proto::base::protocol_version::{LOWEST, ProtocolVersion};
 
 impl Envelope {
     /// The first protocol version that can carry this message. An older process would close the
     /// link on receiving it.
     pub(crate) fn since(&self) -> ProtocolVersion {
-        match self {
-            Self::DataDisks(_)
-            | Self::DeathVote(_)
-            | Self::ToClaimant(ToClaimant::Waiters { .. })
-            | Self::Flow(Signal::Limited(_))
-            | Self::Custody(Custody::AskTimeLeft(_) | Custody::TimeLeft(_) | Custody::Recap(_))
-            | Self::Custody(Custody::Digest(_) | Custody::Versions(_)) => VERSION_17,
-            Self::Numbered(message) if message.has_batches() => VERSION_17,
-            _ => LOWEST,
-        }
+        LOWEST
     }
 
     /// Whether this message may pass those that wait in the send queue of its connection.

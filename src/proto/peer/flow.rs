@@ -9,7 +9,6 @@ use super::PeerMachine;
 use super::connections::Session;
 use super::pings::ping;
 use crate::proto::base::address::Addr;
-use crate::proto::base::protocol_version::VERSION_17;
 use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::earliest;
@@ -135,9 +134,7 @@ impl PeerMachine {
     /// Tells a neighbour whether this peer's own link limits it.
     fn report_limit(&mut self, conn: Conn) {
         let report = self.flow.downlink.report_limit(self.cx.now(), conn);
-        if self.cx.connections.version(conn) >= VERSION_17 {
-            self.cx.turn().send(conn, report);
-        }
+        self.cx.turn().send(conn, report);
     }
 
     /// Passes gossip the messages that wait for their delivery, so that it keeps them and slows

@@ -12,7 +12,6 @@ use super::{PeerMachine, inspect, sync_rounds};
 use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::limits::Limit;
-use crate::proto::base::protocol_version::VERSION_17;
 use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::kv::message::ReplicaMessage;
 use crate::proto::machine::commands::PeerCommand;
@@ -787,11 +786,6 @@ impl PeerMachine {
         let cx = &mut self.cx;
         self.pings.ping_received(cx.now(), conn, number);
         self.flow.uplink.set_return_delay(conn, self.pings.last_delay(conn));
-
-        // In protocol 16 a ping is the only sign that a long frame arrives at the neighbour.
-        if cx.connections.version(conn) < VERSION_17 {
-            self.flow.uplink.set_limit(cx.now(), conn, None);
-        }
 
         let (mut turn, clocks) = cx.turn_with_clocks();
         clocks.observe_ping(&mut turn, peer, number);

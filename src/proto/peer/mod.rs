@@ -111,7 +111,6 @@ use self::tag_table::TagTable;
 use self::tree::Tree;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
-use crate::proto::base::protocol_version::VERSION_17;
 use crate::proto::base::signature::Signer;
 use crate::proto::base::time::{Time, offset_words};
 use crate::proto::base::timers::{Alarm, earliest};
@@ -881,10 +880,7 @@ impl PeerMachine {
         for conn in &links {
             self.replica.begin_sync(&mut cx.turn(), *conn);
         }
-        let knows_digests =
-            links.iter().copied().filter(|conn| cx.connections.version(*conn) >= VERSION_17);
-        let knows_digests: Vec<Conn> = knows_digests.collect();
-        self.replica.send_digest(&mut cx.turn(), &knows_digests);
+        self.replica.send_digest(&mut cx.turn(), &links);
         self.tags.compare(cx, links.clone());
         if cx.peers_decide() {
             ListExchange::compare(cx, links);

@@ -13,7 +13,6 @@ use super::membership::seed_reports::{Changes, MemberChange};
 use super::pings::ping;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::bound::Bound;
-use crate::proto::base::protocol_version::VERSION_17;
 use crate::proto::base::time::Time;
 use crate::proto::flow::LinkKind;
 use crate::proto::kv::replica::upkeep::ANCHOR_MAKERS;
@@ -259,9 +258,7 @@ impl PeerMachine {
         self.gossip.links.add(cx.now(), &self.gossip.list, conn, peer, LinkKind::Neighbour);
         cx.turn().send(conn, Signal::Hello);
         self.replica.report_progress_to(&mut cx.turn(), conn);
-        if cx.connections.version(conn) >= VERSION_17 {
-            self.replica.ask_time_left(&mut cx.turn(), conn);
-        }
+        self.replica.ask_time_left(&mut cx.turn(), conn);
         self.gossip.links.send_history(&mut cx.turn(), conn);
         self.gossip.links.send_evicted(&mut cx.turn(), &self.gossip.list, conn);
 
@@ -522,8 +519,7 @@ impl PeerMachine {
     fn synced(&mut self) {
         let cx = &mut self.cx;
         self.order.mark_synced(self.replica.store());
-        let mut links = cx.links();
-        links.retain(|conn| cx.connections.version(*conn) >= VERSION_17);
+        let links = cx.links();
         self.replica.end_downtime(&mut cx.turn(), &links);
         self.replica.release_reads(&mut cx.turn());
         self.replica.update_runs(&mut cx.turn(), |runs| runs.keep_name());

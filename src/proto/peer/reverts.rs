@@ -4,7 +4,6 @@
 
 use super::PeerMachine;
 use super::event::PeerEvent;
-use crate::proto::base::protocol_version::VERSION_17;
 use crate::proto::kv::renumbering::Renumbering;
 use crate::proto::machine::Remote;
 use crate::proto::machine::event::Severity;
@@ -14,10 +13,6 @@ use crate::proto::message::custody::{Custody, MAX_RECAP, Recap};
 impl PeerMachine {
     /// Sends a new neighbour the last writes and messages that this peer has from its address.
     pub(super) fn send_recap(&mut self, Remote { conn, addr: peer }: Remote) {
-        if self.cx.connections.version(conn) < VERSION_17 {
-            return;
-        }
-
         let numbers = self.gossip.list().last_numbers_at(peer);
         let oldest_left_out = numbers.len().saturating_sub(MAX_RECAP);
         let recap = Recap {

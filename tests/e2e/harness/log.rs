@@ -123,11 +123,11 @@ fn words(text: &str) -> Option<Vec<String>> {
     (!quoted).then_some(words)
 }
 
-/// Parses the bytes from this offset of the file through the next newline. None for a blank line.
+/// Parses the bytes from this offset of the file through the next newline.
 ///
 /// `kill -9` can cut a line at the end of a page. So a whole line may begin at a page without a
-/// newline before it. A process of 0.1.8 overwrites the cut line with spaces.
-fn parse_at(offset: u64, bytes: &[u8]) -> Result<Option<Line>, String> {
+/// newline before it.
+fn parse_at(offset: u64, bytes: &[u8]) -> Result<Line, String> {
     let parse = |bytes: &[u8]| {
         let text = str::from_utf8(bytes).map_err(|_| format!("not UTF-8: {bytes:?}"))?;
         if text.len() > LINE_LIMIT {
@@ -136,11 +136,8 @@ fn parse_at(offset: u64, bytes: &[u8]) -> Result<Option<Line>, String> {
         Line::parse(text.trim_end_matches('\n'))
     };
     let is_page_start = |at: &usize| (offset + u64::try_from(*at).unwrap()).is_multiple_of(PAGE);
-    if is_page_start(&bytes.len()) && bytes.trim_ascii().is_empty() {
-        return Ok(None);
-    }
     let after_cut = (1..bytes.len()).filter(is_page_start).find_map(|at| parse(&bytes[at..]).ok());
-    after_cut.map_or_else(|| parse(bytes), Ok).map(Some)
+    after_cut.map_or_else(|| parse(bytes), Ok)
 }
 
 /// The lines of a network's log that have been read.
@@ -170,7 +167,7 @@ impl Log {
         file.read_to_end(&mut fresh).unwrap();
         for bytes in fresh.split_inclusive(|byte| *byte == b'\n').filter(|it| it.ends_with(b"\n")) {
             match parse_at(self.read_to, bytes) {
-                Ok(line) => self.lines.extend(line),
+                Ok(line) => self.lines.push(line),
                 Err(wrong) => panic!("torn or misshapen line at byte {}: {wrong}", self.read_to),
             }
             self.read_to += u64::try_from(bytes.len()).unwrap();
@@ -287,10 +284,8 @@ fn the_log_parser_rejects_lines_outside_the_contract() {
 fn the_log_parser_accepts_a_cut_line_only_at_the_end_of_a_page() {
     let cut = "2026-12-26T08:55:19.855968Z WARN seed ";
     let next = "2026-12-26T08:55:19.858203Z INFO peer 127.0.0.1:34963 neighbour down degree=3";
-    let (merged, blanked) = (format!("{cut}{next}\n"), format!("{}\n", " ".repeat(cut.len() - 1)));
+    let merged = format!("{cut}{next}\n");
     let offset = 3 * PAGE - u64::try_from(cut.len()).unwrap();
-    assert_eq!(parse_at(offset, merged.as_bytes()).unwrap().unwrap().raw, next);
-    assert!(parse_at(offset, blanked.as_bytes()).unwrap().is_none());
+    assert_eq!(parse_at(offset, merged.as_bytes()).unwrap().raw, next);
     assert!(parse_at(offset + 1, merged.as_bytes()).is_err());
-    assert!(parse_at(offset + 1, blanked.as_bytes()).is_err());
 }

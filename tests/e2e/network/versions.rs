@@ -34,7 +34,7 @@ use crate::support::wait::{TIMEOUT, poll};
 /// The version range of a process, for test builds only.
 const PLANTED: &str = "RUMORMILL_PLANTED_VERSIONS";
 /// A version above the real ones, which only processes of these tests speak.
-const LATER: u64 = 18;
+const LATER: u64 = 19;
 /// Number of peers in the upgraded network, which also has three seeds.
 const PEERS: usize = 4;
 /// The pause between two new peers, and between two requests of clients, which makes a light load.
@@ -265,7 +265,7 @@ fn check_log(network: &mut Network, everybody: &BTreeSet<SocketAddr>) -> BTreeMa
 
 fn upgrade(seeds_first: bool) {
     let mut network = network();
-    build(&mut network, "16-16");
+    build(&mut network, "17-17");
     network.start_three_seeds();
     let reserved: Vec<Reserved> = (0..PEERS).map(|_| Reserved::on(network.host)).collect();
     let (seeds, peers) = (network.seeds(), reserved.iter().map(|peer| peer.addr));
@@ -276,7 +276,7 @@ fn upgrade(seeds_first: bool) {
 
     let (runtime, clients) = (Runtime::new().unwrap(), Clients::start(&peers));
     let joining = runtime.spawn(newcomers(name(&network), clients.stop.clone()));
-    build(&mut network, "16-18");
+    build(&mut network, "17-19");
     let order = if seeds_first { [&seeds, &peers] } else { [&peers, &seeds] };
     for process in order.into_iter().flatten().copied() {
         clients.avoid(process);
@@ -318,11 +318,11 @@ fn a_peer_without_a_common_version_is_refused_and_not_voted_dead() {
     network.env.push(("RUMORMILL_PING_INTERVAL", "300ms".to_owned()));
     // The seeds support both versions. Two peers support only the older one, and one peer only the
     // later one.
-    build(&mut network, "16-18");
+    build(&mut network, "17-19");
     network.start_three_seeds();
-    build(&mut network, "18-18");
+    build(&mut network, "19-19");
     let later = network.start_peer(&[]);
-    build(&mut network, "16-16");
+    build(&mut network, "17-17");
     let others = network.start_peers(2, &[]);
     let all = [&[later][..], &others].concat();
     network.wait_for_members(&all);
@@ -336,7 +336,7 @@ fn a_peer_without_a_common_version_is_refused_and_not_voted_dead() {
         others.iter().all(|other| refusals(log, later, *other) >= 3).then_some(())
     });
     let said = network.log.of_node(later, "link refused").next().unwrap().value("reason");
-    assert_eq!(said, "no protocol version in common: it speaks 16, this process 18");
+    assert_eq!(said, "no protocol version in common: it speaks 17, this process 19");
 
     // The seeds restart without the later version, and probe each member.
     let seeds = network.seeds();
@@ -348,7 +348,7 @@ fn a_peer_without_a_common_version_is_refused_and_not_voted_dead() {
         let looked = seeds.iter().all(|seed| refusals(log, later, *seed) >= 1);
         (looked && log.of_node(later, "seed refused the link").count() >= 3).then_some(())
     });
-    build(&mut network, "18-18");
+    build(&mut network, "19-19");
     let newcomer = network.start_peer(&[]);
     let told = network.wait_for("a newcomer that is told why", |log| {
         let line = log.of_node(newcomer, "seed refused the link").next()?;
@@ -357,7 +357,7 @@ fn a_peer_without_a_common_version_is_refused_and_not_voted_dead() {
     let (level, words) = told;
     assert_eq!(level, "WARN");
     assert!(
-        words.starts_with("no protocol version in common: ") && words.contains("to 0.1.8 first")
+        words.starts_with("no protocol version in common: ") && words.contains("to 0.2.0 first")
     );
 
     let about = |log: &Log, event| {

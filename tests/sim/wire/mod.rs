@@ -213,7 +213,7 @@ impl World {
         // Only the size of the short form is used. So this checks that the receiver would get the
         // same message.
         let numbers = self.inbound(from.opposite()).numbers.get_or_insert_default();
-        let short = numbers.at_sender.shorten(message, codec::HIGHEST)?;
+        let short = numbers.at_sender.shorten(message)?;
         assert!(
             numbers.at_receiver.restore(short.clone()).is_ok_and(|restored| restored == *message)
         );

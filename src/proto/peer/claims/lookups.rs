@@ -126,18 +126,13 @@ impl Lookup {
         is_decided.then_some(Ok(claims))
     }
 
-    /// Merges the lines of the seeds, because a waiter may stand at only some of them. None if no
-    /// seed has sent its lines.
-    fn lines(&self) -> Option<WaitingLines> {
-        if self.lines.is_empty() {
-            return None;
-        }
-
+    /// Merges the lines of the seeds, because a waiter may stand at only some of them.
+    fn lines(&self) -> WaitingLines {
         let mut by_name: BTreeMap<&Arc<str>, Vec<&ReportedLine>> = BTreeMap::new();
         for line in self.lines.values().flatten() {
             by_name.entry(&line.name).or_default().push(line);
         }
-        Some(by_name.iter().map(|(name, lines)| (Arc::clone(name), merge(lines))).collect())
+        by_name.iter().map(|(name, lines)| (Arc::clone(name), merge(lines))).collect()
     }
 
     /// Replies with a result, unless the last reply had the same holder's token or the same error.

@@ -84,7 +84,8 @@ use crate::proto::base::timers::{Timers, earliest};
 use crate::proto::kv::replica::Replication;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{
-    ClaimCommand, ClaimError, ClaimReply, ClaimRequest, ClaimTerm, DataWait, Fence, HeldName, Work,
+    ClaimCommand, ClaimError, ClaimReply, ClaimRequest, ClaimTerm, DataWait, Fence, HeldName,
+    WaitingLines, Work,
 };
 use crate::proto::message::claims::{
     ClaimVote, FencingToken, LONGEST_LEASE, MAX_NAME, Report, SHORTEST_LEASE, ToClaimant,
@@ -340,10 +341,14 @@ impl PeerClaims {
             cx.turn().reply(ClaimReply::Found {
                 request,
                 claims: Err(ClaimError::Name),
-                lines: None,
+                lines: WaitingLines::new(),
             });
         } else if !cx.seeds_decide() {
-            cx.turn().reply(ClaimReply::Found { request, claims: Ok(Vec::new()), lines: None });
+            cx.turn().reply(ClaimReply::Found {
+                request,
+                claims: Ok(Vec::new()),
+                lines: WaitingLines::new(),
+            });
         } else {
             self.lookups.begin(cx, self.common.next_request(), request, name, watches);
         }
