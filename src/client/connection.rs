@@ -26,8 +26,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for each piece of a request, for the response headers, and for each chunk of the body.
 /// It exceeds the time that a replica waits for missing writes (`--causal-wait`).
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
-/// The reason of a request whose time is over.
-pub(crate) const TIMED_OUT: &str = "no answer in time";
 /// Time after which an idle connection is not used again. The server closes idle ones after a
 /// minute, perhaps just when the next request is on its way.
 const IDLE: Duration = Duration::from_secs(30);
@@ -69,9 +67,10 @@ pub(super) enum ExchangeError {
     Unreachable(io::Error),
     /// The connection was lost before the request was sent.
     Unsent(hyper::Error),
-    /// The connection was lost, or timed out, after the request was sent. The server may have
-    /// carried it out.
+    /// The connection was lost after the request was sent. The server may have carried it out.
     Unanswered(String),
+    /// The request was sent, and its time is over. The server may have carried it out.
+    TimedOut,
 }
 
 /// A socket or a pipe. It is boxed, so that hyper's connection is compiled once for both.
@@ -178,7 +177,7 @@ impl HttpConnection {
         let answer = tokio::select! {
             biased;
             answer = self.send_without_timeout(request) => answer,
-            () = silence => Err(ExchangeError::Unanswered(TIMED_OUT.to_owned())),
+            () = silence => Err(ExchangeError::TimedOut),
         };
         self.used = Instant::now();
         answer

@@ -18,8 +18,6 @@ mod servers;
 mod store;
 mod watch;
 
-#[cfg(feature = "programs")]
-pub(crate) use self::connection::TIMED_OUT;
 pub use self::error::ClientError;
 pub use self::events::{Event, Events};
 #[cfg(feature = "programs")]

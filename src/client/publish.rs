@@ -58,9 +58,8 @@ impl Client {
 
         // A proxy's 502 or 504 does not show whether the peer had the request.
         if status.is_server_error() {
-            let address = self.address();
             let reason = answer.refused().to_string();
-            return Err(Unpublished::Failed(ClientError::Unanswered { address, reason }));
+            return Err(Unpublished::Failed(self.unanswered(reason, answer.code())));
         }
         Err(Unpublished::Failed(answer.refused()))
     }

@@ -11,7 +11,7 @@ use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 use tokio::time::sleep;
 
-use super::connection::{ANSWER_TIMEOUT, ExchangeError, HttpConnection, Server, TIMED_OUT};
+use super::connection::{ANSWER_TIMEOUT, ExchangeError, HttpConnection, Server};
 use super::error::ClientError;
 
 /// How long a client retries a request by default.
@@ -239,21 +239,27 @@ pub(super) fn is_refused_for_now(method: &Method, answer: &Response<Incoming>) -
 /// Converts the error of one exchange into the caller's error. That is `Unreachable` if the request
 /// may be sent again, and otherwise `Unanswered`.
 pub(super) fn error_of(server: &Server, method: &Method, error: ExchangeError) -> ClientError {
-    let address = server.to_string();
+    let was_sent = matches!(error, ExchangeError::Unanswered(_) | ExchangeError::TimedOut);
+    let is_timeout = match &error {
+        ExchangeError::Unreachable(error) => error.kind() == io::ErrorKind::TimedOut,
+        error => matches!(error, ExchangeError::TimedOut),
+    };
     let reason = match error {
-        // Only a GET is safe to retry. Any other request may already have taken effect.
-        ExchangeError::Unanswered(reason) if *method != Method::GET => {
-            return ClientError::Unanswered { address, reason };
-        }
         ExchangeError::Unanswered(reason) => reason,
         ExchangeError::Unsent(error) => error.to_string(),
-        ExchangeError::Unreachable(error) => match error.kind() {
-            io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
-            io::ErrorKind::TimedOut => TIMED_OUT.to_owned(),
-            _ => error.to_string(),
-        },
+        ExchangeError::Unreachable(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+            "connection refused".to_owned()
+        }
+        ExchangeError::Unreachable(error) if !is_timeout => error.to_string(),
+        ExchangeError::Unreachable(_) | ExchangeError::TimedOut => "no answer in time".to_owned(),
     };
-    ClientError::Unreachable { address, reason }
+
+    // Only a GET is safe to retry. Any other request may already have taken effect.
+    let address = server.to_string();
+    if was_sent && *method != Method::GET {
+        return ClientError::Unanswered { address, reason, is_timeout, code: None };
+    }
+    ClientError::Unreachable { address, reason, is_timeout }
 }
 
 #[cfg(test)]

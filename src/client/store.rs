@@ -134,7 +134,12 @@ impl HttpAnswer {
             (None, None) => format!("the answer is {}", self.status),
         };
         reason += &self.about_deleted();
-        ClientError::Refused { status: self.status.as_u16(), reason }
+        let status = self.status.as_u16();
+        ClientError::Refused { status, reason, code: self.code(), body: self.body.clone() }
+    }
+
+    pub(super) fn code(&self) -> Option<String> {
+        self.body["code"].as_str().map(str::to_owned)
     }
 }
 
@@ -181,8 +186,8 @@ pub struct Client {
     added_single_writes: VecDeque<String>,
     /// Set by [`Client::copies`].
     pub(super) copies: Option<Copies>,
-    /// Whether errors include the server's advice. Off by default, because programs match on the
-    /// exact error text.
+    /// Whether errors include the server's advice. Off by default, because programs for 0.2.0 match
+    /// on the exact error text.
     explains: bool,
     /// The query parameters that name the claim on which each request to the store depends.
     fence: Option<String>,
@@ -617,9 +622,14 @@ impl Client {
         if answer.body["uncertain"] == true {
             let reason = answer.body["error"].as_str().unwrap_or_default().to_owned()
                 + &answer.about_deleted();
-            return Err(ClientError::Unanswered { address: self.servers.address(), reason });
+            return Err(self.unanswered(reason, answer.code()));
         }
         Ok(answer)
+    }
+
+    /// The error of a request whose answer does not show whether it has taken effect.
+    pub(super) fn unanswered(&self, reason: String, code: Option<String>) -> ClientError {
+        ClientError::Unanswered { address: self.servers.address(), reason, is_timeout: false, code }
     }
 
     /// Adds the grants of a client under a lock to a path of the store. With them the store refuses
@@ -642,7 +652,7 @@ impl Client {
             Err(reason) => {
                 // A connection with a partly read answer cannot carry the next request.
                 self.servers.drop_connection();
-                return Err(ClientError::Unanswered { address: self.servers.address(), reason });
+                return Err(self.unanswered(reason, None));
             }
         };
 

@@ -1,4 +1,4 @@
-//! JSON responses, errors as `{"error": "..."}`, and the parameters of a request.
+//! JSON responses, errors as `{"code": "...", "error": "..."}`, and the parameters of a request.
 
 pub(super) mod accept;
 pub(super) mod sse;
@@ -17,6 +17,7 @@ use serde_json::{Map, Value};
 use tokio::time::timeout;
 
 use self::text::Text;
+use super::code::Code;
 use super::guards::budget::{BUDGET, Charge, Overload};
 use super::openapi;
 use crate::node::{Handle, Hosted, PeerHandle, Stopped};
@@ -84,22 +85,30 @@ pub(crate) async fn fingerprints<M: Hosted>(State(node): State<Handle<M>>) -> Re
     ok(&serde_json::json!({ "keys": keys }))
 }
 
-/// Answers whether a node is ready, and why.
-pub(crate) fn readiness(Readiness { ready, reason, seeds_reachable, of }: &Readiness) -> Response {
-    let body = serde_json::json!({
-        "ready": ready,
-        "reason": reason,
-        "seeds_reachable": seeds_reachable,
-        "of": of,
+/// Answers whether a node is ready, and why. `code` is for a node that is not ready.
+pub(crate) fn readiness(state: &Readiness, code: Code, is_disk_full: bool) -> Response {
+    let mut body = serde_json::json!({
+        "ready": state.ready,
+        "reason": state.reason,
+        "seeds_reachable": state.seeds_reachable,
+        "of": state.of,
     });
-    json_of(if *ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, &body)
+    if is_disk_full {
+        body["disk_full"] = true.into();
+    }
+    if state.ready {
+        return ok(&body);
+    }
+
+    body["code"] = code.name().into();
+    json_of(code.status(), &body)
 }
 
 /// An error of the API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ApiError {
-    status: StatusCode,
-    /// The field `error`, and any further ones.
+    code: Code,
+    /// The fields `code` and `error`, and any further ones.
     body: Map<String, Value>,
     /// The versions of a key that the answer shows after those fields.
     versions: Vec<Version>,
@@ -108,16 +117,15 @@ pub(crate) struct ApiError {
 }
 
 impl ApiError {
-    pub(crate) fn new(status: StatusCode, what: impl Into<String>) -> Self {
-        let error = Value::String(what.into());
-        let body = [("error".to_owned(), error)].into_iter().collect();
-        Self { status, body, versions: Vec::new(), is_overload: false }
+    pub(crate) fn new(code: Code, what: impl Into<String>) -> Self {
+        let error = Self { code, body: Map::new(), versions: Vec::new(), is_overload: false };
+        error.with("code", code.name()).with("error", what.into())
     }
 
     /// The 503 for a request that is refused because of the load. The metrics count it.
     pub(crate) fn overloaded(overload: Overload, what: &str) -> Self {
         BUDGET.count_refusal(overload);
-        Self { is_overload: true, ..Self::new(StatusCode::SERVICE_UNAVAILABLE, what) }
+        Self { is_overload: true, ..Self::new(Code::Overloaded, what) }
     }
 
     /// Adds a field, unless the body has one with this name.
@@ -137,7 +145,7 @@ impl ApiError {
     /// Adds advice to the text of a 400.
     #[must_use]
     pub(crate) fn advising(mut self, advice: &str) -> Self {
-        if self.status == StatusCode::BAD_REQUEST
+        if self.status() == StatusCode::BAD_REQUEST
             && let Some(Value::String(what)) = self.body.get_mut("error")
         {
             what.push_str(advice);
@@ -146,7 +154,16 @@ impl ApiError {
     }
 
     pub(crate) fn status(&self) -> StatusCode {
-        self.status
+        self.code.status()
+    }
+
+    pub(crate) fn code(&self) -> Code {
+        self.code
+    }
+
+    /// The fields of the error, for an event or for an item of a list.
+    pub(crate) fn into_json(self) -> Value {
+        self.body.into()
     }
 
     pub(crate) fn field(&self, name: &str) -> Option<&Value> {
@@ -205,7 +222,7 @@ impl BodyCharge {
 
 impl From<Stopped> for ApiError {
     fn from(stopped: Stopped) -> Self {
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, stopped.to_string())
+        Self::new(Code::Stopping, stopped.to_string())
     }
 }
 
@@ -222,7 +239,7 @@ impl IntoResponse for ApiError {
         }
         text.push("}");
 
-        let mut response = text_of(self.status, text);
+        let mut response = text_of(self.status(), text);
         // A request that may have taken effect must not be repeated.
         if self.body.contains_key(UNCERTAIN) {
             response.headers_mut().remove(header::RETRY_AFTER);
@@ -239,7 +256,7 @@ impl IntoResponse for ApiError {
 
 /// A 400 Bad Request error.
 pub(crate) fn bad(what: impl Into<String>) -> ApiError {
-    ApiError::new(StatusCode::BAD_REQUEST, what)
+    ApiError::new(Code::InvalidRequest, what)
 }
 
 /// The result of a handler.
@@ -247,12 +264,12 @@ pub(crate) type Served = Result<Response, ApiError>;
 
 /// Fallback handler for unknown paths (404).
 pub(crate) async fn no_such_path() -> ApiError {
-    ApiError::new(StatusCode::NOT_FOUND, "no such path")
+    ApiError::new(Code::UnknownPath, "no such path")
 }
 
 /// Fallback handler for a method that the path does not support (405).
 pub(crate) async fn wrong_method() -> ApiError {
-    ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "this path does not take that method")
+    ApiError::new(Code::MethodNotAllowed, "this path does not take that method")
 }
 
 /// The media type of a backup.

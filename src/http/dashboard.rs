@@ -8,13 +8,14 @@
 use axum::Router;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Request};
-use axum::http::{HeaderName, StatusCode, header};
+use axum::http::{HeaderName, header};
 use axum::middleware::from_fn;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
 use super::answer::{ApiError, Served, path_of, prefix_of};
 use super::guards::request_body::as_documented;
+use crate::http::code::Code;
 use crate::proto::base::address::Addr;
 use crate::proto::message::Role;
 
@@ -119,7 +120,7 @@ async fn file(name: Result<Path<String>, PathRejection>) -> Served {
     let name = path_of(name)?;
     match FILES.iter().find(|file| file.name == name) {
         Some(file) => Ok(answer(file.media_type, file.text)),
-        None => Err(ApiError::new(StatusCode::NOT_FOUND, "the page has no such file")),
+        None => Err(ApiError::new(Code::UnknownPath, "the page has no such file")),
     }
 }
 

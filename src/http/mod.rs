@@ -28,9 +28,11 @@
 // | `route` | the lane, the waits and the streaming of each route |
 // | `guards` | access, and the limits on memory and work |
 // | `routes`, `store`, `dashboard` | the handlers |
-// | `answer`, `openapi` | JSON answers, errors and streams of events; the description of the API |
+// | `answer`, `code` | JSON answers, streams of events, and errors with their codes |
+// | `openapi` | the description of the API |
 
 mod answer;
+pub(crate) mod code;
 mod dashboard;
 mod guards;
 pub(crate) mod json;

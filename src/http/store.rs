@@ -48,6 +48,7 @@ use super::answer::{
     path_of, text_of, wrong_method,
 };
 use super::guards::request_body::{as_documented, discard, take_field};
+use crate::http::code::Code;
 use crate::http::json::{self, TTL, Taken};
 use crate::node::{PeerHandle, Store};
 use crate::proto::base::version_vector::{Seen, VersionVector};
@@ -102,7 +103,7 @@ fn refuse_conditions(headers: &HeaderMap, is_of_one_key: bool) -> Result<(), Api
         let is_supported = is_of_one_key && condition != header::IF_RANGE;
         if !is_supported && headers.contains_key(&condition) {
             let what = format!("{condition} is not served; nothing was done");
-            return Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, what));
+            return Err(ApiError::new(Code::UnsupportedCondition, what));
         }
     }
     Ok(())

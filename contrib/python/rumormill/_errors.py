@@ -11,11 +11,10 @@ from ._answer import Answer
 log = logging.getLogger("rumormill")
 
 WITHOUT_SESSION = "use rumormill.connect(), which has no session"
-_UNKNOWN_PARAMETER = "unknown query parameter"
 
 
 class Error(Exception):
-    """A request has failed. `status` and `body` are those of the answer, if there was one.
+    """A request has failed. `status`, `code` and `body` are those of the answer, if there was one.
 
     `may_have_taken_effect` is about the call, also if that has made several requests. Once the error has left the block
     of a lock, it is about the block.
@@ -29,6 +28,8 @@ class Error(Exception):
         super().__init__(text)
         self.status = status
         self.body = body or {}
+        #: The peer's stable name for the cause, such as "store_full". A proxy or a peer of 0.2.0 sends none.
+        self.code: str | None = self.body.get("code")
         #: The number of keys or messages that a call for many has completed. Of a list, those are the first ones.
         self.done: int = self.body.get("deleted", 0)
         if self.done:
@@ -78,10 +79,13 @@ def error_of(answer: Answer, is_write: bool, has_session: bool) -> Error:
     status = answer.status
     body = answer.json() if answer.headers.get("content-type") == "application/json" else {}
     text = ": ".join(str(body[part]) for part in ("error", "reason") if part in body) or f"the answer is {status}"
-    if text.startswith("no such path") or text.endswith("ask a peer"):
+    code = body.get("code")
+    if code in ("unknown_path", "needs_peer"):
         text = "this address is that of a seed or of another program; use the --http of a peer"
-    elif text.startswith(_UNKNOWN_PARAMETER):
+    elif code == "unknown_parameter":
         text += "; upgrade the peer to the release of this client"
+    elif code is None and status in (404, 405) and "causal-metadata" not in body:
+        text += "; the answer has no error code, so this may be a seed, another program or a peer of an earlier release"
     if "key" in body:
         text += f" (the key {body['key']!r})"
 
@@ -92,14 +96,14 @@ def error_of(answer: Answer, is_write: bool, has_session: bool) -> Error:
         text = f"{body.get('reason', text)} (or call held.give_up_lost_writes())"
     elif status == 503 and answer.headers.get("retry-after") and not body.get("deleted"):
         kind = Unavailable
-        if has_session and text.startswith("Causal dependencies"):
+        if has_session and code == "replica_behind":
             text += f"; to do without those writes, set client.metadata = None, or {WITHOUT_SESSION}"
     elif status >= 500 and status not in (501, 507):
         kind = Uncertain if is_write else Unavailable
     elif status == 412:
         # The client sends each condition in a batch, whose refusal names the key.
         kind = ConditionFailed if "key" in body else LockLost
-    elif status == 409 and "holder" in body:
+    elif code == "lock_held" or "holder" in body:
         kind = LockTaken
     elif status == 409 and "causal-metadata" in body:
         kind = Conflict

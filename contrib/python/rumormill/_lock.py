@@ -281,7 +281,7 @@ class Grant(Lease):
                 grant._valid_until = sent + _SAFE_SHARE * grant.ttl
                 grant.plan()
             elif failure["status"] >= 500:
-                grant.plan(Unavailable(failure["error"]))
+                grant.plan(Unavailable(failure["error"], failure["status"], failure))
             else:
                 # The peer may know the lock by a name that a proxy has changed. A renewal of its own decides.
                 grant._renew_alone_from_now()

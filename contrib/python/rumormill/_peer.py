@@ -214,7 +214,7 @@ class Peer:
         length = sum(map(len, content))
         if length > _LONGEST_BODY:
             text = f"the request is too long: {length} bytes; a value, message or batch has at most 1 MiB"
-            raise Refused(text, 413, {"error": text})
+            raise Refused(text, 413, {"code": "body_too_large", "error": text})
 
         head = f"{method} {_target(path, query)} HTTP/1.1\r\n{self._headers}"
         if last_id is not None:
@@ -324,7 +324,9 @@ class Peer:
         try:
             yield from self.ask("GET", "/ready", {})
         except Error as error:
-            if "have not arrived" in str(error):
+            if error.code is None and error.body:
+                raise Unavailable(f"{error}; upgrade the peer, which sends no error code to show progress") from error
+            if error.code == "fetching_data":
                 metrics = yield from self.ask("GET", "/metrics", {})
                 return sum(map(int, re.findall(rb"\nrumormill_received_bytes_total (\d+)", metrics)))
         return 0

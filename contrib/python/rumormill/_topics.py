@@ -58,7 +58,7 @@ class Topics:
         is_too_long = any(len(text.encode()) > _LONGEST_TOPIC for text in self.names | self.prefixes)
         if is_too_long or ("" in self.names and self != _EVERYTHING):
             text = f"a topic has 1 to {_LONGEST_TOPIC} bytes"
-            raise Refused(text, 400, {"error": text})
+            raise Refused(text, 400, {"code": "invalid_request", "error": text})
 
     def selects(self, topic: str) -> bool:
         return topic in self.names or (topic != "" and topic.startswith(tuple(self.prefixes)))

@@ -39,6 +39,21 @@ def failing(change: Callable[[Any], tuple[int, dict[str, Any]] | None]) -> Any:
     return mock.patch.object(Peer, "send", send_and_fail)
 
 
+class ErrorCodeTest(PeerCase):
+    def test_an_error_has_its_code_which_decides_whatever_the_text(self) -> None:
+        with self.assertRaises(rumormill.Refused) as refused:
+            self.peer.connect().put("k" * 2000, 1)
+        self.assertEqual(refused.exception.code, "key_too_long")
+
+        for status, body, says in [
+            (404, {"code": "unknown_path"}, "that of a seed"),
+            (400, {"code": "unknown_parameter"}, "upgrade the peer"),
+            (404, {}, "no error code"),
+        ]:
+            with failing(mock.Mock(return_value=(status, body))), self.assertRaisesRegex(rumormill.Refused, says):
+                self.peer.connect().put("key", 1)
+
+
 class ManyKeysTest(PeerCase):
     def test_rewrites_leave_no_sibling_and_deletes_leave_no_value(self) -> None:
         other = self.peer.connect()

@@ -24,6 +24,7 @@ use super::cross_site::{check_content_type, check_name, check_site};
 use super::request_body::MAX_BODY;
 use crate::http::answer::ApiError;
 use crate::http::answer::accept;
+use crate::http::code::Code;
 
 /// Idle timeout while draining the body of a refused request. Draining also stops after
 /// [`MAX_BODY`] bytes or [`DISCARDING`]. Closing with unread bytes would reset the connection, and
@@ -116,7 +117,7 @@ impl Gate {
 }
 
 fn unauthorized(what: &str) -> ApiError {
-    ApiError::new(StatusCode::UNAUTHORIZED, what)
+    ApiError::new(Code::Unauthorized, what)
 }
 
 /// Extracts the token from the `Authorization` header: a Bearer token or, if `takes_basic`, the
@@ -163,7 +164,7 @@ fn check_host(request: &Request) -> Result<(), ApiError> {
         0 => "a request of HTTP/1.1 needs the header Host, such as Host: localhost",
         _ => "a request has the header Host just once",
     };
-    Err(ApiError::new(StatusCode::BAD_REQUEST, what))
+    Err(ApiError::new(Code::InvalidRequest, what))
 }
 
 /// Passes a request on to `next`, or refuses it. A preflight of an allowed origin is answered here.

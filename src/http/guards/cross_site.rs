@@ -8,10 +8,11 @@ use std::net::IpAddr;
 use axum::body::HttpBody;
 use axum::extract::Request;
 use axum::http::uri::Authority;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 
 use super::cors::usual_port;
 use crate::http::answer::{ApiError, LINES};
+use crate::http::code::Code;
 use crate::http::route::Route;
 
 /// The headers in which a browser reports the origin and the purpose of a request.
@@ -20,7 +21,7 @@ const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 const FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
 
 fn forbidden(what: impl Into<String>) -> ApiError {
-    ApiError::new(StatusCode::FORBIDDEN, what)
+    ApiError::new(Code::Forbidden, what)
 }
 
 /// Guards against DNS rebinding: `Host` must be an IP address, `localhost` or one of `names`. A
@@ -148,7 +149,7 @@ pub(crate) fn check_content_type(request: &Request) -> Result<(), ApiError> {
 
     if has_body && !is_json && may_be_of_a_page(headers) {
         return Err(ApiError::new(
-            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            Code::UnsupportedMediaType,
             "a body has to be JSON: send it with Content-Type: application/json",
         ));
     }

@@ -21,6 +21,7 @@ use crate::http::answer::{
     ApiError, BodyCharge, OverLimit, bad, is_import, out_of_memory, parameters_of, prefix_of,
     reserve,
 };
+use crate::http::code::Code;
 use crate::http::json::{self, NotExactly, Structure, Taken};
 use crate::http::openapi;
 use crate::http::route::Route;
@@ -57,7 +58,7 @@ const TREE_BYTES: usize = 200;
 const CLAIM_STRUCTURE_BYTES: usize = 1 << 10;
 
 pub(crate) fn too_long() -> ApiError {
-    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, format!("a body has at most {MAX_BODY} bytes"))
+    ApiError::new(Code::BodyTooLarge, format!("a body has at most {MAX_BODY} bytes"))
 }
 
 /// A request whose body is charged to the budget until `charge` is dropped.
@@ -167,7 +168,7 @@ async fn read_parts(
 ) -> Result<Bytes, ApiError> {
     let mut bytes = Vec::new();
     let mut deadline = Instant::now() + BODY_TIMEOUT;
-    let late = |_| ApiError::new(StatusCode::REQUEST_TIMEOUT, "the body did not come");
+    let late = |_| ApiError::new(Code::RequestTimeout, "the body did not come");
 
     while let Some(part) = timeout_at(deadline, body.next()).await.map_err(late)? {
         let part = part.map_err(|_| bad("the body ends too early"))?;
@@ -242,7 +243,10 @@ async fn without_unknown(request: Request) -> Result<Request, ApiError> {
     for name in parameters.keys() {
         let is_known = of_route.iter().chain(&of_path).any(|input| input.query.contains(name));
         if !is_known {
-            return Err(bad(format!("unknown query parameter {name:?}")));
+            return Err(ApiError::new(
+                Code::UnknownParameter,
+                format!("unknown query parameter {name:?}"),
+            ));
         }
     }
 
@@ -287,7 +291,7 @@ pub(crate) fn body_in(lane: Lane, bytes: &[u8], known: &[&str]) -> Result<Tree, 
     checked.map_err(not_json)?;
 
     match unknown {
-        Some(name) => Err(bad(format!("unknown field {name:?}"))),
+        Some(name) => Err(ApiError::new(Code::UnknownField, format!("unknown field {name:?}"))),
         None => Tree::of(lane, text, "the body"),
     }
 }

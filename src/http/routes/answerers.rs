@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use axum::body::Bytes;
-use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::http::answer::sse::{Event, Form};
 use crate::http::answer::{ApiError, Served, bad, ok};
+use crate::http::code::Code;
 use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::request_body::without_mark;
 use crate::http::json::marked;
@@ -251,7 +251,7 @@ impl Answerers {
         let open = self.lock().open.remove(id).filter(|open| !open.request.time_left().is_zero());
         let Some(OpenQuery { request, .. }) = open else {
             let what = "no query with this id waits for an answer; its time may be over";
-            return Err(ApiError::new(StatusCode::NOT_FOUND, what));
+            return Err(ApiError::new(Code::QueryNotFound, what));
         };
 
         if reply(request, &answer).await {

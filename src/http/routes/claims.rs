@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::body::Bytes;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
-use axum::http::{StatusCode, Uri};
+use axum::http::Uri;
 use axum::middleware::from_fn;
 use axum::response::{AppendHeaders, IntoResponse, Response};
 use axum::routing::get;
@@ -22,6 +22,7 @@ use crate::http::answer::sse::{Event, EventSender, Form, open_stream};
 use crate::http::answer::{
     ApiError, Served, bad, flag_of, ok, ordered_as_asked, parameters_of, path_of, time_of,
 };
+use crate::http::code::Code;
 use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::request_body::{as_documented, body_in};
 use crate::http::json::{marked, parse_duration};
@@ -70,22 +71,24 @@ pub(crate) fn routes(long_requests: LongRequests, long_claims: LongRequests) -> 
         .route_layer(from_fn(as_documented))
 }
 
-fn status_of(error: &ClaimError) -> StatusCode {
+fn code_of(error: &ClaimError) -> Code {
     match error {
-        ClaimError::Held { .. } | ClaimError::NoSeeds => StatusCode::CONFLICT,
-        ClaimError::NoQuorum | ClaimError::Leaving | ClaimError::Full | ClaimError::Behind(_) => {
-            StatusCode::SERVICE_UNAVAILABLE
-        }
-        ClaimError::Over => StatusCode::PRECONDITION_FAILED,
-        ClaimError::Name | ClaimError::Lease => StatusCode::BAD_REQUEST,
+        ClaimError::Held { .. } => Code::LockHeld,
+        ClaimError::NoSeeds => Code::NoSeeds,
+        ClaimError::NoQuorum => Code::NoQuorum,
+        ClaimError::Leaving => Code::Stopping,
+        ClaimError::Full => Code::TooManyLocks,
+        ClaimError::Behind(_) => Code::HolderWritesMissing,
+        ClaimError::Over => Code::LockLost,
+        ClaimError::Name | ClaimError::Lease => Code::InvalidRequest,
     }
 }
 
 impl From<ClaimError> for ApiError {
-    /// Gives the error its HTTP status, and adds the present holder or the missing writes as
+    /// Gives the error its code, and adds the present holder or the missing writes as
     /// fields.
     fn from(error: ClaimError) -> Self {
-        let failure = ApiError::new(status_of(&error), error.to_string());
+        let failure = ApiError::new(code_of(&error), error.to_string());
         match error {
             ClaimError::Held { by } => failure.with("holder", by.to_string()),
             ClaimError::Behind(missing) => with_missing(failure, &missing),
@@ -96,10 +99,16 @@ impl From<ClaimError> for ApiError {
 
 /// Adds the writes of the last holders that this peer lacks to an error.
 pub(crate) fn with_missing(failure: ApiError, missing: &MissingWrites) -> ApiError {
-    let MissingWrites { count, writers, silent, are_lost, .. } = missing;
-    let failure =
+    let MissingWrites { count, writers, silent, .. } = missing;
+    let mut failure =
         failure.with("missing", json!({ "writes": count, "writers": writers, "silent": silent }));
-    if *are_lost { failure.with("lost_writes", true) } else { failure }
+    if missing.are_lost {
+        failure = failure.with("lost_writes", true);
+    }
+    if missing.are_writers_back {
+        failure = failure.with("writers_back", true);
+    }
+    failure
 }
 
 /// Removes the fencing token of a grant from a query.
@@ -223,7 +232,7 @@ async fn holder(peer: PeerHandle, long_requests: LongRequests, uri: Uri, name: N
             let event = match found {
                 Ok(claims) => Event::default().data(&holder_json(claims.first())),
                 // The holder is unknown, as while no quorum of seeds answers. The stream goes on.
-                Err(error) => named("unknown", &json!({ "error": ClaimError::to_string(&error) })),
+                Err(error) => named("unknown", &ApiError::into_json(ClaimError::into(error))),
             };
             client.send(event).await?;
 
@@ -237,9 +246,9 @@ async fn holder(peer: PeerHandle, long_requests: LongRequests, uri: Uri, name: N
 /// `missing`.
 fn free(missing: Option<MissingWrites>) -> ApiError {
     let free = "no member holds that name";
-    let Some(missing) = missing else { return ApiError::new(StatusCode::NOT_FOUND, free) };
+    let Some(missing) = missing else { return ApiError::new(Code::LockNotHeld, free) };
     let error = format!("{free}; a claim at this peer waits for data: {missing}");
-    with_missing(ApiError::new(StatusCode::NOT_FOUND, error), &missing)
+    with_missing(ApiError::new(Code::LockNotHeld, error), &missing)
 }
 
 fn named(kind: &'static str, data: &Value) -> Event {
@@ -517,8 +526,9 @@ impl Renewal {
     async fn run(self, peer: PeerHandle) -> Option<Value> {
         let Self { name, token, ttl } = self;
         let error = peer.renew(Arc::clone(&name), token, ttl).await.err()?;
-        let status = status_of(&error).as_u16();
-        Some(json!({ "name": name, "token": token, "status": status, "error": error.to_string() }))
+        let failure = ApiError::from(error);
+        let status = failure.status().as_u16();
+        Some(failure.with("name", &*name).with("token", token).with("status", status).into_json())
     }
 }
 
@@ -583,7 +593,7 @@ async fn release(
     if !was_held {
         return Err(match token {
             Some(_) => ClaimError::Over.into(),
-            None => ApiError::new(StatusCode::NOT_FOUND, "this peer does not hold that name"),
+            None => ApiError::new(Code::LockNotHeld, "this peer does not hold that name"),
         });
     }
 

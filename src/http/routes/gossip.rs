@@ -21,6 +21,7 @@ use crate::http::answer::{
     ApiError, Served, TOPIC, TOPIC_PREFIX, bad, flag_of, json_of, number_of, ok, ordered_as_asked,
     out_of_memory, pairs_of, parameters_of, path_of, reserve,
 };
+use crate::http::code::Code;
 use crate::http::guards::budget::{BUDGET, Charge, MAX_CLIENT_BYTES};
 use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::request_body::{as_documented, body_of};
@@ -129,7 +130,7 @@ pub(super) fn id_of(text: &str) -> Result<MessageId, ApiError> {
 }
 
 pub(super) fn no_such_message() -> ApiError {
-    ApiError::new(StatusCode::NOT_FOUND, "no such message")
+    ApiError::new(Code::MessageNotFound, "no such message")
 }
 
 /// Answers `GET /gossip/ID` with one whole message.
@@ -398,12 +399,23 @@ async fn publish(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Serve
 
     let payload = whole_payload_of(topic, payload)?;
     if payload.len() > MAX_PAYLOAD {
-        return Err(bad(PublishError::TooLong(payload.len()).to_string()));
+        return Err(PublishError::TooLong(payload.len()).into());
     }
 
     match peer.publisher().publish_all(&[payload], ROOM_WAIT).await.into_only_id() {
         Ok(id) => Ok(json_of(StatusCode::ACCEPTED, &json!({ "id": id.to_string() }))),
-        Err(error) => Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())),
+        Err(error) => Err(error.into()),
+    }
+}
+
+impl From<PublishError> for ApiError {
+    fn from(error: PublishError) -> Self {
+        let code = match error {
+            PublishError::TooLong(_) => Code::InvalidRequest,
+            PublishError::Leaving => Code::Stopping,
+            PublishError::Busy => Code::Overloaded,
+        };
+        Self::new(code, error.to_string())
     }
 }
 
@@ -434,13 +446,13 @@ async fn publish_all(peer: &PeerHandle, topic: Option<&str>, payloads: &Value) -
 
     // A 503 means that nothing has changed, so it fits only if no payload was accepted.
     let failure = if accepted == 0 {
-        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+        ApiError::from(error)
     } else {
         let what = format!(
             "only the first {accepted} of {} payloads were accepted: {error}",
             payloads.len()
         );
-        ApiError::new(StatusCode::GATEWAY_TIMEOUT, what)
+        ApiError::new(Code::PartlyPublished, what)
     };
     Err(failure.with("accepted", accepted).with("ids", ids))
 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use axum::Router;
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::http::{HeaderMap, Uri};
 use axum::middleware::from_fn;
 use axum::routing::get;
 use serde_json::{Map, Value, json};
@@ -14,6 +14,7 @@ use super::member_feed::MemberFeed;
 use super::tags::TagFilter;
 use crate::http::answer::sse::Form;
 use crate::http::answer::{ApiError, Served, bad, flag_of, ok, parameters_of, reserve};
+use crate::http::code::Code;
 use crate::http::guards::budget::Charge;
 use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::request_body::as_documented;
@@ -46,7 +47,7 @@ pub(crate) async fn require_members(peer: &PeerHandle) -> Result<(), ApiError> {
     });
     let Some(why) = why_unknown.await? else { return Ok(()) };
     let what = format!("the members are not known yet: {why}; try again, or ask another peer");
-    Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what))
+    Err(ApiError::new(Code::MembersUnknown, what))
 }
 
 /// The members that a client wants.

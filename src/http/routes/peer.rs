@@ -24,6 +24,7 @@ use crate::http::answer::text::Text;
 use crate::http::answer::{
     ApiError, Served, bad, describe, fingerprints, health, json_of, ok, path_of, readiness, text_of,
 };
+use crate::http::code::Code;
 use crate::http::dashboard;
 use crate::http::guards::inquiries::few_at_a_time;
 use crate::http::guards::long_requests::LongRequests;
@@ -93,7 +94,11 @@ pub fn routes(peer: PeerHandle, log: EventLog) -> Router {
 }
 
 async fn ready(State(peer): State<PeerHandle>) -> Served {
-    Ok(readiness(&peer.for_urgent_work().readiness().await?))
+    let answer = |machine: &PeerMachine| {
+        let code = if machine.is_fetching_writes() { Code::FetchingData } else { Code::NotReady };
+        readiness(&machine.readiness(), code, machine.is_disk_full())
+    };
+    Ok(peer.for_urgent_work().look(answer).await?)
 }
 
 async fn measure(State(peer): State<PeerHandle>) -> Served {
@@ -164,7 +169,7 @@ async fn holding_of(peer: &PeerHandle, address: String, topic: Topic) -> Result<
     match peer.operate(OperatorCommand::Ask { peer: asked, topic }).await? {
         OperatorReply::Asked(Ok(holding)) => Ok(holding),
         OperatorReply::Asked(Err(why)) => {
-            Err(ApiError::new(StatusCode::BAD_GATEWAY, format!("it was not answered: {why}")))
+            Err(ApiError::new(Code::ReplicaUnreachable, format!("it was not answered: {why}")))
         }
         other => Err(bad(format!("unexpected answer: {other:?}"))),
     }
@@ -192,7 +197,7 @@ async fn versions_of(State(peer): State<PeerHandle>, path: PathOf<(String, Strin
             text.push("{").name("versions").versions(&versions).push("}");
             Ok(text_of(StatusCode::OK, text))
         }
-        _ => Err(ApiError::new(StatusCode::NOT_FOUND, "Key does not exist")),
+        _ => Err(ApiError::new(Code::KeyNotFound, "Key does not exist")),
     }
 }
 
@@ -220,10 +225,10 @@ async fn accuse(State(peer): State<PeerHandle>, address: PathOf<String>) -> Serv
         OperatorReply::Accused => {
             Ok(json_of(StatusCode::ACCEPTED, &json!({ "result": "accused" })))
         }
-        OperatorReply::NoMember => Err(ApiError::new(StatusCode::NOT_FOUND, "no such member")),
+        OperatorReply::NoMember => Err(ApiError::new(Code::MemberNotFound, "no such member")),
         _ => {
             let what = "this network has no seeds, and only seeds check an accusation";
-            Err(ApiError::new(StatusCode::CONFLICT, what))
+            Err(ApiError::new(Code::NoSeeds, what))
         }
     }
 }
@@ -236,7 +241,7 @@ async fn change_view(peer: &PeerHandle, command: OperatorCommand) -> Served {
         OperatorReply::AlreadyMember => done(StatusCode::OK, "already present"),
         OperatorReply::Removed => done(StatusCode::OK, "deleted"),
         OperatorReply::NoMember => {
-            Err(ApiError::new(StatusCode::NOT_FOUND, "View has no such replica"))
+            Err(ApiError::new(Code::MemberNotFound, "View has no such replica"))
         }
         _ => Err(seeds_decide()),
     }
@@ -262,7 +267,7 @@ async fn remove(State(peer): State<PeerHandle>, body: Bytes) -> Served {
 }
 
 fn seeds_decide() -> ApiError {
-    ApiError::new(StatusCode::CONFLICT, "seeds decide about membership in this network")
+    ApiError::new(Code::HasSeeds, "seeds decide about membership in this network")
 }
 
 /// Refuses to change the view where seeds decide about membership. This comes first, because no

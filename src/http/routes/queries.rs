@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::body::Bytes;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
-use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::http::{HeaderMap, Uri};
 use axum::middleware::from_fn;
 use axum::routing::{get, put};
 use axum::{Extension, Router};
@@ -18,6 +18,7 @@ use super::answerers::{Answer, Answerers, Query, not_served};
 use super::members::{Selection, require_members, reserve_list};
 use super::tags::TagFilter;
 use crate::http::answer::{ApiError, Served, bad, ok, ordered_as_asked, parameters_of, path_of};
+use crate::http::code::Code;
 use crate::http::guards::budget::{BUDGET, Charge};
 use crate::http::guards::cross_site::refuse_navigation;
 use crate::http::guards::long_requests::LongRequests;
@@ -131,7 +132,7 @@ async fn ask(State(peer): State<PeerHandle>, name: Name, uri: Uri, body: Bytes) 
     let request = Query { query: query.clone(), payload: payload_of(&body)? }.encode();
     if request.len() > MAX_QUERY {
         let what = format!("a query has at most {MAX_PAYLOAD} bytes as JSON, with its name");
-        return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, what));
+        return Err(ApiError::new(Code::BodyTooLarge, what));
     }
 
     // A peer that does not know all members yet answers 503.

@@ -4,7 +4,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
-use axum::http::{StatusCode, Uri, header};
+use axum::http::{Uri, header};
 use axum::middleware::from_fn;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -16,6 +16,7 @@ use crate::http::answer::text::Text;
 use crate::http::answer::{
     ApiError, Served, bad, describe, fingerprints, health, ok, parameters_of, path_of, readiness,
 };
+use crate::http::code::Code;
 use crate::http::dashboard;
 use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::request_body::as_documented;
@@ -58,7 +59,7 @@ pub fn routes(seed: SeedHandle, log: EventLog) -> Router {
 }
 
 async fn ready(State(seed): State<SeedHandle>) -> Served {
-    Ok(readiness(&seed.for_urgent_work().readiness().await?))
+    Ok(readiness(&seed.for_urgent_work().readiness().await?, Code::NotReady, false))
 }
 
 async fn measure(State(seed): State<SeedHandle>) -> Served {
@@ -82,7 +83,7 @@ async fn require_members(seed: &SeedHandle) -> Result<(), ApiError> {
 
     let what = "the members are not known yet: this seed has not compared its registry with \
                 enough other seeds; try again, or ask another seed";
-    Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what))
+    Err(ApiError::new(Code::MembersUnknown, what))
 }
 
 /// Answers with the records of the registry. The parameters that a peer takes at this path are
@@ -90,10 +91,16 @@ async fn require_members(seed: &SeedHandle) -> Result<(), ApiError> {
 async fn members(State(seed): State<SeedHandle>, uri: Uri) -> Served {
     let parameters = parameters_of(&uri)?;
     if parameters.contains_key("tag") {
-        return Err(bad("seeds do not know the tags of members; ask a peer"));
+        return Err(ApiError::new(
+            Code::NeedsPeer,
+            "seeds do not know the tags of members; ask a peer",
+        ));
     }
     if let Some(name) = parameters.keys().next() {
-        return Err(bad(format!("a seed takes no {name} for its members; ask a peer")));
+        return Err(ApiError::new(
+            Code::NeedsPeer,
+            format!("a seed takes no {name} for its members; ask a peer"),
+        ));
     }
 
     require_members(&seed).await?;
@@ -117,7 +124,7 @@ async fn member(
     let found = seed.look_now(move |machine, now| views::history(machine, now, &address)).await?;
     let Some(views::HistoryView { member, identity, votes, history, accusation, since }) = found
     else {
-        return Err(ApiError::new(StatusCode::NOT_FOUND, "no such member"));
+        return Err(ApiError::new(Code::MemberNotFound, "no such member"));
     };
 
     let votes = votes.iter().map(|(seed, signature)| {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::State;
-use axum::http::{StatusCode, Uri};
+use axum::http::Uri;
 use axum::middleware::from_fn;
 use axum::routing::get;
 use serde_json::{Map, Value, json};
@@ -15,6 +15,7 @@ use serde_json::{Map, Value, json};
 use crate::http::answer::{
     ApiError, Served, TAG, bad, ok, ordered_as_asked, pairs_of, parameters_of,
 };
+use crate::http::code::Code;
 use crate::http::guards::request_body::{Tree, as_documented, without_mark};
 use crate::http::json;
 use crate::http::route::Lane;
@@ -141,11 +142,9 @@ async fn edit(peer: &PeerHandle, uri: &Uri, edit: TagEdit) -> Served {
     let peer = ordered_as_asked(peer, &mut parameters_of(uri)?)?;
     let tags = peer.edit_tags(edit).await.map_err(|error| match error {
         TagError::Invalid(_) => bad(error.to_string()),
-        TagError::Disk(_) => ApiError::new(StatusCode::INSUFFICIENT_STORAGE, error.to_string()),
+        TagError::Disk(_) => ApiError::new(Code::DiskFull, error.to_string()),
         // The next start may still apply the change.
-        TagError::Stalled => {
-            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()).uncertain()
-        }
+        TagError::Stalled => ApiError::new(Code::DiskStalled, error.to_string()).uncertain(),
         TagError::Stopped(stopped) => stopped.into(),
     })?;
     answer(&tags)

@@ -13,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::lanes::{Lane, WantedLane};
+use crate::http::code::Code;
 use crate::http::guards::budget::{BUDGET, Charge, Overload};
 use crate::proto::base::mutex::lock;
 
@@ -25,7 +26,8 @@ const HEAD_COPIES: usize = 3;
 /// The answer to a long head for which the budget has had no room in time. It ends with the
 /// connection.
 const NO_ROOM_FOR_HEAD: &str = "HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\nretry-after: 1\r\n\
-    content-type: application/json\r\n\r\n{\"error\":\"other clients leave no memory for such long headers; try again\"}\n";
+    content-type: application/json\r\n\r\n\
+    {\"code\":\"overloaded\",\"error\":\"other clients leave no memory for such long headers; try again\"}\n";
 /// Time for which a client may read nothing of its answer while other clients wait for memory.
 const UNREAD_WHEN_SHORT: Duration = Duration::from_secs(2);
 
@@ -237,12 +239,14 @@ fn with_body(bytes: &[u8]) -> Option<Bytes> {
         return None;
     }
 
-    let what = match head.get(9..12)? {
-        "431" => "the path or the headers are too long, or the headers too many",
-        _ => "that is no request of HTTP/1.1",
+    let (code, what) = match head.get(9..12)? {
+        "431" => {
+            (Code::HeadersTooLarge, "the path or the headers are too long, or the headers too many")
+        }
+        _ => (Code::InvalidRequest, "that is no request of HTTP/1.1"),
     };
 
-    let body = json!({ "error": what }).to_string();
+    let body = json!({ "code": code.name(), "error": what }).to_string();
     let headers = format!("content-type: application/json\r\ncontent-length: {}\r\n", body.len());
     Some((head.replacen(EMPTY, &headers, 1) + &body).into())
 }
@@ -363,7 +367,7 @@ mod tests {
         let (head, body) = own.split_once("\r\n\r\n").unwrap();
         assert_eq!(
             body,
-            r#"{"error":"the path or the headers are too long, or the headers too many"}"#
+            r#"{"code":"headers_too_large","error":"the path or the headers are too long, or the headers too many"}"#
         );
         assert!(head.contains(&format!("content-length: {}", body.len())), "{head}");
     }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::http::{StatusCode, header};
+use axum::http::header;
 use axum::routing::{any, get};
 use tokio::io::DuplexStream;
 use tokio::sync::watch;
@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use super::checked_routes::{CheckedRoutes, within_changing};
 use crate::http::answer::{ApiError, OverLimit, health, readiness};
+use crate::http::code::Code;
 use crate::http::guards::auth::Gate;
 use crate::http::route::Route;
 use crate::proto::peer::Readiness;
@@ -97,7 +98,7 @@ impl Stages {
     /// The routes of a shared port while its node stops. They refuse all requests, also those for
     /// `/health`.
     pub(crate) fn stopping(&self) -> CurrentRoutes {
-        let routes = refusing(self.seeds, "stopping", "it was asked to stop");
+        let routes = refusing(self.seeds, Code::Stopping, "it was asked to stop");
         CurrentRoutes::fixed(CheckedRoutes::new(routes, Some(self.gate.clone()), Arc::new(|_| {})))
     }
 
@@ -110,20 +111,24 @@ impl Stages {
 
 /// Answers `/health`, and all other requests with 503.
 fn starting(gate: &Gate, seeds: usize, why: &str) -> Arc<CheckedRoutes> {
-    let routes = refusing(seeds, "starting", why).route("/health", get(health));
+    let routes = refusing(seeds, Code::Starting, why).route("/health", get(health));
     // There is no node yet that could count what a limit keeps out.
     CheckedRoutes::new(routes, Some(gate.clone()), Arc::new(|_| {}))
 }
 
 /// Answers each request with 503, because the process is in this `state`.
-fn refusing(seeds: usize, state: &str, why: &str) -> Router {
-    let what = format!("this process is {state}: {why}");
-    let error = ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what);
+fn refusing(seeds: usize, state: Code, why: &str) -> Router {
+    let what = format!("this process is {}: {why}", state.name());
+    let error = ApiError::new(state, what);
     let refuse = any(move || async move { ([(header::RETRY_AFTER, "1")], error) });
 
     let reason = why.to_owned();
     let not_ready = move || async move {
-        readiness(&Readiness { ready: false, reason, seeds_reachable: 0, of: seeds })
+        readiness(
+            &Readiness { ready: false, reason, seeds_reachable: 0, of: seeds },
+            Code::NotReady,
+            false,
+        )
     };
 
     Router::new()

@@ -1,36 +1,39 @@
-//! The errors of the store as HTTP answers: the status, the text and the further fields of each.
-
-use axum::http::StatusCode;
+//! The errors of the store as HTTP answers: the code, the text and the further fields of each.
 
 use super::metadata::METADATA;
 use crate::http::answer::ApiError;
+use crate::http::code::Code;
 use crate::node::PeerHandle;
 use crate::proto::kv::request::{KeyError, StoreError};
 
 impl From<StoreError> for ApiError {
-    /// Gives an error of the store its HTTP status and its text. Some errors get further fields,
+    /// Gives an error of the store its code and its text. Some errors get further fields,
     /// such as the client's new causal metadata or the present values of the key.
     fn from(error: StoreError) -> Self {
-        let status = match &error {
-            StoreError::NotFound(_) => StatusCode::NOT_FOUND,
-            StoreError::Unseen { .. } | StoreError::TooManySiblings => StatusCode::CONFLICT,
-            StoreError::Changed { .. } | StoreError::ClaimLost => StatusCode::PRECONDITION_FAILED,
-            StoreError::TooManyReplicas | StoreError::Full | StoreError::DiskFull => {
-                StatusCode::INSUFFICIENT_STORAGE
+        let code = match &error {
+            StoreError::NotFound(_) => Code::KeyNotFound,
+            StoreError::Unseen { .. } => Code::UnseenValues,
+            StoreError::TooManySiblings => Code::TooManySiblings,
+            StoreError::Changed { .. } => Code::ConditionFailed,
+            StoreError::ClaimLost => Code::LockLost,
+            StoreError::TooManyReplicas => Code::TooManyReplicas,
+            StoreError::Full => Code::StoreFull,
+            StoreError::DiskFull => Code::DiskFull,
+            StoreError::Key(KeyError::TooLong) => Code::KeyTooLong,
+            StoreError::Key(KeyError::Reserved) | StoreError::NoKey | StoreError::Step => {
+                Code::InvalidKey
             }
-            StoreError::Key(_)
-            | StoreError::NoKey
-            | StoreError::Value(_)
-            | StoreError::Step
+            StoreError::Value(_)
             | StoreError::Type { .. }
             | StoreError::TooManyEdits
-            | StoreError::SameKey => StatusCode::BAD_REQUEST,
-            StoreError::Behind
-            | StoreError::Joining
-            | StoreError::Stopped
-            | StoreError::NoReplica
-            | StoreError::DiskStalled => StatusCode::SERVICE_UNAVAILABLE,
-            StoreError::FewCopies { .. } | StoreError::CopiedLate => StatusCode::GATEWAY_TIMEOUT,
+            | StoreError::SameKey => Code::InvalidRequest,
+            StoreError::Behind => Code::ReplicaBehind,
+            StoreError::Joining => Code::ReplicaJoining,
+            StoreError::Stopped => Code::Stopping,
+            StoreError::NoReplica => Code::NoReplica,
+            StoreError::DiskStalled => Code::DiskStalled,
+            StoreError::FewCopies { .. } => Code::TooFewCopies,
+            StoreError::CopiedLate => Code::LockLostAfterWrite,
             // These two wrap another error: that of a write which may have taken effect, and that
             // of one key in a batch.
             StoreError::Unconfirmed(error) => {
@@ -43,8 +46,8 @@ impl From<StoreError> for ApiError {
 
         let failure = match error {
             // The limit is a setting of the peer, which the function `explained` adds afterwards.
-            StoreError::Key(KeyError::TooLong) => ApiError::new(status, "Key is too long"),
-            _ => ApiError::new(status, error.to_string()),
+            StoreError::Key(KeyError::TooLong) => ApiError::new(code, "Key is too long"),
+            _ => ApiError::new(code, error.to_string()),
         };
 
         match error {

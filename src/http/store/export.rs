@@ -12,13 +12,14 @@
 
 use std::time::{Duration, SystemTime};
 
-use axum::http::{HeaderName, StatusCode};
+use axum::http::HeaderName;
 use serde_json::{Value, json};
 
 use super::dump::in_pieces;
 use super::store_routes::StoreRoutes;
 use crate::http::answer::text::Text;
 use crate::http::answer::{ApiError, LINES_IN_UTF8, Served};
+use crate::http::code::Code;
 use crate::http::guards::request_body::MAX_BODY;
 use crate::http::json::{self, TTL};
 use crate::proto::base::version_vector::Seen;
@@ -56,7 +57,7 @@ pub(crate) async fn export(
     if !peer.look(PeerMachine::has_whole_store).await? {
         let error = "This replica has not heard from the others yet; try again later";
         let reason = "its export may lack their keys; GET /ready names what it waits for";
-        return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error).with("reason", reason));
+        return Err(ApiError::new(Code::ReplicaJoining, error).with("reason", reason));
     }
 
     let open = routes.views.open(peer, None).await?;

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::State;
-use axum::http::{StatusCode, Uri};
+use axum::http::Uri;
 use serde_json::json;
 
 use super::store_routes::StoreRoutes;
 use crate::http::answer::{ApiError, Served, bad, flag_of, ok, parameters_of};
+use crate::http::code::Code;
 use crate::http::outer_lock::{OuterLock, give_up_line};
 use crate::http::routes::claims::{token_of, with_missing};
 use crate::node::Store;
@@ -186,6 +187,6 @@ fn refusal(HeldName { name, .. }: &HeldName, missing: &MissingWrites) -> ApiErro
         format!("this peer may lack writes of the last holders of {name:?}: {missing}")
     };
 
-    let failure = ApiError::new(StatusCode::SERVICE_UNAVAILABLE, StoreError::Behind.to_string());
+    let failure = ApiError::new(Code::HolderWritesMissing, StoreError::Behind.to_string());
     with_missing(failure.with("reason", reason), missing)
 }

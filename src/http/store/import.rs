@@ -16,6 +16,7 @@ use super::metadata::{METADATA, RequestMetadata};
 use super::pruning::Pruning;
 use super::store_routes::StoreRoutes;
 use crate::http::answer::{ApiError, Served, bad, flag_of, parameters_of, reserve};
+use crate::http::code::Code;
 use crate::proto::kv::request::{KeyError, MAX_EDITS, Request, StoreError, check_new_key};
 use crate::proto::peer::PeerMachine;
 
@@ -182,7 +183,11 @@ impl<'a> Import<'a> {
     /// Writes the lines so far, and fails because of the body.
     async fn abort(&mut self, line: u64, why: &str) -> Result<(), ApiError> {
         self.batches.finish(&mut self.report).await?;
-        Err(self.report.ended_by(&Refusal::invalid(line, why)))
+        Err(self.report.ended_by(&Refusal {
+            line,
+            code: Code::IncompleteImport,
+            why: why.to_owned(),
+        }))
     }
 
     /// Passes one line on to the batches, unless its key lacks the prefix or is invalid.

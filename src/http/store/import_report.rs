@@ -12,6 +12,7 @@ use super::metadata::{METADATA, answer, attach_metadata};
 use super::progress::Progress;
 use crate::http::answer::text::Text;
 use crate::http::answer::{ApiError, BodyCharge};
+use crate::http::code::Code;
 
 /// Maximum number of refused lines that an answer lists. It counts all.
 pub(super) const MAX_LISTED: usize = 100;
@@ -19,7 +20,7 @@ pub(super) const MAX_LISTED: usize = 100;
 /// A line that was left out.
 pub(super) struct Refusal {
     pub line: u64,
-    pub status: StatusCode,
+    pub code: Code,
     pub why: String,
 }
 
@@ -27,12 +28,12 @@ impl Refusal {
     pub(super) fn of(line: u64, error: impl Into<ApiError>) -> Self {
         let failure = error.into();
         let why = failure.field("error").and_then(Value::as_str).unwrap_or_default().to_owned();
-        Self { line, status: failure.status(), why }
+        Self { line, code: failure.code(), why }
     }
 
     /// The refusal of a line that is itself at fault.
     pub(super) fn invalid(line: u64, why: impl Into<String>) -> Self {
-        Self { line, status: StatusCode::BAD_REQUEST, why: why.into() }
+        Self { line, code: Code::InvalidLine, why: why.into() }
     }
 }
 
@@ -104,17 +105,19 @@ impl Report {
     }
 
     /// The error of an import that cannot go on after this refusal.
-    pub(super) fn ended_by(&self, Refusal { line, status, why }: &Refusal) -> ApiError {
-        ApiError::new(*status, format!("line {line}: {why}; {}", self.state("first")))
+    pub(super) fn ended_by(&self, Refusal { line, code, why }: &Refusal) -> ApiError {
+        ApiError::new(*code, format!("line {line}: {why}; {}", self.state("first")))
+            .with("line", *line)
     }
 
     /// The error of an import that has read all lines, if it has refused any.
     pub(super) fn check_refusals(&self) -> Result<(), ApiError> {
-        let Some(Refusal { line, status, why }) = self.refused.first() else { return Ok(()) };
+        let Some(Refusal { line, code, why }) = self.refused.first() else { return Ok(()) };
         let count = self.refused_count;
         let others =
             if count > 1 { format!("{count} lines are refused, and ") } else { String::new() };
-        Err(ApiError::new(*status, format!("line {line}: {why}; {others}{}", self.state("other"))))
+        let what = format!("line {line}: {why}; {others}{}", self.state("other"));
+        Err(ApiError::new(*code, what).with("line", *line))
     }
 
     /// The counts by their names in an answer. Only `written` is there if it is 0.
@@ -134,7 +137,7 @@ impl Report {
         let refused = self
             .refused
             .iter()
-            .map(|refusal| json!({ "line": refusal.line, "error": refusal.why }));
+            .map(|refusal| json!({ "line": refusal.line, "code": refusal.code.name(), "error": refusal.why }));
 
         let mut failure = self.progress.mark(failure).with("refused", refused.collect::<Value>());
         for (name, count) in self.counts() {

@@ -120,10 +120,9 @@ fn warn_of_refused(answer: &Value) {
     groups.sort_by_key(|(_, lines)| lines.first().copied());
 
     // The answer's error has the first reason, unless the import has ended early.
-    let error = answer["error"].as_str().unwrap_or_default();
     for (reason, lines) in groups {
         let Some((first, others)) = lines.split_first() else { continue };
-        if !error.starts_with(&format!("line {first}: {reason}")) {
+        if answer["line"] != *first {
             warn("peer", &format!("{}: {reason}", named(&lines)));
         } else if !others.is_empty() {
             warn(

@@ -21,13 +21,14 @@ use super::supervisor::{
 use super::{input_check, job};
 use crate::client::{Client, ClientError, Event, Events, encoded};
 use crate::clock::Clock;
+use crate::http::code::Code;
 use crate::http::outer_lock::{OuterLock, give_up_line, text_of};
 use crate::os::{Interrupts, Signal, SignalListener, start_guard};
 use crate::programs::config::{
     CLAIM_FENCE, CLAIM_INCOMPLETE, CLAIM_KEEPS_CHILDREN, CLAIM_LAST_HOLDER, CLAIM_OUTER,
     CLAIM_TOKEN, LockArgs, variable,
 };
-use crate::programs::console::{Failure, failure_of, fence};
+use crate::programs::console::{Failure, all, failure_of, fence, has_code};
 use crate::programs::warning::warn;
 use crate::proto::base::time::Time;
 use crate::proto::machine::claims::{MissingWrites, Work};
@@ -57,11 +58,7 @@ const HEALTH_CHECK: Duration = Duration::from_secs(1);
 /// Longest time by which a claim may exceed `--wait`, unless it waits for data. A peer at the
 /// greatest distance from its seeds needs up to 26 s for the grant, and as long to confirm it.
 const LATE_ANSWER: Duration = Duration::from_secs(60);
-/// Words in the peer's error about a claim that waits for the writes of the last holders.
-const WAITS_FOR_DATA: &str = "waits for data";
-/// The start of the peer's error about a claim that no longer waits for those writes.
-const LACKS_DATA: &str = "this peer may lack writes";
-/// This program's words for that case. The name of the lock follows.
+/// The words for a claim that lacks the writes of the last holders. The name of the lock follows.
 const LACKS_WHAT: &str = "the peer may lack what was written by the last holders of";
 
 /// Runs the command under the lock. `words` are the arguments of this process.
@@ -446,8 +443,7 @@ async fn until_silent(mut client: Client, path: &str, wait: Duration) {
 
         // A wait for the writes of the last holders does not count, so the limit begins anew.
         let holder = timeout(ANSWER, client.ask("GET", path, &Value::Null)).await;
-        let waits_for_data =
-            matches!(holder, Ok(Err(error)) if error.to_string().contains(WAITS_FOR_DATA));
+        let waits_for_data = matches!(holder, Ok(Err(error)) if error.field("missing").is_some());
         halves = if waits_for_data { 0 } else { halves + 1 };
     }
 }
@@ -500,21 +496,19 @@ async fn request_grant(
 fn refusal(args: &LockArgs, error: &ClientError) -> ExitReason {
     let Failure { text, is_mistake } = failure_of(error);
 
-    // The peer has waited in vain for the writes of the lock's last holders. Its error names what
-    // is missing after a colon.
-    if let Some(rest) = text.strip_prefix(LACKS_DATA)
-        && let Some((_, missing)) = rest.split_once(": ")
+    // The peer has waited in vain for the writes of the lock's last holders.
+    if error.status() == Some(503)
+        && let Some(missing) = missing_writes(error)
     {
-        let advice = advice_on_missing_writes(args, missing);
+        let advice = advice_on_missing_writes(args, &missing);
         return ExitReason::running(format!(
             "the command was not run, because {LACKS_WHAT} {:?}: {missing}; {advice}",
             args.name
         ));
     }
 
-    // 409 means that another claim holds the lock, or that the network has no seeds and so no
-    // locks.
-    let is_held = error.status() == Some(409) && !text.contains("no seeds");
+    // A peer of 0.2.0 sends no code, but names the holder.
+    let is_held = has_code(error, Code::LockHeld) || error.field("holder").is_some();
     let advice = if is_held && args.wait.is_zero() { "; --wait waits for it" } else { "" };
     let text = format!("cannot lock {:?}: {text}{advice}", args.name);
     if !is_held {
@@ -528,13 +522,27 @@ fn refusal(args: &LockArgs, error: &ClientError) -> ExitReason {
     ExitReason::Code(args.conflict_exit_code)
 }
 
-/// The user's next step after a claim has failed for lack of writes. `missing` is the peer's
-/// description of them.
-fn advice_on_missing_writes(args: &LockArgs, missing: &str) -> String {
+/// The writes of the last holders that the peer lacks, if its error lists any.
+fn missing_writes(error: &ClientError) -> Option<MissingWrites> {
+    let missing = error.field("missing")?;
+    let addresses = |name: &str| {
+        all(&missing[name]).iter().filter_map(|address| address.as_str()?.parse().ok()).collect()
+    };
+    Some(MissingWrites {
+        count: missing["writes"].as_u64()?,
+        writers: addresses("writers"),
+        silent: addresses("silent"),
+        are_lost: error.field("lost_writes").is_some(),
+        are_writers_back: error.field("writers_back").is_some(),
+    })
+}
+
+/// The user's next step after a claim has failed for lack of writes.
+fn advice_on_missing_writes(args: &LockArgs, missing: &MissingWrites) -> String {
     let give_up = give_up_line(&args.attach, &args.name);
     if !args.require_data {
         "a longer --data-wait waits for it".to_owned()
-    } else if missing.contains(MissingWrites::WRITERS_BACK) {
+    } else if missing.are_writers_back {
         format!("go on without those writes: {give_up}")
     } else {
         format!("try again once that member is back, or go on without those writes: {give_up}")

@@ -6,11 +6,12 @@ use serde_json::{Value, json};
 
 use super::answer::{self, Output};
 use super::command::{help, respelling, value_of};
-use super::failure::Failure;
+use super::failure::{Failure, has_code};
 use super::feed::{Feed, FeedEvent};
 use super::fleet::{self, in_order, parameters_of};
 use super::spread::wait_until_elsewhere;
 use crate::client::{Client, ClientError, encoded, path_of};
+use crate::http::code::Code;
 use crate::os::has_stdout_lost_reader;
 use crate::programs::config::attach_args::{Command, Confirmation, Keys, Put};
 
@@ -210,7 +211,7 @@ async fn get(client: &mut Client, path: &str) -> Result<Value, ClientError> {
 /// As [`get`], for a path that only a seed has.
 async fn get_at_seed(client: &mut Client, path: &str) -> Result<Value, Failure> {
     get(client, path).await.map_err(|error| match error {
-        ClientError::Refused { status: 404, reason } if reason == "no such path" => {
+        error if has_code(&error, Code::UnknownPath) => {
             Failure::running("this needs a seed; connect to one with peer --attach HTTP-ADDR")
         }
         error => error.into(),

@@ -1,7 +1,8 @@
 //! Why a command has failed, in words for its user.
 
 use super::fence;
-use crate::client::{ClientError, TIMED_OUT};
+use crate::client::ClientError;
+use crate::http::code::Code;
 
 /// Why a command failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,13 +32,13 @@ impl From<ClientError> for Failure {
 /// command itself is wrong.
 pub(crate) fn failure_of(error: &ClientError) -> Failure {
     let text = match error {
-        ClientError::Refused { reason, .. } if is_unknown_request(reason) => {
+        ClientError::Refused { .. } if is_unknown_request(error) => {
             return Failure::running(
                 "this needs a peer, and that node is a seed or too old for the command; attach to a peer of the same release as this program",
             );
         }
         // A frozen or overloaded process accepts the connection, so its address may be right.
-        ClientError::Unreachable { reason, .. } if reason == TIMED_OUT => {
+        ClientError::Unreachable { is_timeout: true, .. } => {
             format!("{error}; the process may be frozen, overloaded or out of reach")
         }
         ClientError::Unreachable { address, .. } => {
@@ -45,6 +46,13 @@ pub(crate) fn failure_of(error: &ClientError) -> Failure {
         }
         ClientError::Refused { status: 401, .. } => {
             format!("{error}; name the file with its token: --http-token-file FILE")
+        }
+        ClientError::Refused { status: 404 | 405, code: None, body, .. }
+            if body.get("causal-metadata").is_none() =>
+        {
+            format!(
+                "{error}; the answer has no error code, so that node is of 0.2.0 or earlier, and may be the wrong kind for this command"
+            )
         }
         _ => match fence::advice(error) {
             Some(advice) => format!("{error}; {advice}"),
@@ -54,9 +62,19 @@ pub(crate) fn failure_of(error: &ClientError) -> Failure {
     Failure { text, is_mistake: error.status() == Some(400) }
 }
 
-/// Whether this reason of a refusal shows that the server does not know the request.
-fn is_unknown_request(reason: &str) -> bool {
-    let starts =
-        ["no such path", "this path does not take", "unknown query parameter", "unknown field"];
-    starts.iter().any(|start| reason.starts_with(start)) || reason.ends_with("ask a peer")
+/// Whether the server has answered with this code.
+pub(crate) fn has_code(error: &ClientError, code: Code) -> bool {
+    error.code() == Some(code.name())
+}
+
+/// Whether this refusal shows that the server does not know the request.
+fn is_unknown_request(error: &ClientError) -> bool {
+    let codes = [
+        Code::UnknownPath,
+        Code::MethodNotAllowed,
+        Code::UnknownParameter,
+        Code::UnknownField,
+        Code::NeedsPeer,
+    ];
+    codes.into_iter().any(|code| has_code(error, code))
 }

@@ -4,6 +4,7 @@
 //! its requests. The user has typed none of them, and a process may have merely inherited them.
 
 use crate::client::ClientError;
+use crate::http::outer_lock::OuterLock;
 use crate::programs::config::{CLAIM_FENCE, CLAIM_OUTER, CLAIM_TOKEN, variable};
 
 /// Advice for a process that has only inherited the variables of a lock.
@@ -12,16 +13,19 @@ const LEAVE_FENCE: &str =
 
 /// Returns the variable behind this refusal, and the next step. None if it has another cause.
 pub(super) fn advice(error: &ClientError) -> Option<String> {
-    let ClientError::Refused { status, reason } = error else { return None };
+    let status = error.status()?;
     if variable(CLAIM_FENCE).is_empty() {
         return None;
     }
 
+    let outer = variable(CLAIM_OUTER);
+    let is_outer_garbled =
+        !outer.is_empty() && serde_json::from_str::<Vec<OuterLock>>(&outer).is_err();
     match status {
-        400 if reason.starts_with("token is the") => {
+        400 if variable(CLAIM_TOKEN).parse::<u64>().is_err() => {
             Some(format!("pass {CLAIM_TOKEN} on together with {CLAIM_FENCE}"))
         }
-        400 if reason.starts_with("outer is a") => Some(about_garbled(CLAIM_OUTER)),
+        400 if is_outer_garbled => Some(about_garbled(CLAIM_OUTER)),
         412 => Some(about_locks()),
         504 => {
             Some("a write under a lock needs a second peer, unless it has --copies 1".to_owned())

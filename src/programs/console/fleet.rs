@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::answer::{Output, all, plain, table};
-use crate::client::{Client, ClientError, TIMED_OUT, encoded, with_query};
+use crate::client::{Client, ClientError, encoded, with_query};
 use crate::http::json::printable;
 use crate::programs::config::attach_args::{Filter, Order, TagChange};
 use crate::programs::config::words::as_tag;
@@ -76,7 +76,7 @@ pub(super) async fn send_query(
 ) -> Result<Value, ClientError> {
     let answer = client.waiting_for(timeout + LATE_ANSWER).ask("POST", path, body).await;
     answer.map_err(|error| match error {
-        ClientError::Unanswered { reason, .. } if reason == TIMED_OUT => {
+        ClientError::Unanswered { is_timeout: true, .. } => {
             let text = "the peer has not answered in time; is it stopped or overloaded?";
             ClientError::Nonsense(text.to_owned())
         }

@@ -41,7 +41,7 @@ pub(crate) use self::answer::{
 use self::claims::PromptClaims;
 use self::command::Line;
 pub(crate) use self::execute::{confirming, execute};
-pub(crate) use self::failure::{Failure, failure_of};
+pub(crate) use self::failure::{Failure, failure_of, has_code};
 use self::prompt::{Completion, Prompt, prompt};
 pub(crate) use self::silence::{unless_silent, while_answering};
 pub(crate) use self::spread::is_alone;

@@ -87,12 +87,6 @@ pub struct MissingWrites {
     pub(crate) are_writers_back: bool,
 }
 
-impl MissingWrites {
-    /// The last words of the text if the writers are back. `lock` and the client for Python read
-    /// them.
-    pub(crate) const WRITERS_BACK: &str = ", although the writer runs again";
-}
-
 impl fmt::Display for MissingWrites {
     /// Explains to a user which writes are missing and why, by the facts that apply. For example:
     /// "2 writes of 10.0.0.1:6000 have not arrived; no member has them all".
@@ -116,7 +110,7 @@ impl fmt::Display for MissingWrites {
 
         if self.are_lost {
             let writes = if self.count == 1 { "it" } else { "them all" };
-            let back = if self.are_writers_back { Self::WRITERS_BACK } else { "" };
+            let back = if self.are_writers_back { ", although the writer runs again" } else { "" };
             parts.push(format!("no member has {writes}{back}"));
         }
 

@@ -8,7 +8,7 @@ use crate::proto::machine::readiness::{Obstacle, ObstacleKind, Readiness, waitin
 use crate::proto::message::Refused;
 
 /// The end of the reason while the disk is full. That is no obstacle, because the peer still reads
-/// and deletes. `header.js` of the dashboard recognises the first words.
+/// and deletes.
 const DISK_FULL: &str = "; the disk is full, so writes of values are refused: delete keys, or free some space on the volume of the data directory";
 
 impl PeerMachine {
@@ -33,10 +33,21 @@ impl PeerMachine {
         };
 
         let mut readiness = Readiness::new(self.obstacle(), state, reachable, seed_count);
-        if self.replica.disk.is_full() {
+        if self.is_disk_full() {
             readiness.reason += DISK_FULL;
         }
         readiness
+    }
+
+    /// Whether the disk refuses writes of values.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.replica.disk.is_full()
+    }
+
+    /// Whether the replica waits for writes that a member is known to have.
+    #[cfg(feature = "http")]
+    pub(crate) fn is_fetching_writes(&self) -> bool {
+        matches!(self.data.lack(&self.cx), Some(Lack::Writes { .. }))
     }
 
     /// The first condition for being ready that this peer does not meet. None if it is ready.

@@ -2,6 +2,7 @@
 
 mod commands;
 mod console;
+mod error_codes;
 mod followers;
 mod handlers;
 mod long_requests;

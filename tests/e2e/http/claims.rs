@@ -280,7 +280,10 @@ fn one_request_renews_many_grants_and_lists_those_that_fail() {
     let too_many = renew(vec![json!(["other", other, "500ms"]); 101].into());
     assert_eq!(
         too_many,
-        (400, error("too many renewals: 101, at most 100; send several requests"))
+        (
+            400,
+            error("invalid_request", "too many renewals: 101, at most 100; send several requests")
+        )
     );
     assert_eq!(renew(vec![json!(["other", other, "10m"]); 100].into()).1, json!({ "failed": [] }));
 

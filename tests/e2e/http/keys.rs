@@ -181,7 +181,7 @@ fn a_batch_of_writes_is_atomic() {
     let unseen = json!({"writes": [good, {"key": "k001", "delete": true}], "causal-metadata": {}});
     let (status, body) = ask(peer, "POST", "/kvs", &unseen);
     assert_eq!((status, &body["key"], &body["value"]), (409, &json!("k001"), &json!("one")));
-    assert_eq!(told(get(peer, "/kvs/good")).0, (404, error("Key does not exist")));
+    assert_eq!(told(get(peer, "/kvs/good")).0, (404, error("key_not_found", "Key does not exist")));
     // Confirmed writes are on disk, so they survive a restart.
     let addr = network.peers[0].addr;
     network.processes.kill(addr);
@@ -369,7 +369,7 @@ fn a_key_with_slashes_needs_no_escaping() {
     let relayed = json!({"value": 1, "causal-metadata": {"r1": 1}});
     assert_eq!(ask(peer, "PUT", "/replica/kvs/a/b", &relayed).0, 200);
     assert_eq!(get(peer, "/kvs/a/b").0, 200);
-    assert_eq!(get(peer, "/kvs/"), (404, error("no such path")), "no key is empty");
+    assert_eq!(get(peer, "/kvs/"), (404, error("unknown_path", "no such path")), "no key is empty");
 }
 
 #[test]
@@ -423,7 +423,7 @@ fn an_old_key_named_sync_can_be_deleted_at_its_path() {
     let (status, body) = ask(&peer, "DELETE", "/kvs/sync", &Value::Null);
     assert_eq!((status, &body["result"]), (200, &json!("deleted")), "{body}");
     assert_eq!(get(&peer, "/kvs").1, json!({"keys": ["k"]}));
-    let reserved = (400, error("Key is reserved"));
+    let reserved = (400, error("invalid_key", "Key is reserved"));
     assert_eq!(told(ask(&peer, "DELETE", "/kvs/sync", &Value::Null)).0, reserved);
 }
 

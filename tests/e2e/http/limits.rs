@@ -37,7 +37,7 @@ fn a_full_store_refuses_only_writes_that_grow_it() {
     let full = "Store is full; delete keys or write shorter values, or start the peer with a greater \
                 --max-store-bytes";
     let (answer, given) = told(put(limited, "new", 8_000, &seen));
-    assert_eq!(answer, (507, error(full)));
+    assert_eq!(answer, (507, error("store_full", full)));
     assert_eq!(given, seen, "it has seen nothing new");
     assert_eq!(told(put(limited, "k", 12_000, &seen)).0.0, 507, "it would grow");
     assert_eq!(get(limited, "/kvs").1, json!({"keys": ["k"]}));
@@ -65,7 +65,7 @@ fn the_key_length_limit_is_configurable() {
     let [limited, usual] = network.peers.as_slice() else { panic!("two peers") };
     let path = |length: usize| format!("/kvs/{}", "%C3%BC".repeat(length));
     let put = |node: &Node, length: usize| ask(node, "PUT", &path(length), &json!({"value": 1}));
-    let too_long = (400, error("Key is too long"));
+    let too_long = (400, error("key_too_long", "Key is too long"));
     assert_eq!(put(limited, 60).0, 201, "characters, not bytes");
     assert_eq!(told(put(limited, 61)).0, too_long);
     assert_eq!(put(usual, 1_024).0, 201);

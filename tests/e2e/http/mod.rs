@@ -112,8 +112,8 @@ fn get(node: &Node, path: &str) -> (u16, Value) {
     ask(node, "GET", path, &Value::Null)
 }
 
-fn error(what: &str) -> Value {
-    json!({ "error": what })
+fn error(code: &str, what: &str) -> Value {
+    json!({ "code": code, "error": what })
 }
 
 /// The error text of an answer from the store, and its metadata. The explanation for people is
@@ -148,7 +148,7 @@ fn store_responses_match_the_contract() {
     // values.
     let nothing = json!({ "causal-metadata": {} });
     let (answer, given) = told(ask(one, "DELETE", "/kvs/k", &nothing));
-    let mut unseen = error("Key has values that this client has not seen");
+    let mut unseen = error("unseen_values", "Key has values that this client has not seen");
     (unseen["value"], unseen["siblings"]) = (json!({"a": [1]}), json!([{"a": [1]}]));
     assert_eq!(answer, (409, unseen));
     assert_eq!(get(one, "/kvs/k").1["causal-metadata"], given);
@@ -168,7 +168,7 @@ fn store_responses_match_the_contract() {
     let (status, body) = ask(one, "DELETE", "/kvs/k", &Value::Null);
     assert_eq!((status, &body["result"]), (200, &json!("deleted")));
     let seen = json!({"causal-metadata": body["causal-metadata"]});
-    let gone = (404, error("Key does not exist"));
+    let gone = (404, error("key_not_found", "Key does not exist"));
     assert_eq!(told(ask(other, "GET", "/kvs/k", &seen)).0, gone);
     assert_eq!(told(ask(other, "DELETE", "/kvs/k", &seen)).0, gone);
 }
@@ -328,7 +328,7 @@ fn a_client_that_saw_a_delete_gets_no_stale_value() {
     assert_eq!(ask(a, "DELETE", "/kvs/k", &Value::Null).0, 200);
     for method in ["GET", "DELETE"] {
         let (answer, given) = told(ask(a, method, "/kvs/k", &json!({ "causal-metadata": seen })));
-        assert_eq!(answer, (404, error("Key does not exist")));
+        assert_eq!(answer, (404, error("key_not_found", "Key does not exist")));
         let (status, body) = ask(b, "GET", "/kvs/k", &json!({ "causal-metadata": given }));
         assert_eq!(status, 503, "after {method} with 404: {body}");
     }
@@ -344,9 +344,9 @@ fn keys_and_values_may_be_anything_within_their_bounds() {
     assert_eq!(get(peer, "/kvs/%C3%BC%2F%20%22%3Cb%3E").1["value"], "<script>");
     let long = "k".repeat(1_024);
     assert_eq!(put(&format!("/kvs/{long}"), &json!({"value": false})).0, 201);
-    let too_long = (400, error("Key is too long"));
+    let too_long = (400, error("key_too_long", "Key is too long"));
     assert_eq!(told(put(&format!("/kvs/{long}k"), &json!({"value": 1}))).0, too_long);
-    let none = (400, error("PUT request does not specify a value"));
+    let none = (400, error("invalid_request", "PUT request does not specify a value"));
     assert_eq!(told(put("/kvs/k", &json!({"value": null}))).0, none);
     assert_eq!(told(put("/kvs/k", &json!({}))).0, none);
     let nested = |depth| (0..depth).fold(json!(1), |inner, _| json!([inner]));
@@ -363,7 +363,11 @@ fn keys_and_values_may_be_anything_within_their_bounds() {
         write!(stream, "{head}\r\n{expect}\r\n").unwrap();
         let mut answer = String::new();
         let _ = stream.read_to_string(&mut answer);
-        assert!(answer.starts_with("HTTP/1.1 413 ") && answer.contains("{\"error\":"), "{answer}");
+        assert!(
+            answer.starts_with("HTTP/1.1 413 ")
+                && answer.contains("{\"code\":\"body_too_large\",\"error\":"),
+            "{answer}"
+        );
     }
     // Text that is not valid UTF-8 is refused like any other mistake.
     for (method, path) in [("PUT", "/kvs/%ff"), ("GET", "/kvs/%ff"), ("DELETE", "/replica/kvs/%ff")]
@@ -401,7 +405,7 @@ fn keys_and_values_may_be_anything_within_their_bounds() {
         let body = if method == "PUT" { json!({"value": 1}) } else { json!({}) };
         assert_eq!(
             told(ask(peer, method, path, &body)).0,
-            (400, error("Key is reserved")),
+            (400, error("invalid_key", "Key is reserved")),
             "{path}"
         );
     }
@@ -435,7 +439,7 @@ fn metadata_from_the_future_is_answered_with_503_after_the_causal_wait() {
 }
 
 fn is_behind(waits: &Node, answers: &Node, metadata: &Value) {
-    let expected = error("Causal dependencies not satisfied; try again later");
+    let expected = error("replica_behind", "Causal dependencies not satisfied; try again later");
     for (peer, at_least) in [(waits, Duration::from_millis(900)), (answers, Duration::ZERO)] {
         let asked = Instant::now();
         let body = json!({"value": 1, "causal-metadata": metadata}).to_string();
@@ -571,7 +575,7 @@ fn members_gossip_and_health_are_served() {
         let of = members.iter().find(|m| m["address"] == json!(peer.addr)).unwrap();
         assert_eq!(of["status"], "alive");
         assert!(of["incarnation"].is_u64() && of["joined"].is_string(), "{of}");
-        assert_eq!(get(node, "/nothing"), (404, error("no such path")));
+        assert_eq!(get(node, "/nothing"), (404, error("unknown_path", "no such path")));
         let (status, body) = ask(node, "POST", "/health", &Value::Null);
         assert!(status == 405 && body["error"].is_string(), "{status} {body}");
     }
