@@ -5,6 +5,7 @@ use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use futures_core::Stream;
 use serde::Serialize;
@@ -21,6 +22,15 @@ use crate::proto::kv::value::{Cid, Value, ValueError};
 type Current = (Arc<str>, Option<Value>);
 /// The items that take a watch from one state of the store to a later one.
 type Step = Vec<Result<Current, StoreError>>;
+
+fn value_of<T: Serialize + ?Sized>(value: &T) -> Result<Value, ValueError> {
+    let json =
+        serde_json::to_value(value).map_err(|error| ValueError::NotJson(error.to_string()))?;
+    if json.is_null() {
+        return Err(ValueError::NotJson("null is no value; delete the key".to_owned()));
+    }
+    Value::new(&json)
+}
 
 fn read<T: DeserializeOwned>(key: &str, value: &Value) -> Result<T, StoreError> {
     serde_json::from_slice(value.text())
@@ -48,12 +58,22 @@ impl Store {
         key: impl Into<Arc<str>>,
         value: &T,
     ) -> Result<Written, StoreError> {
-        let json =
-            serde_json::to_value(value).map_err(|error| ValueError::NotJson(error.to_string()))?;
-        if json.is_null() {
-            return Err(ValueError::NotJson("null is no value; delete the key".to_owned()).into());
-        }
-        self.put(key, Value::new(&json)?, None).await
+        self.put(key, value_of(value)?, None).await
+    }
+
+    /// As [`put_as`](Self::put_as), for a value that is deleted after `ttl`. Write it again before
+    /// then to keep it.
+    ///
+    /// # Errors
+    ///
+    /// As [`Store::put_as`].
+    pub async fn put_for<T: Serialize + ?Sized>(
+        &self,
+        key: impl Into<Arc<str>>,
+        value: &T,
+        ttl: Duration,
+    ) -> Result<Written, StoreError> {
+        self.put(key, value_of(value)?.with_ttl(ttl), None).await
     }
 
     /// Reads a value. None if there is no such key.
