@@ -47,6 +47,9 @@ pub(crate) const MAX_CONFIG: u64 = 1024 * 1024;
 /// Maximum number of characters of a faulty line that an error shows.
 const SHOWN_TEXT: usize = 60;
 
+/// What is wrong with a first line such as `IP Address,Port`.
+const HEADER: &str = "looks like a header; put a # in front of it";
+
 /// A mistake in CONFIG.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
@@ -154,6 +157,7 @@ pub fn parse_seeds(path: &Path, text: &str) -> Result<Vec<ListedSeed>, ConfigErr
         }
 
         let SeedEntry { addr: seed, identity } = parse_seed(entry).map_err(|why| {
+            let why = if seeds.is_empty() && looks_like_header(entry) { HEADER } else { why };
             ConfigError::BadLine { path: path.to_owned(), line, text: shown(entry), why }
         })?;
         if let Some(first) = first_lines.insert(seed, line) {
@@ -166,6 +170,17 @@ pub fn parse_seeds(path: &Path, text: &str) -> Result<Vec<ListedSeed>, ConfigErr
         return Err(ConfigError::NoSeed { path: path.to_owned(), line: last_line });
     }
     Ok(seeds)
+}
+
+/// Whether a line that is no seed has the name of a column, or several words without a digit.
+fn looks_like_header(entry: &str) -> bool {
+    let entry = entry.to_lowercase();
+    let words = entry.split([' ', '\t', ',', ';', ':', '"']).filter(|word| !word.is_empty());
+    let words: Vec<&str> = words.collect();
+
+    let names_column = words.iter().any(|word| matches!(*word, "ip" | "address" | "port"));
+    let has_digit = entry.contains(|c: char| c.is_ascii_digit());
+    names_column || (words.len() > 1 && !has_digit)
 }
 
 /// Quotes a faulty line for an error, and shortens it to [`SHOWN_TEXT`] characters.
@@ -196,6 +211,15 @@ mod tests {
         let seeds = parse(&format!("127.0.0.1:1 {digits} # one\n127.0.0.1:2\n")).unwrap();
         let identities: Vec<_> = seeds.iter().map(|seed| seed.identity).collect();
         assert_eq!(identities, [Some(Identity([0xa5; 32])), None]);
+    }
+
+    #[test]
+    fn a_header_is_named_with_its_fix() {
+        for header in ["IP Address,Port", "\"IPv4\";\"Port\"", "ip:port", "Seed nodes"] {
+            let error = parse(&format!("{header}\n10.0.0.1,1")).unwrap_err();
+            assert!(error.starts_with("c.txt:1:") && error.ends_with(HEADER), "{error}");
+            assert_eq!(parse(&format!("#{header}\n10.0.0.1,1")).unwrap().len(), 1);
+        }
     }
 
     #[test]

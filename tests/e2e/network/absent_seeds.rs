@@ -33,6 +33,22 @@ fn registration_does_not_wait_for_one_of_three_seeds_that_is_down() {
 }
 
 #[test]
+fn a_peer_with_one_seed_of_three_names_the_missing_quorum_and_the_seeds_to_start() {
+    let mut network = Network::of_seeds(3);
+    let seeds = network.seeds();
+    network.start_seed(seeds[0]);
+    network.start_peer(&QUIET);
+
+    let line = network.wait_for("the advice", |log| {
+        log.events("not registered yet").next().map(|line| line.raw.clone())
+    });
+    let (cause, step) = line.split_once("start the seeds").unwrap();
+    assert!(cause.contains("a quorum is missing"), "{line}");
+    let is_named = Vec::from_iter(seeds.iter().map(|seed| step.contains(&seed.to_string())));
+    assert_eq!(is_named, [false, true, true], "{line}");
+}
+
+#[test]
 fn a_peer_reaches_a_seed_although_another_program_holds_its_first_dial() {
     let mut network = Network::of_seeds(1);
     let seed = network.seeds()[0];

@@ -28,6 +28,13 @@ pub(super) const WITHOUT_QUORUM: Duration = Duration::from_secs(5);
 const SPARE_DIALS: Backoff =
     Backoff { first: Duration::from_secs(10), longest: Duration::from_secs(20) };
 
+/// What a seed has refused this peer, and why.
+#[derive(Clone, Debug)]
+enum Refusal {
+    Connection(Refused),
+    Registration(String),
+}
+
 /// The state that this peer keeps for each seed.
 #[derive(Clone, Debug, Default)]
 struct KnownSeed {
@@ -49,7 +56,7 @@ struct KnownSeed {
     /// The message to which the seed owes an answer. Any message of the seed counts as one.
     unanswered: Option<Unanswered>,
     /// The seed's reason for refusing this peer.
-    refusal: Option<String>,
+    refusal: Option<Refusal>,
 }
 
 /// A message after which a seed has sent nothing, with the time at which it was sent.
@@ -119,7 +126,17 @@ impl SeedConnections {
 
     /// A seed's reason for refusing this peer.
     pub(super) fn refusal_of(&self, seed: &Addr) -> Option<String> {
-        self.seeds.get(seed)?.refusal.clone()
+        Some(match self.seeds.get(seed)?.refusal.as_ref()? {
+            Refusal::Connection(reason) => reason.words().to_owned(),
+            Refusal::Registration(reason) => reason.clone(),
+        })
+    }
+
+    /// Whether a seed takes this peer's connection, and has denied its registration.
+    pub(super) fn has_denied(&self, seed: &Addr) -> bool {
+        self.seeds
+            .get(seed)
+            .is_some_and(|known| matches!(known.refusal, Some(Refusal::Registration(_))))
     }
 
     /// The open connection with a seed.
@@ -129,11 +146,13 @@ impl SeedConnections {
 
     /// Whether the last dial has found another identity at the address of a seed.
     pub(super) fn has_wrong_identity(&self, seed: &Addr) -> bool {
-        self.refusal_of(seed).as_deref() == Some(Refused::WrongIdentity.words())
+        let refusal = self.seeds.get(seed).and_then(|known| known.refusal.as_ref());
+        matches!(refusal, Some(Refusal::Connection(Refused::WrongIdentity)))
     }
 
+    /// Records why a seed has denied this peer's registration. None after a grant.
     pub(super) fn set_refusal(&mut self, seed: &Addr, refusal: Option<String>) {
-        self.change(seed, |known| known.refusal = refusal);
+        self.change(seed, |known| known.refusal = refusal.map(Refusal::Registration));
     }
 
     /// When the last message of a seed about members arrived.
@@ -297,7 +316,7 @@ impl SeedConnections {
             known.dialling = None;
             known.queue.clear();
             known.refusal = match error {
-                OpenError::Refused(refusal) => Some(refusal.reason.words().to_owned()),
+                OpenError::Refused(refusal) => Some(Refusal::Connection(refusal.reason)),
                 _ => None,
             };
         });

@@ -190,7 +190,23 @@ impl Registration {
         let (refusing, silent): (Vec<Addr>, _) =
             awaited.partition(|seed| requests.connections.refusal_of(seed).is_some());
 
-        let mut advice = if !refusing.is_empty() {
+        // A seed has to deny each registration while too few of the others run.
+        let seeds = cx.config.network.seeds();
+        let connections = &requests.connections;
+        let absent = silent.iter().copied().filter(|seed| !connections.is_connected(seed));
+        let absent: Vec<Addr> = absent.collect();
+        let answering = seeds.len() - absent.len();
+        let only_denies = refusing.iter().all(|seed| connections.has_denied(seed));
+
+        let mut advice = if answering > 0 && answering < cx.quorum() && only_denies {
+            format!(
+                "a quorum is missing: {} of the {} seeds have to run, and this peer reaches {answering}; start the seeds {}, {}",
+                cx.quorum(),
+                seeds.len(),
+                Addr::join(&absent),
+                advice::CORRECT_LIST.words(cx.config.reader)
+            )
+        } else if !refusing.is_empty() {
             format!(
                 "the seeds {} refuse this peer; a line above has the reason",
                 Addr::join(&refusing)
