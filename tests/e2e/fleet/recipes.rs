@@ -27,7 +27,7 @@ fn blocks(heading: &str) -> Vec<String> {
     let blocks: Vec<String> = blocks
         .map(|block| block.lines().map(|line| format!("{}\n", &line[4..])).collect())
         .collect();
-    assert!(blocks.iter().all(|block| block.lines().count() <= 5), "{heading}");
+    assert!(blocks.iter().all(|block| block.lines().count() <= 8), "{heading}");
     blocks
 }
 
@@ -158,12 +158,14 @@ fn an_export_of_consul_or_etcd_moves_with_each_byte() {
         {"key": "app/db/host", "flags": 0, "value": "YSAiw7wiCg=="},
         {"key": "app/logo", "flags": 0, "value": "/wCA"}]"#;
     let etcd = r#"{"header": {"revision": 4}, "count": 3, "kvs": [{"key": "YXBwLw==", "version": 1},
-        {"key": "YXBwL2RiL2hvc3Q=", "value": "YSAiw7wiCg=="}, {"key": "YXBwL2xvZ28=", "value": "/wCA"}]}"#;
+        {"key": "YXBwL2RiL2hvc3Q=", "value": "YSAiw7wiCg=="}, {"key": "YXBwL2xvZ28=", "value": "/wCA"},
+        {"key": "YXBwL2xlYXNlZA==", "value": "YQ==", "lease": 7587869165405357574}]}"#;
 
     let attach = |words| hosts.run(WEB, &format!("peer --attach 127.0.0.1:8000 {words}")).unwrap();
-    for old in [consul, etcd] {
+    let utf16 = format!("\u{feff}{consul}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for old in [Vec::from(consul), Vec::from(etcd), utf16] {
         attach("delete --all");
-        hosts.write("old.json", old);
+        fs::write(hosts.sandbox.path("old.json"), old).unwrap();
         hosts.run(WEB, &format!("{filter}{import}{read_bytes}")).unwrap();
         assert_eq!(attach("get --prefix app/").trim_end(), MOVED);
         assert_eq!(fs::read(hosts.sandbox.path("logo")).unwrap(), b"\xff\x00\x80");
@@ -171,6 +173,10 @@ fn an_export_of_consul_or_etcd_moves_with_each_byte() {
 
     hosts.write("old.json", r#"{"kvs": [{"key": "/w==", "value": "YQ=="}]}"#);
     assert_eq!(hosts.run(WEB, import), None, "a key that is no text is not renamed");
+
+    hosts.write("old.json", r#"{"kvs": [{"key": "YQ==", "value": "YQ=="}], "more": true}"#);
+    let error = hosts.run(WEB, &format!("! ({import}) 2>&1")).unwrap();
+    assert!(error.contains("only one page"), "{error}");
 }
 
 #[test]
@@ -186,18 +192,25 @@ fn a_rollback_restores_a_tree_and_its_configuration_file() {
     };
 
     put(&hosts, r#"put app/db/host "one"\nput app/db/port 5"#);
+    put(&hosts, r#"put app/db/ ""\nput app/db/folder/ """#);
     hosts.run(WEB, save).unwrap();
     hosts.start(BALANCER, &blocks("A configuration file")[0]);
     put(&hosts, r#"put app/db/host "two"\nput app/db/user "new"\nput other 1"#);
     until_rendered(&hosts, "host=\"two\"\nport=5\nuser=\"new\"\n");
 
-    let counts = "written=2 unchanged=1 deleted=1";
+    let counts = "written=4 unchanged=3 deleted=1";
     assert_eq!(
         hosts.run(WEB, go_back).unwrap(),
         format!("replace app/db/host\ndelete app/db/user\ndry run {counts}\nimported {counts}\n")
     );
     until_rendered(&hosts, "host=\"one\"\nport=5\n");
     assert_eq!(hosts.run(WEB, "peer --attach 127.0.0.1:8000 get other").unwrap(), "1\n");
+
+    // jq 1.6 would round this number, and later releases keep it.
+    let recipe = blocks("A configuration file").remove(0).replace("app.", "second.");
+    put(&hosts, "put app/db/id 1234567890123456789");
+    hosts.start(WEB, &format!("{} 2> errors", recipe.trim_end()));
+    hosts.until(WEB, "grep -qs 'rounds' errors && ! ls second.conf || grep -q 'id=1234567890123456789' second.conf", "");
 }
 
 #[test]
