@@ -42,6 +42,8 @@ codes! {
     InvalidKey "invalid_key" BAD_REQUEST,
     InvalidLine "invalid_line" BAD_REQUEST,
     IncompleteImport "incomplete_import" BAD_REQUEST,
+    PrefixUnmatched "prefix_unmatched" BAD_REQUEST,
+    Cancelled "cancelled" BAD_REQUEST,
     Unauthorized "unauthorized" UNAUTHORIZED,
     Forbidden "forbidden" FORBIDDEN,
     UnknownPath "unknown_path" NOT_FOUND,

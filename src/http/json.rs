@@ -156,9 +156,22 @@ pub(crate) fn format_ttl(ttl: Duration) -> Value {
     humantime::format_duration(ttl).to_string().into()
 }
 
+/// Why a text is no time.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BadDuration {
+    #[error("M may mean minutes or months; write 5m or 5months")]
+    Ambiguous,
+    #[error(transparent)]
+    Invalid(#[from] humantime::DurationError),
+}
+
 /// Parses a time with its units, such as `1h 30m`. The terms are added here, because humantime
 /// panics if their sum is exactly 2^64 s.
-pub(crate) fn parse_duration(text: &str) -> Result<Duration, humantime::DurationError> {
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, BadDuration> {
+    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
+        return Err(BadDuration::Ambiguous);
+    }
+
     let mut rest = text.trim();
     let mut sum = Duration::ZERO;
 
@@ -194,7 +207,10 @@ fn with_ttl(value: value::Value, ttl: Option<&Value>) -> Result<value::Value, St
     const HOW: &str = "ttl has to be a time to live with its unit, such as \"30s\" or \"12h\"";
 
     let Some(field) = ttl.filter(|field| !is_unset(field)) else { return Ok(value) };
-    let ttl = field.as_str().and_then(|text| parse_duration(text).ok()).ok_or(HOW)?;
+    let ttl = parse_duration(field.as_str().ok_or(HOW)?).map_err(|error| match error {
+        BadDuration::Ambiguous => format!("{HOW}; {error}"),
+        BadDuration::Invalid(_) => HOW.to_owned(),
+    })?;
 
     if ttl < Duration::from_millis(1) {
         return Err(format!("{HOW}; at least 1ms"));

@@ -11,7 +11,8 @@ use tokio::time::sleep;
 use super::budget::Overload;
 use super::connection_limits::{about_file_limit, within_file_limit};
 use crate::http::answer::sse::{Ended, EventSender, Form, StreamEnd, open_stream};
-use crate::http::answer::{ApiError, OverLimit, Served, bad, over_limits_of};
+use crate::http::answer::{ApiError, OverLimit, Served, over_limits_of};
+use crate::http::code::Code;
 use crate::http::server::client_socket::{ClientSocket, closed};
 use crate::node::{Handle, Hosted};
 use crate::proto::base::limits::Limit;
@@ -98,7 +99,7 @@ impl LongRequests {
         };
         tokio::select! {
             answer = request => Ok(answer),
-            () = hung_up => Err(bad("the wait was cancelled, but its request may have taken effect; keep both sides of the connection open until the answer")),
+            () = hung_up => Err(ApiError::new(Code::Cancelled, "the wait was cancelled, but its request may have taken effect; keep both sides of the connection open until the answer")),
         }
     }
 

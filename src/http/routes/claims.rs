@@ -367,7 +367,7 @@ async fn claim(
     let claim = tokio::select! {
         biased;
         // A client that has hung up would never release the lock, so its claim is cancelled.
-        () = hung_up(client.as_ref(), wait) => return Err(bad("the wait was cancelled; keep both sides of the connection open until the answer")),
+        () = hung_up(client.as_ref(), wait) => return Err(ApiError::new(Code::Cancelled, "the wait was cancelled; keep both sides of the connection open until the answer")),
         claim = peer.claim_for(ClaimRequest { name, lease, wait }, term, data_wait) => claim?,
     };
 

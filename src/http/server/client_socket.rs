@@ -132,6 +132,15 @@ impl ClientSocket {
         }
     }
 
+    /// Whether [`closed`](Self::closed) would return at once.
+    pub(crate) async fn is_closed(&self) -> bool {
+        tokio::select! {
+            biased;
+            () = self.closed() => true,
+            () = std::future::ready(()) => false,
+        }
+    }
+
     /// Whether the connection has ended although the client has not closed it. The client may then
     /// still be at work.
     pub(crate) fn has_vanished(&self) -> bool {

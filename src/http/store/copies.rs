@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::fence::Fence;
 use super::store_routes::StoreRoutes;
 use crate::http::answer::{ApiError, bad, parameters_of, time_of};
+use crate::http::code::Code;
 use crate::http::server::client_socket::ClientSocket;
 use crate::node::Store;
 use crate::proto::kv::request::{Done, Request, StoreError};
@@ -85,6 +86,18 @@ impl Writer {
         write: impl FnOnce(Store) -> F,
     ) -> Result<F::Output, ApiError> {
         self.fence.run(routes.store().copies(1, Duration::ZERO), write).await
+    }
+
+    /// Fails if the client has closed its connection, as after Ctrl-C. A request with many batches
+    /// checks this between them.
+    pub(crate) async fn check_connected(&self) -> Result<(), ApiError> {
+        match &self.client {
+            Some(client) if client.is_closed().await => Err(ApiError::new(
+                Code::Cancelled,
+                "the request was cancelled, and only a part is done; keep both sides of the connection open until the answer",
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// Reads the keys that a write is about to change, only while the client's grant lasts if it

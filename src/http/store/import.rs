@@ -7,8 +7,10 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::Uri;
+use serde_json::json;
 
 use super::copies::Writer;
+use super::export::END;
 use super::import_batch::{Batches, Line};
 use super::import_lines::{ImportLine, KeyLine, Lines, Unreadable};
 use super::import_report::{Changes, Refusal, Report};
@@ -17,11 +19,11 @@ use super::pruning::Pruning;
 use super::store_routes::StoreRoutes;
 use crate::http::answer::{ApiError, Served, bad, flag_of, parameters_of, reserve};
 use crate::http::code::Code;
-use crate::proto::kv::request::{KeyError, MAX_EDITS, Request, StoreError, check_new_key};
+use crate::proto::kv::request::{KeyError, Request, StoreError, check_new_key};
 use crate::proto::peer::PeerMachine;
 
-const CUT: &str = "the export is cut off: it lacks keys or its last line; use a whole copy";
-const ADDED: &str = "the export has more keys than its last line counts; if you have edited it, remove its first and last line";
+const CUT: &str = r#"the export is cut off: it lacks keys or its last line, {"end":{"keys":N}}; use a whole copy"#;
+const ADDED: &str = "the export has more keys than its last line counts; if you have edited it, correct that number";
 
 /// The query of an import.
 #[derive(Default)]
@@ -47,9 +49,14 @@ impl Options {
     }
 }
 
-/// The lines that have followed the first line of a framed export.
+/// The lines that the next closing line has to count: those after the first line of an export, or
+/// after the last closing line.
 #[derive(Default)]
 struct Frame {
+    /// Whether the first line of an export has been read, so that a closing line has to follow.
+    has_begun: bool,
+    /// Whether a line with values has been read.
+    has_lines: bool,
     keys: u64,
     invalid_lines: u64,
 }
@@ -68,14 +75,16 @@ struct Import<'a> {
     writer: &'a Writer,
     prefix: String,
     max_key: usize,
+    max_bytes: usize,
     batches: Batches<'a>,
     pruning: Option<Pruning>,
     report: Report,
     /// The key of the last line, if all its values had expired. The next value that is added to
     /// that key replaces its present values.
     unreplaced: Option<Arc<str>>,
-    /// Set between the first and the last line of a framed export.
-    frame: Option<Frame>,
+    frame: Frame,
+    /// Whether a key of the file has the prefix.
+    has_selected_key: bool,
 }
 
 impl<'a> Import<'a> {
@@ -100,32 +109,90 @@ impl<'a> Import<'a> {
             writer,
             prefix,
             max_key: config.max_key,
-            batches: Batches::new(routes, writer, config.max_bytes),
+            max_bytes: config.max_bytes,
+            batches: Batches::new(routes, writer, config.max_bytes, prunes),
             pruning,
             report: Report { changes: is_dry_run.then(Changes::default), ..Report::default() },
             unreplaced: None,
-            frame: None,
+            frame: Frame::default(),
+            has_selected_key: false,
         })
     }
 
-    /// Writes all lines, and then prunes.
+    /// Writes all lines, prunes, and then writes the lines that have needed the room.
     async fn run(&mut self, lines: &mut Lines) -> Result<(), ApiError> {
         self.write_lines(lines).await?;
+        let (postponed, growth) = self.batches.take_postponed().await?;
+
+        let verdict = self.check_file(growth).await;
+        if verdict.is_ok() && self.report.refused.is_empty() {
+            self.prune().await?;
+        }
+
+        self.batches.write_postponed(postponed, &mut self.report).await?;
         self.report.check_refusals()?;
-        self.prune().await
+        verdict
+    }
+
+    /// Fails if the file, which has been read to its end, does not suit the options. `growth` is
+    /// the bytes that its unwritten lines would add to the store.
+    async fn check_file(&self, growth: i64) -> Result<(), ApiError> {
+        if self.report.skipped > 0 && !self.has_selected_key {
+            return Err(ApiError::new(
+                Code::PrefixUnmatched,
+                format!(
+                    "the file has no key with the prefix {:?}, so nothing is written or pruned; the prefix \
+                 selects among the file's keys, and is not put in front of them",
+                    self.prefix
+                ),
+            ));
+        }
+
+        let Some(pruning) = &self.pruning else { return Ok(()) };
+        pruning.check_content()?;
+        if self.frame.has_lines {
+            return Err(ApiError::new(
+                Code::IncompleteImport,
+                format!(
+                    "the file may be cut, because it lacks the closing line of an export, so nothing is \
+                 pruned; {}; if no key is missing, end the file with this line: {}",
+                    self.report.state("file's"),
+                    json!({ END: { "keys": self.frame.keys } })
+                ),
+            ));
+        }
+
+        // A rollback that cannot be completed must not delete anything.
+        if growth <= 0 {
+            return Ok(());
+        }
+        let freed = pruning.freed_bytes(self.routes).await?;
+        let bytes =
+            self.routes.peer.look(|peer: &PeerMachine| peer.replica().store().bytes()).await?;
+        let result = bytes.saturating_sub(freed).saturating_add_signed(growth as isize);
+        if result > self.max_bytes.max(bytes) {
+            return Err(ApiError::new(
+                Code::StoreFull,
+                format!(
+                    "the result does not fit the store, so nothing is pruned: {result} bytes, at most {} (--max-store-bytes)",
+                    self.max_bytes
+                ),
+            ));
+        }
+        Ok(())
     }
 
     /// Reads all lines of a backup, and writes their values in batches. An invalid line is skipped,
     /// and recorded for the answer. Fails if the body cannot be read or is cut off, or if the store
     /// takes no writes.
     ///
-    /// In a [framed](mod@super::export) backup, `frame` is set between the lines `Begin` and `End`.
-    /// `End` has the number of keys, so that a cut file is recognised.
+    /// The closing line of a [framed](mod@super::export) backup, `End`, has the number of keys, so
+    /// that a cut file is recognised.
     async fn write_lines(&mut self, lines: &mut Lines) -> Result<(), ApiError> {
         for number in 1.. {
             let line = match lines.next(self.batches.bytes).await {
                 Ok(Some(line)) => line,
-                Ok(None) if self.frame.is_none() => break,
+                Ok(None) if !self.frame.has_begun => break,
                 Ok(None) => return self.abort(number, CUT).await,
                 Err(Unreadable::Body(why)) => return self.abort(number, why).await,
                 Err(Unreadable::NoMemory(failure)) => {
@@ -137,36 +204,27 @@ impl<'a> Import<'a> {
                 Ok(ImportLine::Key(line)) => {
                     // A line that `adds` has further values of the key before it, so it is no new
                     // key.
-                    if !line.adds
-                        && let Some(frame) = &mut self.frame
-                    {
-                        frame.keys += 1;
-                    }
+                    self.frame.keys += u64::from(!line.adds);
+                    self.frame.has_lines = true;
                     self.add(number, line).await?;
                 }
                 Err(why) => {
-                    if let Some(frame) = &mut self.frame {
-                        frame.invalid_lines += 1;
-                    }
+                    self.frame.invalid_lines += 1;
                     self.report.refuse(Refusal::invalid(number, why));
                 }
                 Ok(ImportLine::Blank) => {}
-                Ok(ImportLine::Begin { prefix }) if self.frame.is_none() => {
+                Ok(ImportLine::Begin { prefix }) if !self.frame.has_begun => {
                     if let Some(pruning) = &mut self.pruning
                         && let Err(why) = pruning.check_export(&prefix)
                     {
                         return self.abort(number, &why).await;
                     }
-                    self.frame = Some(Frame::default());
+                    self.frame = Frame { has_begun: true, ..Frame::default() };
                 }
-                Ok(ImportLine::End(keys))
-                    if self.frame.as_ref().is_some_and(|frame| frame.is_whole(keys)) =>
-                {
-                    self.frame = None;
+                Ok(ImportLine::End(keys)) if self.frame.is_whole(keys) => {
+                    self.frame = Frame::default();
                 }
-                Ok(ImportLine::End(keys))
-                    if self.frame.as_ref().is_some_and(|frame| frame.keys > keys) =>
-                {
+                Ok(ImportLine::End(keys)) if self.frame.keys > keys => {
                     return self.abort(number, ADDED).await;
                 }
                 // A frame within a frame, or an end that does not fit, shows that lines are
@@ -183,6 +241,8 @@ impl<'a> Import<'a> {
     /// Writes the lines so far, and fails because of the body.
     async fn abort(&mut self, line: u64, why: &str) -> Result<(), ApiError> {
         self.batches.finish(&mut self.report).await?;
+        let (postponed, _) = self.batches.take_postponed().await?;
+        self.batches.write_postponed(postponed, &mut self.report).await?;
         Err(self.report.ended_by(&Refusal {
             line,
             code: Code::IncompleteImport,
@@ -200,6 +260,7 @@ impl<'a> Import<'a> {
             self.report.skipped += usize::from(!adds);
             return Ok(());
         }
+        self.has_selected_key = true;
         if let Err(error) = check_new_key(&key, self.max_key) {
             self.refuse_key(number, error);
             return Ok(());
@@ -235,23 +296,20 @@ impl<'a> Import<'a> {
     async fn prune(&mut self) -> Result<(), ApiError> {
         let Some(pruning) = &self.pruning else { return Ok(()) };
         let Report { progress, changes, .. } = &mut self.report;
-        let mut lacking = pruning.lacking()?.cloned();
 
         if let Some(changes) = changes {
-            for key in lacking {
+            for key in pruning.lacking() {
                 progress.deleted += 1;
                 changes.add(key, "delete").await?;
             }
             return Ok(());
         }
 
-        loop {
-            let batch: Vec<Arc<str>> = lacking.by_ref().take(MAX_EDITS).collect();
-            if batch.is_empty() {
-                return progress.confirm(self.routes, self.writer, false).await;
-            }
+        for batch in pruning.batches() {
+            self.writer.check_connected().await?;
             progress.delete(self.routes, self.writer, &batch).await?;
         }
+        progress.confirm(self.routes, self.writer, false).await
     }
 }
 
@@ -316,8 +374,6 @@ pub(crate) async fn import(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::super::import_report::MAX_LISTED;
     use super::*;
     use crate::http::guards::long_requests::LongRequests;

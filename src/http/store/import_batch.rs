@@ -1,16 +1,22 @@
 //! Writes the lines of an import in batches, and leaves equal values alone.
+//!
+//! A rollback may find the store full of the keys that it is about to prune. It cannot prune before
+//! it has read the whole file, so it *postpones* the values that do not fit yet.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
+
+use tokio::sync::SemaphorePermit;
 
 use super::copies::Writer;
 use super::import_report::{Refusal, Report};
 use super::progress::{Batch, WIRE_BYTES, is_made};
 use super::store_routes::StoreRoutes;
 use crate::http::answer::ApiError;
+use crate::http::code::Code;
 use crate::proto::kv::request::{Request, StoreError};
 use crate::proto::kv::value::Value;
-use crate::proto::kv::write::Version;
+use crate::proto::kv::write::{Version, growth_by_restore};
 use crate::proto::peer::PeerMachine;
 
 /// Number of values that are written at a time.
@@ -46,6 +52,15 @@ impl Line {
     }
 }
 
+/// A line with its effect on this replica.
+struct Compared {
+    line: Line,
+    /// See [`Line::change_to`].
+    change: Option<&'static str>,
+    /// The bytes that it adds to the store.
+    growth: i64,
+}
+
 /// A value of the import, with the number of its line.
 struct LineValue {
     line: u64,
@@ -68,10 +83,24 @@ pub(super) struct Batches<'a> {
     pub bytes: usize,
     /// Whether the file has no further line.
     has_ended: bool,
+    /// Whether values that do not fit are postponed. Otherwise their lines are refused.
+    may_postpone: bool,
+    /// The postponed values, as one line for each key.
+    postponed: BTreeMap<Arc<str>, Line>,
+    postponed_bytes: usize,
+    /// See [`StoreRoutes::postponing`].
+    permit: Option<SemaphorePermit<'a>>,
+    /// The bytes that the lines of a dry run would add to the store.
+    unwritten_growth: i64,
 }
 
 impl<'a> Batches<'a> {
-    pub(super) fn new(routes: &'a StoreRoutes, writer: &'a Writer, max_bytes: usize) -> Self {
+    pub(super) fn new(
+        routes: &'a StoreRoutes,
+        writer: &'a Writer,
+        max_bytes: usize,
+        prunes: bool,
+    ) -> Self {
         Self {
             routes,
             writer,
@@ -81,6 +110,11 @@ impl<'a> Batches<'a> {
             values: 0,
             bytes: 0,
             has_ended: false,
+            may_postpone: prunes,
+            postponed: BTreeMap::new(),
+            postponed_bytes: 0,
+            permit: None,
+            unwritten_growth: 0,
         }
     }
 
@@ -90,6 +124,11 @@ impl<'a> Batches<'a> {
         let replaces_again = !line.adds && self.keys.contains(&line.key);
         if is_full || replaces_again {
             self.flush(report).await?;
+        }
+
+        // More values than fit into an empty store would only fill the memory.
+        if self.may_postpone && self.postponed_bytes > self.max_bytes {
+            return Err(report.ended_by(&full(line.number, self.max_bytes)));
         }
 
         self.values += line.values.len();
@@ -108,11 +147,50 @@ impl<'a> Batches<'a> {
         report.progress.confirm(self.routes, self.writer, found_work_done).await
     }
 
+    /// Orders the postponed lines so that those which free the most room come first. Returns them,
+    /// and the bytes that all lines which are not written yet would add to the store.
+    pub(super) async fn take_postponed(&mut self) -> Result<(Vec<Line>, i64), ApiError> {
+        self.may_postpone = false;
+        let mut lines = std::mem::take(&mut self.postponed).into_values();
+        let mut compared = Vec::new();
+        while lines.len() > 0 {
+            compared.extend(self.compare(lines.by_ref().take(BATCH_VALUES).collect()).await?);
+        }
+
+        compared.sort_by_key(|compared| compared.growth);
+        let growth: i64 = compared.iter().map(|compared| compared.growth).sum();
+        let lines = compared.into_iter().map(|compared| compared.line).collect();
+        Ok((lines, growth + self.unwritten_growth))
+    }
+
+    /// Writes the lines of [`take_postponed`](Self::take_postponed), or refuses them.
+    pub(super) async fn write_postponed(
+        &mut self,
+        lines: Vec<Line>,
+        report: &mut Report,
+    ) -> Result<(), ApiError> {
+        if lines.is_empty() {
+            return Ok(());
+        }
+        for line in lines {
+            self.add(line, report).await?;
+        }
+        self.finish(report).await
+    }
+
     /// Writes the lines so far that change their keys. A dry run only records those changes.
     async fn flush(&mut self, report: &mut Report) -> Result<(), ApiError> {
+        let lines = std::mem::take(&mut self.lines);
+        self.keys.clear();
+        self.values = 0;
+        self.bytes = 0;
+
         let mut replacing = Vec::new();
         let mut adding = Vec::new();
-        for (Line { number, key, adds, values }, change) in self.compare().await? {
+        for Compared { line, change, growth } in self.compare(lines).await? {
+            // A line has to follow the postponed ones of its key, even if the store has its values.
+            let Line { number, key, adds, values } = line;
+            let change = change.or(self.postponed.contains_key(&key).then_some("replace"));
             let Some(change) = change else {
                 report.written += 1;
                 report.unchanged += 1;
@@ -120,6 +198,7 @@ impl<'a> Batches<'a> {
             };
             if let Some(changes) = &mut report.changes {
                 report.written += usize::from(!adds);
+                self.unwritten_growth += growth;
                 changes.add(key, change).await?;
                 continue;
             }
@@ -140,34 +219,36 @@ impl<'a> Batches<'a> {
         Ok(())
     }
 
-    /// Takes the lines so far, each with the change that it makes to this replica.
-    async fn compare(&mut self) -> Result<Vec<(Line, Option<&'static str>)>, ApiError> {
-        let lines = std::mem::take(&mut self.lines);
-        self.keys.clear();
-        self.values = 0;
-        self.bytes = 0;
-
+    /// Finds the effect of each line on this replica.
+    async fn compare(&self, lines: Vec<Line>) -> Result<Vec<Compared>, ApiError> {
         let compare = move |machine: &PeerMachine| {
-            let with_change = |line: Line| {
-                let change = line.change_to(machine.replica().store().get(&line.key));
-                (line, change)
+            let compared = |line: Line| {
+                let present = machine.replica().store().get(&line.key);
+                let growth = growth_by_restore(&line.key, present, &line.values, line.adds);
+                Compared { change: line.change_to(present), growth, line }
             };
-            lines.into_iter().map(with_change).collect()
+            lines.into_iter().map(compared).collect()
         };
         Ok(self.routes.peer.look(compare).await?)
     }
 
     /// Writes these values. If they do not fit into the store as a whole, writes each one that
-    /// does, and refuses the lines of the others.
+    /// does, and refuses the lines of the others. An import that prunes postpones them instead.
     async fn write_what_fits(
-        &self,
+        &mut self,
         values: &[LineValue],
         adds: bool,
         unfit_lines: &mut HashSet<u64>,
         report: &mut Report,
     ) -> Result<(), ApiError> {
-        let is_written = self.write(values, adds, report).await?.is_none();
-        if is_written {
+        if values.iter().any(|value| self.postponed.contains_key(&value.key)) {
+            self.postpone(values, adds);
+            return Ok(());
+        }
+
+        let Some(refusal) = self.write(values, adds, report).await? else { return Ok(()) };
+        if refusal.code == Code::StoreFull && self.can_postpone() {
+            self.postpone(values, adds);
             return Ok(());
         }
 
@@ -179,6 +260,25 @@ impl<'a> Batches<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Whether this import may keep further values in memory.
+    fn can_postpone(&mut self) -> bool {
+        if self.may_postpone && self.permit.is_none() {
+            self.permit = self.routes.postponing.try_acquire().ok();
+        }
+        self.may_postpone && self.permit.is_some()
+    }
+
+    fn postpone(&mut self, values: &[LineValue], adds: bool) {
+        for LineValue { line, key, value } in values {
+            let new = Line { number: *line, key: key.clone(), adds, values: Vec::new() };
+            if !adds {
+                self.postponed.remove(key);
+            }
+            self.postponed.entry(key.clone()).or_insert(new).values.push(value.clone());
+            self.postponed_bytes += key.len() + value.text().len() + size_of::<Value>();
+        }
     }
 
     /// Writes these values of a backup, all or none. With `adds` they are kept beside the present
@@ -210,11 +310,7 @@ impl<'a> Batches<'a> {
 
         match reply {
             Ok(_) => Ok(None),
-            Err(StoreError::Full) => {
-                let mut refusal = Refusal::of(line, StoreError::Full);
-                refusal.why += &format!(" than {}", self.max_bytes);
-                Ok(Some(refusal))
-            }
+            Err(StoreError::Full) => Ok(Some(full(line, self.max_bytes))),
             Err(error @ (StoreError::DiskFull | StoreError::Value(_))) => {
                 Ok(Some(Refusal::of(line, error)))
             }
@@ -225,4 +321,11 @@ impl<'a> Batches<'a> {
             Err(error) => Err(report.ended_by(&Refusal::of(line, error))),
         }
     }
+}
+
+/// The refusal of a line that does not fit into a store of `max_bytes`.
+fn full(line: u64, max_bytes: usize) -> Refusal {
+    let mut refusal = Refusal::of(line, StoreError::Full);
+    refusal.why += &format!(" than {max_bytes}");
+    refusal
 }

@@ -111,10 +111,23 @@ impl<'a> Fields<'a> {
 
         match values.len() {
             0 => values.push(self.text("value")),
-            1..=MAX_SIBLINGS => {}
+            1..=MAX_SIBLINGS => self.check_value_is(values[0])?,
             _ => return Err(format!("it has more than {MAX_SIBLINGS} siblings")),
         }
         Ok(values)
+    }
+
+    /// Fails if the line has a `value` other than its first sibling, as after an edit of only one
+    /// of the two.
+    fn check_value_is(&self, first_sibling: &[u8]) -> Result<(), String> {
+        let value = self.text("value");
+        let is_same = value == b"null"
+            || value == first_sibling
+            || json::value_of_text(value, None)? == json::value_of_text(first_sibling, None)?;
+        if is_same {
+            return Ok(());
+        }
+        Err("value is not the first of siblings; remove siblings to write only value".to_owned())
     }
 
     /// Parses a field with one time for all values, or a list with a time for each of `count`

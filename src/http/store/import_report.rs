@@ -91,7 +91,7 @@ impl Report {
     }
 
     /// The end of an error's text: the state in which it leaves the keys of the file.
-    fn state(&self, which: &str) -> String {
+    pub(super) fn state(&self, which: &str) -> String {
         match self.changes {
             Some(_) => "a dry run has changed nothing".to_owned(),
             None if self.progress.is_ahead() => {

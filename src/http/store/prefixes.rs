@@ -12,42 +12,12 @@ use super::metadata::{METADATA, RequestMetadata, answer};
 use super::progress::Progress;
 use super::store_routes::StoreRoutes;
 use crate::http::answer::{ApiError, Served, bad, flag_of, parameters_of};
-use crate::proto::kv::request::{MAX_EDITS, Request};
-use crate::proto::kv::store::Listing;
-
-/// The keys with a prefix, in pages of one batch each. Each page shows its own moment.
-pub(super) struct KeyPages {
-    /// The request for the next page. None after the last one.
-    next: Option<Listing>,
-}
-
-impl KeyPages {
-    pub(super) fn new(prefix: String) -> Self {
-        Self { next: Some(Listing { prefix, limit: Some(MAX_EDITS), ..Listing::default() }) }
-    }
-
-    /// Reads the next page. None if no key is left.
-    pub(super) async fn next(
-        &mut self,
-        routes: &StoreRoutes,
-        writer: &Writer,
-    ) -> Result<Option<Vec<Arc<str>>>, ApiError> {
-        let Some(listing) = self.next.take() else { return Ok(None) };
-        let page = writer.read(routes, Request::List(listing.clone())).await?;
-        let keys: Vec<Arc<str>> = page.entries.into_iter().map(|(key, _)| key).collect();
-
-        if keys.len() == MAX_EDITS {
-            self.next = Some(Listing { after: keys.last().map(ToString::to_string), ..listing });
-        }
-        Ok((!keys.is_empty()).then_some(keys))
-    }
-}
 
 /// Answers `DELETE /kvs`: deletes all values that this replica has of the keys with a prefix. The
 /// replica first waits for the writes that the client has seen.
 ///
-/// Each [`MAX_EDITS`] keys are a batch, so that other clients get their turns in between. An error
-/// has the number of keys that were deleted before it.
+/// Each 1,000 keys are a batch, so that other clients get their turns in between. The request ends
+/// there if its client has gone. An error has the number of keys that were deleted before it.
 pub(crate) async fn delete(
     State(routes): State<Arc<StoreRoutes>>,
     uri: Uri,
@@ -69,9 +39,10 @@ pub(crate) async fn delete(
 
     let mut progress = Progress::default();
     let deleted = async {
-        let mut pages = KeyPages::new(prefix);
-        while let Some(keys) = pages.next(&routes, &writer).await? {
-            progress.delete(&routes, &writer, &keys).await?;
+        let mut after = None;
+        while let Some(last) = progress.delete_page(&routes, &writer, &prefix, after).await? {
+            writer.check_connected().await?;
+            after = Some(last);
         }
         progress.confirm(&routes, &writer, !progress.has_written).await?;
 

@@ -98,6 +98,34 @@ impl Progress {
         Ok(reply.map(drop)?)
     }
 
+    /// Deletes the next batch of the keys with this prefix, which follow the key `after`. Returns
+    /// the last key of the batch, if further keys follow it.
+    pub(super) async fn delete_page(
+        &mut self,
+        routes: &StoreRoutes,
+        writer: &Writer,
+        prefix: &str,
+        after: Option<String>,
+    ) -> Result<Option<String>, ApiError> {
+        // The size of this batch is known only afterwards, so it does not wait for its own copies.
+        if self.unconfirmed >= WINDOW {
+            self.confirm(routes, writer, false).await?;
+        }
+
+        let _charge = reserve(MAX_EDITS * EDIT_BYTES).await?;
+        let request = Request::DeletePage { prefix: prefix.to_owned(), after };
+        let delete = |store: Store| async move { store.ask(request, None).await };
+        let listed = writer.write_ahead(routes, delete).await??.entries;
+
+        let deleted = &listed[..listed.len().min(MAX_EDITS)];
+        self.deleted += deleted.len();
+        self.has_written |= !deleted.is_empty();
+        self.unconfirmed += deleted.iter().map(|(key, _)| key.len() + WIRE_BYTES).sum::<usize>();
+
+        let has_more = listed.len() > deleted.len();
+        Ok(deleted.last().filter(|_| has_more).map(|(key, _)| key.to_string()))
+    }
+
     /// Waits for the copies that no batch has waited for. With `found_work_done`, that includes
     /// earlier writes: the request may repeat one that has failed for its copies, and must not
     /// succeed with fewer.

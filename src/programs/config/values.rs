@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytesize::{ByteSize, ParseOptions};
 
 use super::words::unquoted;
-use crate::http::json::parse_duration;
+use crate::http::json::{BadDuration, parse_duration};
 use crate::proto::base::address::Addr;
 use crate::proto::gossip::MAX_AGE;
 use crate::proto::kv::value::MAX_TTL;
@@ -94,12 +94,11 @@ fn between(shortest: Duration, longest: Duration, text: &str) -> Result<Duration
     if trimmed.is_empty() || lacks_unit {
         return Err("a duration needs a unit; write 500ms, 5s or 1m".into());
     }
-    if trimmed.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
-        return Err("M may mean minutes or months; write 5m or 5months".into());
-    }
 
-    let parsed = parse_duration(trimmed);
-    let duration = parsed.map_err(|_| "not a duration; write 500ms, 5s or 1m")?;
+    let duration = parse_duration(trimmed).map_err(|error| match error {
+        BadDuration::Ambiguous => error.to_string(),
+        BadDuration::Invalid(_) => "not a duration; write 500ms, 5s or 1m".to_owned(),
+    })?;
     if duration < shortest {
         return Err(format!("too short; write {}ms or more", shortest.as_millis()));
     }

@@ -33,6 +33,10 @@ pub enum Request {
     AllIf(Vec<(Edit, Condition)>),
     /// List keys.
     List(Listing),
+    /// Delete the first `MAX_EDITS` keys with this prefix that follow the key `after`, as a batch.
+    /// No write comes between finding and deleting them. The answer lists them, and the next key if
+    /// there is one.
+    DeletePage { prefix: String, after: Option<String> },
     /// A write or delete relayed by a replica of another implementation, with its version vector.
     Relayed(Arc<str>, Option<Value>, VersionVector),
     /// Write these values of a backup, all or none. With `adds` they become siblings, and may have
@@ -51,7 +55,7 @@ impl Request {
     pub(crate) fn reads(&self) -> bool {
         let is_delete = |edit: &Edit| edit.value.is_none();
         match self {
-            Self::Get(_) | Self::AllIf(_) => true,
+            Self::Get(_) | Self::AllIf(_) | Self::DeletePage { .. } => true,
             Self::List(listing) => listing.limit != Some(0),
             Self::Edit(edit, condition) => is_delete(edit) || *condition != Condition::default(),
             Self::All(edits) => edits.iter().any(is_delete),
@@ -352,7 +356,9 @@ impl Request {
             Request::Restore { values, .. } => {
                 values.iter().try_for_each(|(key, value)| check_write(key, value, max_key))
             }
-            Request::Get(_) | Request::Edit(..) | Request::List(_) => Ok(()),
+            Request::Get(_) | Request::Edit(..) | Request::List(_) | Request::DeletePage { .. } => {
+                Ok(())
+            }
         }
     }
 }

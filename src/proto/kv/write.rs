@@ -98,6 +98,22 @@ pub(crate) fn size_of(key: &str, versions: &[Version]) -> usize {
     key_size(key) + versions.iter().map(Version::size).sum::<usize>()
 }
 
+/// Bytes by which the store grows if a key with these `versions` gets `values` from a backup. With
+/// `adds` the versions stay. A restored value has no causal past.
+#[cfg(feature = "http")]
+pub(crate) fn growth_by_restore(
+    key: &str,
+    versions: &[Version],
+    values: &[Value],
+    adds: bool,
+) -> i64 {
+    let before = if versions.is_empty() { 0 } else { size_of(key, versions) };
+    let kept = size_of(key, if adds { versions } else { &[] });
+    let overhead = OVERHEAD + Seen::default().size();
+    let added: usize = values.iter().map(|value| overhead + value.text().len()).sum();
+    (kept + added) as i64 - before as i64
+}
+
 /// Copies versions for a client or another replica, with the time that is left at `now`.
 pub(super) fn exported(versions: &[Version], now: Time) -> Vec<Version> {
     let mut versions = versions.to_vec();

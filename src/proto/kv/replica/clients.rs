@@ -14,9 +14,10 @@ use super::{
     Replication, Request, Seen, Severity, StoreConfig, StoreError, Value, VersionVector, Write,
 };
 use crate::proto::kv::durability::Uncopied;
-use crate::proto::kv::request::{ClientRequest, Copies, Done, Reply, seen_in};
+use crate::proto::kv::request::{ClientRequest, Copies, Done, MAX_EDITS, Reply, seen_in};
 use crate::proto::kv::session::WriterKnowledge;
 use crate::proto::kv::store::EditResult;
+use crate::proto::kv::store::Listing;
 use crate::proto::kv::write::{Edit, Edited, exported};
 
 /// Approximate bytes that the disk gets for a write in addition to its key and value, which it gets
@@ -248,6 +249,14 @@ impl Replication {
                 let knowledge = view.check_all_if(&edits)?;
                 let edits = edits.into_iter().map(|(edit, _)| edit).collect();
                 self.write(turn, edits, seen, knowledge)
+            }
+            Request::DeletePage { prefix, after } => {
+                let limit = Some(MAX_EDITS + 1);
+                let entries = self.store.list(&Listing { prefix, after, limit, values: false });
+                let keys = entries.iter().take(MAX_EDITS);
+                let edits = keys.map(|(key, _)| Edit { key: key.clone(), value: None }).collect();
+                let done = self.perform(turn, Request::All(edits), seen)?;
+                Ok(Done { entries, ..done })
             }
             Request::Relayed(key, value, clock) => self.relay(turn, key, value, &clock),
             Request::Restore { values, adds } => self.restore(turn, values, adds),

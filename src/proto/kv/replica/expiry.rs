@@ -181,7 +181,10 @@ impl Expiries {
             Request::Edit(edit, _) => usize::from(expires(&edit.value)),
             Request::All(edits) => edits.iter().filter(|edit| expires(&edit.value)).count(),
             Request::AllIf(edits) => edits.iter().filter(|(edit, _)| expires(&edit.value)).count(),
-            Request::List(_) | Request::Relayed(..) | Request::Restore { .. } => 0,
+            Request::List(_)
+            | Request::DeletePage { .. }
+            | Request::Relayed(..)
+            | Request::Restore { .. } => 0,
         };
 
         // Deletes in small batches would cost more, so the timer does them while it keeps up.
