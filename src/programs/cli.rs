@@ -32,6 +32,7 @@ use crate::storage::{Directory, has_secret, open_secret, secret_file};
 use crate::{node, os, programs::console, programs::maelstrom};
 
 mod address_choice;
+mod answerer;
 mod attach;
 mod backup;
 mod data_dir;
@@ -132,6 +133,11 @@ pub fn peer_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 
     warn_of_variables("peer");
+
+    // A value of a command may look like one of the flags below.
+    if wants_to_attach(&args) && attach::has_command(&args) {
+        return finish("peer", attach::run(args));
+    }
 
     // These uses need no IP, PORT and CONFIG, so they are recognised before clap demands those.
     if is_flag_set(&args, "maelstrom") {

@@ -1,7 +1,7 @@
 //! `peer --attach`: the commands that use another process through its HTTP API.
 
 use std::ffi::OsString;
-use std::io;
+use std::io::{self, IsTerminal};
 use std::path::Path;
 use std::time::Duration;
 
@@ -9,14 +9,15 @@ use clap::CommandFactory;
 use tokio::runtime::Builder;
 
 use super::exit_reason::{ExitReason, parse};
-use super::{backup, give_up, handlers, lock, one_command, spellings};
+use super::{answerer, backup, give_up, handlers, lock, one_command, spellings};
 use crate::client::Client;
 use crate::http::outer_lock::text_of;
 use crate::programs::config::attach_args::{AttachArgs, Command, ShellCommand};
+use crate::programs::config::syntax::{ESCAPE, Words};
 use crate::programs::config::{
     CLAIM_FENCE, CLAIM_KEEPS_CHILDREN, CLAIM_OUTER, CLAIM_TOKEN, read_token, variable,
 };
-use crate::programs::console::{self, Failure, Style};
+use crate::programs::console::{self, Failure, Style, half_done};
 
 /// How long `peer --attach` retries a failed request. Zero, because a user is waiting.
 const ATTACH_RETRY_TIME: Duration = Duration::ZERO;
@@ -30,6 +31,14 @@ pub(super) fn run(words: Vec<OsString>) -> Result<(), ExitReason> {
         || client_of(attach.as_deref().unwrap_or_default(), http_token_file.as_deref());
     let client = || plain_client().map(with_fence).map_err(ExitReason::from);
 
+    // A script may have a command with batches in any line.
+    let has_batches = command.as_ref().is_some_and(Command::has_batches);
+    let is_script = command.is_none() && !io::stdin().is_terminal();
+    if has_batches || is_script {
+        half_done::set(has_batches);
+        half_done::report_at_ctrl_c()?;
+    }
+
     let Some(Command::Shell(command)) = &command else {
         return run_console(command, client()?, style);
     };
@@ -37,7 +46,7 @@ pub(super) fn run(words: Vec<OsString>) -> Result<(), ExitReason> {
         ShellCommand::Lock(lock) => return lock::run(lock, &words, plain_client),
         ShellCommand::On(trigger) => return block_on(handlers::on(client()?, trigger))?,
         ShellCommand::Answer { query, program } => {
-            let answer = handlers::answer(client()?, query, program);
+            let answer = answerer::run(client()?, query, program);
             return block_on(handlers::until_stopped(program, answer))?;
         }
         ShellCommand::Export { prefix } => block_on(backup::export(client()?, prefix))?,
@@ -76,16 +85,33 @@ fn block_on<T>(work: impl Future<Output = T>) -> io::Result<T> {
     Ok(Builder::new_current_thread().enable_all().build()?.block_on(work))
 }
 
-/// Parses the arguments. If `on` or `answer` lacks its `--`, the error points that out.
+/// Whether the arguments name a command of the console.
+pub(super) fn has_command(args: &[OsString]) -> bool {
+    let grammar = AttachArgs::command();
+    let first = args.get(spellings::first_positional(args, &grammar));
+    first.is_some_and(|name| grammar.find_subcommand(name).is_some())
+}
+
+/// Parses the arguments. If a `--` may be missing, the error points that out.
 fn parse_attach(mut args: Vec<OsString>) -> Result<AttachArgs, ExitReason> {
-    spellings::command_first(&mut args, &AttachArgs::command());
+    let grammar = AttachArgs::command();
+    spellings::command_first(&mut args, &grammar);
     let needs_command = args.get(1).is_some_and(|name| name == "on" || name == "answer");
     let lacks_command = needs_command && !args.iter().any(|arg| arg == "--");
+
+    let words = Words::of(&grammar, args.get(1..).unwrap_or_default());
+    if let Some(escaped) = words.with_escaped_numbers() {
+        args.splice(1.., escaped);
+    }
 
     parse(args).map_err(|error| match error {
         ExitReason::Usage(text) if lacks_command => {
             ExitReason::Usage(format!("{text}; the command to run follows --"))
         }
+        ExitReason::Usage(text) if words.may_need_escape() => {
+            ExitReason::Usage(format!("{text}; {ESCAPE}"))
+        }
+        ExitReason::Help(_) => words.check_help().map_or_else(ExitReason::Usage, |()| error),
         error => error,
     })
 }

@@ -7,12 +7,12 @@ use std::process::ExitCode;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, Parser};
 
 use crate::net::codec::VersionRange;
 use crate::programs::config::command;
-use crate::programs::config::syntax::condensed;
+use crate::programs::config::syntax::one_line;
 use crate::programs::console::Failure;
 use crate::programs::warning::warn;
 use crate::storage;
@@ -125,11 +125,11 @@ pub(super) fn of_clap_error<A: Parser>(error: clap::Error) -> ExitReason {
 
     let command = A::command();
     let program = command.get_bin_name().unwrap_or(command.get_name());
-    let mut text = condensed(&error.to_string());
+    let mut text = one_line(&error);
 
     // clap names only CONFIG as missing, although `--peers` would do as well.
-    let lacks_config =
-        error.kind() == ErrorKind::MissingRequiredArgument && text.contains("CONFIG");
+    let lacks_config = error.kind() == ErrorKind::MissingRequiredArgument
+        && matches!(error.get(ContextKind::InvalidArg), Some(ContextValue::Strings(names)) if names.iter().any(|name| name == "<CONFIG>"));
     if lacks_config && program == "peer" {
         text.push_str(" (or --peers IP:PORT,... in place of CONFIG)");
     }

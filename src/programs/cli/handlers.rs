@@ -1,29 +1,23 @@
-//! `peer --attach ADDR on ...` and `answer ...`: commands that run at the events of a peer
+//! `peer --attach ADDR on ...`: commands that run at the events of a peer
 //! (docs/reference/console.md).
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use serde_json::{Value, json};
-use tokio::sync::{Notify, Semaphore};
-use tokio::task::JoinSet;
-use tokio::time::timeout;
+use serde_json::Value;
 
 use super::exit_reason::ExitReason;
 use super::followed_state::Subject;
-use super::job::{self, Event, Job};
+use super::job::{self, Event};
 use super::state_handlers;
 use crate::client::{Client, encoded};
 use crate::os::{Signal, SignalListener, collect_children};
 use crate::programs::config::attach_args::{Program, Trigger};
 use crate::programs::console::feed::{Feed, FeedEvent, text_of};
 use crate::programs::warning::warn;
-use crate::proto::gossip::{AGE_ERROR, MAX_AGE, MAX_PAYLOAD};
-
-/// Maximum number of commands that answer queries at the same time. Further queries wait.
-const MAX_ANSWERING: usize = 32;
+use crate::proto::gossip::{AGE_ERROR, MAX_AGE};
 
 /// Runs `on` until a signal stops it.
 pub(super) async fn on(client: Client, trigger: &Trigger) -> Result<(), ExitReason> {
@@ -160,109 +154,6 @@ async fn run_for_message(program: &Program, message: &Value) -> std::io::Result<
 }
 
 /// The detail that shows whether earlier writes or messages of an event's sender are missing.
-fn incomplete(event: &Value) -> (&'static str, &'static str) {
+pub(super) fn incomplete(event: &Value) -> (&'static str, &'static str) {
     ("INCOMPLETE", if event["incomplete"] == true { "true" } else { "false" })
-}
-
-/// `answer`: answers each query of this name with the output of the command. Each query has a task
-/// of its own, and up to [`MAX_ANSWERING`] commands run at the same time.
-pub(super) async fn answer(
-    client: Client,
-    name: &str,
-    program: &Program,
-) -> Result<(), ExitReason> {
-    let path = format!("/queries/{}", encoded(name));
-    let mut feed = Feed::new(client.clone(), path, format!("answering the query {name}"));
-    let mut running = JoinSet::new();
-    let permits = Arc::new(Semaphore::new(MAX_ANSWERING));
-    let peer_changed = Arc::new(Notify::new());
-    loop {
-        let FeedEvent { kind, data: query } = tokio::select! {
-            event = feed.next() => event?,
-            // An answer has reached a peer that did not know its query. So a load balancer now
-            // routes this client to another peer than the one that streams the queries. A new
-            // stream takes the same route as the answers.
-            () = peer_changed.notified() => {
-                feed.begin_anew();
-                continue;
-            }
-        };
-
-        // Only an event without a kind is a query.
-        if !kind.is_empty() {
-            continue;
-        }
-
-        let answerer = Answerer {
-            program: program.clone(),
-            query_name: name.to_owned(),
-            permits: Arc::clone(&permits),
-        };
-        while running.try_join_next().is_some() {}
-        running.spawn(answer_one(client.clone(), query, Arc::clone(&peer_changed), answerer));
-    }
-}
-
-/// The command that answers a query.
-struct Answerer {
-    program: Program,
-    query_name: String,
-    /// Has a permit for each command that may run at the same time.
-    permits: Arc<Semaphore>,
-}
-
-impl Answerer {
-    /// Waits for a permit, and runs the command with the text of the query. Returns its output.
-    async fn run(self, query: Value) -> std::io::Result<Vec<u8>> {
-        let _permit = self.permits.acquire().await;
-
-        let details = [
-            ("QUERY", self.query_name.as_str()),
-            ("ORIGIN", text_of(&query, "from")),
-            incomplete(&query),
-        ];
-        let job = Job::start(&self.program, &Event { kind: "query", details: &details }, true)?;
-        job.finish(text_of(&query, "payload").as_bytes(), MAX_PAYLOAD).await
-    }
-}
-
-/// Runs the command for one query, and sends its output or its error to the peer. A command that
-/// outlasts the query's time is killed, and nothing is sent.
-///
-/// Notifies `peer_changed` if the answer has reached another peer than the query came from, as
-/// behind a load balancer. The caller then opens a new stream of queries.
-async fn answer_one(
-    mut client: Client,
-    query: Value,
-    peer_changed: Arc<Notify>,
-    answerer: Answerer,
-) {
-    let time_left = Duration::from_millis(query["left_ms"].as_u64().unwrap_or_default());
-    let began = Instant::now();
-    let path = format!("/answers/{}", encoded(text_of(&query, "id")));
-
-    let mut body = match timeout(time_left, answerer.run(query)).await {
-        Ok(Ok(output)) => json!({ "answer": String::from_utf8_lossy(&output) }),
-        Ok(Err(error)) => json!({ "error": error.to_string() }),
-        Err(_) => return warn("peer", "the command was killed, because the query's time is over"),
-    };
-
-    // The escapes of JSON can make an output too long that was within the limit.
-    if body.to_string().len() > MAX_PAYLOAD {
-        body = json!({ "error": format!("its output is longer than {MAX_PAYLOAD} bytes as JSON") });
-    }
-    if let Some(error) = body["error"].as_str() {
-        warn("peer", &format!("no answer: {error}"));
-    }
-
-    if let Err(error) = client.ask("PUT", &path, &body).await {
-        warn("peer", &format!("an answer was not sent: {error}"));
-
-        // A peer does not know a query that has expired, or that it never had. In the first half of
-        // the query's time it cannot have expired.
-        let is_unknown = error.status() == Some(404);
-        if is_unknown && began.elapsed() < time_left / 2 {
-            peer_changed.notify_one();
-        }
-    }
 }

@@ -26,7 +26,11 @@ pub(super) async fn run(
         Command::Publish { lines: true, topic, order, .. } => {
             return publish_lines::run(client, topic.as_deref(), *order, style).await;
         }
-        Command::Put(put) if put.value == ["-"] => put.value = vec![input(put.text)?],
+        Command::Put(put) if put.value == ["-"] => put.value = vec![input("value", put.text)?],
+        Command::Publish { text, .. } | Command::Query { text, .. } if *text == ["-"] => {
+            *text = vec![input("text", true)?];
+        }
+        Command::Publish { text, .. } => *text = vec![text.join(" ").trim().to_owned()],
         _ => {}
     }
 
@@ -56,21 +60,22 @@ pub(super) async fn run(
     check_printed(printed)
 }
 
-/// Reads the value for `put KEY -` from stdin. A text keeps each byte, so only JSON is decoded.
-fn input(is_text: bool) -> Result<String, Failure> {
+/// Reads the argument `-` from stdin. A text keeps each byte, so only JSON is decoded. `what` names
+/// the argument in an error.
+fn input(what: &str, is_text: bool) -> Result<String, Failure> {
     let stdin: &mut dyn Read = if is_text { &mut io::stdin() } else { &mut decoded(io::stdin()) };
 
     // One byte beyond the limit shows that the value is too long.
     let mut bytes = Vec::new();
     let read = stdin.take(MAX_VALUE as u64 + 1).read_to_end(&mut bytes);
-    read.map_err(|error| Failure::mistake(format!("cannot read the value: {error}")))?;
+    read.map_err(|error| Failure::mistake(format!("cannot read the {what}: {error}")))?;
 
     // The length comes first, because the limit may have cut a character in two.
     if bytes.len() > MAX_VALUE {
         return Err(Failure::mistake(ValueError::TooLong.to_string()));
     }
     String::from_utf8(bytes).map_err(|_| {
-        Failure::mistake("cannot read the value: it is not valid UTF-8; save text as UTF-8, and encode binary data, as with base64")
+        Failure::mistake(format!("cannot read the {what}: it is not valid UTF-8; save text as UTF-8, and encode binary data, as with base64"))
     })
 }
 

@@ -28,7 +28,7 @@ fn split_port(text: &str) -> Option<(&str, &str)> {
 
 /// The position of the first argument that belongs to no option of `command`. If there is none, the
 /// position is behind the last argument.
-fn first_positional(args: &[OsString], command: &Command) -> usize {
+pub(super) fn first_positional(args: &[OsString], command: &Command) -> usize {
     let mut at = 1;
     while let Some(word) = args.get(at).and_then(|arg| arg.to_str())
         && let Some(option) = word.strip_prefix("--")

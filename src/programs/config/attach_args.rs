@@ -9,6 +9,7 @@ use clap::{Args, Parser, Subcommand};
 
 use super::args::{address, switch};
 use super::lock_args::LockArgs;
+use super::syntax::{FREE_TEXT, last_use_counts};
 use super::values;
 use super::words::{self, Tags, name, unquoted};
 use crate::proto::base::address::Addr;
@@ -18,9 +19,6 @@ use crate::proto::kv::store::MAX_KEY;
 /// The variable that has the kind of event for a handler's command. The names of the variables with
 /// the event's details begin with this name.
 pub(crate) const EVENT_VARIABLE: &str = "RUMORMILL_EVENT";
-
-/// The id of an argument that is a text of several words. At a prompt it stays as it was typed.
-pub(crate) const FREE_TEXT: &str = "free_text";
 
 const ATTACH_AFTER_HELP: &str = "\
 Without COMMAND it reads commands from a prompt, where Tab completes them, members and keys.
@@ -41,17 +39,19 @@ Examples:
 
 /// Opens the console of a peer or a seed that runs elsewhere or in the background.
 #[derive(Parser, Clone, Debug)]
-#[command(name = "peer", bin_name = "peer --attach <HTTP-ADDR>", version, args_override_self = true,
-          disable_help_subcommand = true, after_help = ATTACH_AFTER_HELP, mut_args = switch)]
+#[command(name = "peer", bin_name = "peer --attach <HTTP-ADDR>", version,
+          disable_help_subcommand = true, after_help = ATTACH_AFTER_HELP, mut_args = switch,
+          mut_subcommands = last_use_counts)]
 pub struct AttachArgs {
     /// HOST:PORT at which the process serves HTTP, as in its --http
-    #[arg(long, global = true, env = "RUMORMILL_ATTACH", value_name = "HTTP-ADDR", value_parser = address)]
+    #[arg(long, global = true, overrides_with = "attach", env = "RUMORMILL_ATTACH", value_name = "HTTP-ADDR", value_parser = address)]
     pub(crate) attach: Option<String>,
 
     /// File with the token that the process requires
     #[arg(
         long,
         global = true,
+        overrides_with = "http_token_file",
         env = "RUMORMILL_HTTP_TOKEN_FILE",
         hide_env_values = true,
         value_name = "FILE"
@@ -59,7 +59,7 @@ pub struct AttachArgs {
     pub(crate) http_token_file: Option<PathBuf>,
 
     /// Answer in JSON, one line for each answer or event
-    #[arg(long, global = true, env = "RUMORMILL_JSON")]
+    #[arg(long, global = true, overrides_with = "json", env = "RUMORMILL_JSON")]
     pub(crate) json: bool,
 
     #[command(subcommand)]
@@ -117,7 +117,7 @@ pub(crate) enum Command {
         /// The topic
         #[arg(long, value_name = "NAME", value_parser = name)]
         topic: Option<String>,
-        /// The text
+        /// The text; on the command line, - reads it from stdin
         #[arg(
             id = FREE_TEXT, value_name = "TEXT",
             required_unless_present = "lines",
@@ -150,7 +150,7 @@ pub(crate) enum Command {
         /// The name of the query
         #[arg(value_name = "NAME", value_parser = name)]
         query: String,
-        /// The text that each command gets on stdin
+        /// The text that each command gets on stdin; on the command line, - reads it from stdin
         #[arg(id = FREE_TEXT, value_name = "TEXT", allow_negative_numbers = true)]
         text: Vec<String>,
         #[command(flatten)]
@@ -215,6 +215,15 @@ impl Command {
     /// Whether the command runs until it is ended.
     pub(crate) fn is_stream(&self) -> bool {
         matches!(self, Self::Watch(_) | Self::Events)
+    }
+
+    /// Whether the command changes the store in several batches, so that it can end half done.
+    pub(crate) fn has_batches(&self) -> bool {
+        match self {
+            Self::Delete { keys, .. } => keys.key.is_none(),
+            Self::Shell(ShellCommand::Import(import)) => !import.dry_run,
+            _ => false,
+        }
     }
 }
 
@@ -305,10 +314,10 @@ pub(crate) struct Import {
     /// The output of export; without it, stdin
     #[arg(value_name = "FILE")]
     pub file: Option<PathBuf>,
-    /// Write and prune only the keys that begin so
+    /// Write and prune only those keys of the file that begin so; no key is renamed
     #[arg(long, value_parser = prefix)]
     pub prefix: Option<String>,
-    /// Delete the keys that the file lacks, unless it is a cut export or a line is refused
+    /// Delete the keys that the file lacks; it has to end with the closing line of an export
     #[arg(long)]
     pub prune: bool,
     /// Print the changes, and make none

@@ -3,12 +3,12 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, FromArgMatches};
 
 use super::args::{PeerArgs, ping};
 use super::environment::command;
+use super::syntax::conflict;
 use crate::programs::maelstrom;
 
 impl PeerArgs {
@@ -33,7 +33,7 @@ impl PeerArgs {
         let matches = command.try_get_matches_from_mut(args)?;
         if ["ip", "port", "config"].into_iter().any(|id| is_given(&matches, id)) {
             let text = "--maelstrom takes no IP, PORT and CONFIG; leave them out";
-            return Err(command.error(ErrorKind::ArgumentConflict, text));
+            return Err(conflict(text));
         }
 
         let args = Self::from_arg_matches(&matches)?;
@@ -60,7 +60,7 @@ impl PeerArgs {
         let detection = &mut peer.detection;
         detection.ping_interval =
             ping(args.ping_interval, detection.ping_interval, detection.suspect_timeout)
-                .map_err(|error| command.error(ErrorKind::ArgumentConflict, error))?;
+                .map_err(conflict)?;
 
         Ok((args, options))
     }

@@ -78,6 +78,12 @@ pub(crate) fn about_siblings(values: &Value) -> Option<String> {
     (count > 1).then(|| format!("the key has {count} siblings: values that were written concurrently; this one counts, get --versions shows all, and put replaces all"))
 }
 
+/// The warning for a text in which bytes that were not UTF-8 have been replaced.
+pub(super) fn about_lost_bytes(what: &str, text: &str) -> Option<String> {
+    let count = text.matches(char::REPLACEMENT_CHARACTER).count();
+    (count > 0).then(|| format!("{what} has lost bytes that were not UTF-8, and has U+FFFD in their {count} places; convert the data at its source, as with iconv or base64"))
+}
+
 pub(crate) fn published(answer: Value) -> Output {
     Output::words(format!("published id={}", plain(&answer["id"])), answer)
 }
@@ -108,7 +114,8 @@ pub(super) fn messages(mut held: Value) -> Output {
     fields.extend(optional_column(&messages, "incomplete"));
     fields.extend(optional_column(&messages, "reason"));
     let text = table(all(&messages), &fields);
-    Output::data(messages, text)
+    let warnings = Vec::from_iter(about_lost_bytes("the list of messages", &text));
+    Output { warnings, ..Output::data(messages, text) }
 }
 
 /// Returns `field` as a column of a table, if any row has it.

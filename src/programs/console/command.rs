@@ -5,6 +5,8 @@
 //! tags remove. A value or a text is one word, up to the options at the end of the line: the value
 //! in `put score {"user": "a"} --ttl 1h` is `{"user": "a"}`.
 
+use std::ffi::OsString;
+
 use clap::error::ErrorKind;
 use clap::{FromArgMatches, Subcommand};
 use serde_json::Value;
@@ -12,8 +14,10 @@ use serde_json::Value;
 use super::answer::aligned;
 use super::failure::Failure;
 use crate::http::json::{self, NotExactly};
-use crate::programs::config::attach_args::{Command, FREE_TEXT, ShellCommand};
-use crate::programs::config::syntax::{condensed, takes_next_word};
+use crate::programs::config::attach_args::{Command, ShellCommand};
+use crate::programs::config::syntax::{
+    self, FREE_TEXT, Words, last_use_counts, one_line, takes_next_word,
+};
 use crate::programs::config::words::split_quoted;
 
 /// Advice for a text in which a word is taken for an option.
@@ -31,7 +35,7 @@ pub(super) enum Line {
 /// The commands without the options of `peer --attach`.
 pub(super) fn grammar() -> clap::Command {
     let root = clap::Command::new("").multicall(true).disable_help_subcommand(true);
-    let mut grammar = Command::augment_subcommands(root.args_override_self(true));
+    let mut grammar = last_use_counts(Command::augment_subcommands(root));
     grammar.build();
     grammar
 }
@@ -71,15 +75,21 @@ pub(super) fn parse(grammar: &mut clap::Command, line: &str) -> Result<Line, Str
         return Ok(Line::Empty);
     }
 
-    let words = split(grammar, line.trim())?;
-    let matches = grammar.try_get_matches_from_mut(words);
+    let words: Vec<OsString> = split(grammar, line.trim())?.into_iter().map(Into::into).collect();
+    let matches = grammar.try_get_matches_from_mut(&words);
     match matches.and_then(|mut matches| Command::from_arg_matches_mut(&mut matches)) {
         Ok(command) => match shell_feature(&command) {
             Some(feature) => Err(only_from_shell(feature)),
             None => Ok(Line::Command(command)),
         },
-        Err(help) if help.kind() == ErrorKind::DisplayHelp => Ok(Line::Help(help.to_string())),
-        Err(error) => Err(format!("{}; try help", condensed(&error.to_string()))),
+        Err(help) if help.kind() == ErrorKind::DisplayHelp => {
+            Words::of(grammar, &words).check_help()?;
+            Ok(Line::Help(help.to_string()))
+        }
+        Err(error) if Words::of(grammar, &words).may_need_escape() => {
+            Err(format!("{}; {}; try help", one_line(&error), syntax::ESCAPE))
+        }
+        Err(error) => Err(format!("{}; try help", one_line(&error))),
     }
 }
 
@@ -89,6 +99,9 @@ fn shell_feature(command: &Command) -> Option<&'static str> {
         Command::Get { raw: true, .. } => Some("--raw"),
         Command::Publish { lines: true, .. } => Some("--lines"),
         Command::Put(put) if put.value == ["-"] => Some("the value -"),
+        Command::Publish { text, .. } | Command::Query { text, .. } if *text == ["-"] => {
+            Some("the text -")
+        }
         _ => None,
     }
 }
@@ -266,6 +279,7 @@ mod tests {
             (r#"tag set a="b c" "d=e f" --ttl 1s"#, &["tag", "set", "a=b c", "d=e f", "--ttl=1s"]),
             (r#"delete --prefix "a b/""#, &["delete", "--prefix=a b/"]),
             ("peers", &["members"]),
+            ("put k 1 --ttl 1s --ttl 2s", &["put", "k", "1", "--ttl=3s", "--ttl=2s"]),
         ] {
             let expected = format!("{:?}", from_shell(words));
             assert_eq!(format!("{:?}", command_of(line).unwrap()), expected, "{line}");
@@ -282,6 +296,11 @@ mod tests {
             ("query q --tag role=web, state=up", "ends with a comma"),
             ("tag unset role,state", "comma"),
             ("put k 1 --ttl", "--ttl"),
+            ("put --text k --help", "write --"),
+            ("put --text k --ttl=1h", "write --"),
+            ("delete --prefix a --prefix b", "multiple times"),
+            ("publish --topic a --topic b text", "multiple times"),
+            ("publish -", "command line"),
             ("put --text k -", "command line"),
             ("get k --raw", "command line"),
             ("get k --prefix a", "cannot be used with"),

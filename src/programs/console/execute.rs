@@ -1,5 +1,6 @@
 //! Runs the commands of the console over HTTP.
 
+use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -79,7 +80,7 @@ pub(crate) async fn execute(
             if text.trim().is_empty() {
                 return Err(Failure::mistake("a TEXT is missing: publish TEXT"));
             }
-            let body = json!({ "topic": topic, "payload": text.trim() });
+            let body = json!({ "topic": topic, "payload": text });
             let published = client.ask("POST", &in_order("/gossip", *order), &body).await?;
 
             let id = answer::plain(&published["id"]);
@@ -99,7 +100,7 @@ pub(crate) async fn execute(
             let results =
                 fleet::send_query(client, &in_order(&path, *order), &body, *timeout).await?;
 
-            show(fleet::answers(&results));
+            show(fleet::answers(&results, !io::stdout().is_terminal()));
             return fleet::unanswered(&results).map_or(Ok(()), |text| Err(Failure::running(text)));
         }
         Command::Tag { change: None } => fleet::tags(&get(client, "/tags").await?["tags"]),

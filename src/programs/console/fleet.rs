@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::answer::{Output, all, plain, table};
+use super::answer::{Output, about_lost_bytes, all, plain, table};
 use crate::client::{Client, ClientError, encoded, with_query};
 use crate::http::json::printable;
 use crate::programs::config::attach_args::{Filter, Order, TagChange};
@@ -114,16 +114,27 @@ fn member_of(result: &Value) -> String {
     format!("{} {}", plain(&result["member"]), plain(&result["name"])).trim_end().to_owned()
 }
 
-/// Formats the results of a query. Each line of an answer is printed behind its member.
-pub(super) fn answers(results: &Value) -> Output {
+/// Formats the results of a query. Each line of an answer is printed behind its member. Control
+/// characters are escaped, but a program that reads the output may need its tabs.
+pub(super) fn answers(results: &Value, keeps_tabs: bool) -> Output {
+    let shown = |line: &str| {
+        let fields = line.split(|character| keeps_tabs && character == '\t');
+        fields.map(printable).collect::<Vec<_>>().join("\t")
+    };
+
     let mut lines = Vec::new();
+    let mut warnings = Vec::new();
     for result in all(&results["answers"]) {
         let member = member_of(result);
         let text = result["answer"].as_str().unwrap_or_default();
         let text = text.strip_suffix('\n').unwrap_or(text);
-        lines.extend(text.split('\n').map(|line| format!("{member}: {}", printable(line))));
+        lines.extend(text.split('\n').map(|line| format!("{member}: {}", shown(line))));
+        warnings.extend(about_lost_bytes(&format!("the answer of {member}"), text));
     }
-    Output::text(results.clone(), lines.join("\n"))
+
+    let mut output = Output::text(results.clone(), lines.join("\n"));
+    output.warnings = warnings;
+    output
 }
 
 /// The text of a query's failure: the members without an answer, grouped by reason, or that no
@@ -149,7 +160,11 @@ pub(super) fn unanswered(results: &Value) -> Option<String> {
 /// The answers of all commands, with these rows in place of their lists.
 #[cfg(test)]
 pub(super) fn all_outputs(rows: &Value) -> [Output; 3] {
-    [tags(&rows[0]["tags"]), fingerprints(rows), answers(&serde_json::json!({ "answers": rows }))]
+    [
+        tags(&rows[0]["tags"]),
+        fingerprints(rows),
+        answers(&serde_json::json!({ "answers": rows }), false),
+    ]
 }
 
 #[cfg(test)]
@@ -192,7 +207,7 @@ mod tests {
             "unanswered": [{ "member": "10.0.0.2:1", "reason": "late" }, { "member": "10.0.0.3:1", "reason": "late" }],
         });
         let shown =
-            answers(&results).shown(crate::programs::console::answer::Style::People).unwrap();
+            answers(&results, true).shown(crate::programs::console::answer::Style::People).unwrap();
         assert!(
             shown.starts_with("10.0.0.1:1 web1: a\n10.0.0.1:1 web1: ") && !shown.contains('\u{1b}')
         );

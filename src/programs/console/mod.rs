@@ -19,6 +19,7 @@ mod failure;
 pub(crate) mod feed;
 pub(crate) mod fence;
 pub(crate) mod fleet;
+pub(crate) mod half_done;
 mod prompt;
 mod silence;
 mod spread;
@@ -232,7 +233,7 @@ pub(crate) fn attached(runtime: Handle, client: Client, style: Style) -> Result<
 
     // At a terminal Ctrl-C cancels the running command, and does not end this process. After each
     // line the editor restores the handler that it has found, so this one has to be installed
-    // before it starts. A script gets no handler, so Ctrl-C ends it as it ends any program.
+    // before it starts. Ctrl-C ends a script as it ends any program.
     if io::stdin().is_terminal() {
         let _within = runtime.enter();
         let mut interrupts = SignalListener::new(Signal::Interrupt)
@@ -450,14 +451,18 @@ impl CommandLoop {
         let work =
             while_answering(client.clone(), command, claims.execute(client, command, &mut show));
 
-        // With `peer --attach`, Ctrl-C cancels any command, which counts as a success. In a peer's
-        // own console it cancels only a stream, and otherwise stops the peer.
+        // With `peer --attach`, Ctrl-C cancels any command. In a peer's own console it cancels only
+        // a stream, and otherwise stops the peer.
         let ends_at_ctrl_c = *is_attached || command.is_stream();
+        let cancelled =
+            if command.has_batches() { Err(Failure::running(half_done::TEXT)) } else { Ok(()) };
+        half_done::set(command.has_batches());
         let done = if ends_at_ctrl_c {
-            runtime.block_on(foreground.run(work)).unwrap_or(Ok(()))
+            runtime.block_on(foreground.run(work)).unwrap_or(cancelled)
         } else {
             runtime.block_on(work)
         };
+        half_done::set(false);
 
         printed?;
         Ok(done)

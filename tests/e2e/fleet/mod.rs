@@ -1,5 +1,6 @@
 //! A fleet that is run from the shell: streams, handlers, queries, tags and the recipes.
 
+mod arguments;
 mod commands;
 mod console;
 mod error_codes;

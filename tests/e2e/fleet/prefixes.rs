@@ -1,13 +1,15 @@
 //! A tree of keys as one thing: reads, deletes, imports, exports and handlers by prefix.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::os::unix::process::ExitStatusExt;
 
 use nix::pty::openpty;
 use serde_json::{Value, json};
 
 use super::members::{Fleet, Member};
-use crate::harness::{Piped, Running};
+use crate::harness::{Piped, Running, Sandbox};
 use crate::support::http::send;
 use crate::support::process::PEER;
 use crate::support::wait::{TIMEOUT, until};
@@ -16,6 +18,11 @@ use crate::support::wait::{TIMEOUT, until};
 fn lines<K: AsRef<str>>(keys: impl IntoIterator<Item = K>, value: i32) -> String {
     let line = |key: K| format!("{}\n", json!({ "key": key.as_ref(), "value": value }));
     keys.into_iter().map(line).collect()
+}
+
+/// These lines, and the closing line of an export.
+fn closed(lines: &str) -> String {
+    format!("{lines}{}\n", json!({ "end": { "keys": lines.lines().count() } }))
 }
 
 fn import(fleet: &Fleet, peer: &Member, file: &str, options: &str) -> (i32, String, String) {
@@ -148,6 +155,10 @@ fn only_a_whole_file_prunes_and_only_within_its_prefix() {
         (&tree, "", "only the keys with the prefix \"a/\""),
         (&tree, "--prefix b/", "only the keys with the prefix \"a/\""),
         (&lines(["1"], 1), "--prefix a/", "no key with the prefix"),
+        (&whole, "--prefix staging/", "is not put in front"),
+        (&lines(["a/1", "a/2"], 1), "", "this line: {\"end\":{\"keys\":2}}"),
+        (&lines(["a/1"], 1), "--prefix a/ --dry-run", "closing line"),
+        (&(tree.clone() + &lines(["a/1"], 1)), "--prefix a/", "closing line"),
         ("", "", "no key"),
         (&whole, "--prefix ''", "the prefix is empty"),
     ] {
@@ -170,8 +181,137 @@ fn only_a_whole_file_prunes_and_only_within_its_prefix() {
     assert_eq!(values(&peer), json!({ "a/1": 1, "a/2": 1, "b/1": 1 }));
 
     let expired = json!({ "key": "b/1", "value": 0, "expires": "2020-01-01T00:00:00Z" });
-    import(&fleet, &peer, &expired.to_string(), "--prune --prefix b/");
+    import(&fleet, &peer, &closed(&format!("{expired}\n")), "--prune --prefix b/");
     assert_eq!(values(&peer), json!({ "a/1": 1, "a/2": 1 }));
+}
+
+#[test]
+fn a_rollback_works_in_a_full_store_if_its_result_fits() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("--max-store-bytes 20000");
+    let large = |key: &str| format!("{}\n", json!({ "key": key, "value": "x".repeat(4_000) }));
+    let siblings = format!("{}\n", json!({ "key": "s", "siblings": ["y".repeat(500), "z"] }));
+    let good = ["a", "b", "c", "d"].map(large).concat() + &siblings + &lines(["z"], 1);
+    assert_eq!(import(&fleet, &peer, &good, "").0, 0);
+    let (backup, before) = (fleet.attach(&peer, "export").1, values(&peer));
+
+    // The bad deploy fills the store with new keys, and with a longer value of an old one.
+    fleet.attach(&peer, "delete --all");
+    let bad = ["bad/1", "bad/2", "bad/3", "z"].map(large).concat() + &lines(["a"], 2);
+    assert_eq!(import(&fleet, &peer, &bad, "").0, 0);
+
+    let too_much = closed(&["1", "2", "3", "4", "5"].map(large).concat());
+    for (file, options, says) in [
+        (&too_much[..], "--dry-run", "does not fit"),
+        (&too_much, "", "Store is full"),
+        (&backup[..backup.rfind("{\"end").unwrap()], "", "cut off"),
+        (&backup.replace("\"key\":\"d\"", "\"kee\":\"d\""), "", "line"),
+    ] {
+        let (code, _, error) = import(&fleet, &peer, file, &format!("--prune {options}"));
+        assert!(code == 1 && error.contains(says), "{says}: {error}");
+        assert_eq!(peer.get("/kvs?prefix=bad/")["keys"], json!(["bad/1", "bad/2", "bad/3"]));
+    }
+
+    for options in ["--prune --dry-run", "--prune"] {
+        let (code, printed, error) = import(&fleet, &peer, &backup, options);
+        assert!(code == 0 && printed.contains("written=6"), "{printed}{error}");
+    }
+    assert!(values(&peer) == before);
+    assert_eq!(peer.get("/kvs/s")["siblings"][1], "z");
+}
+
+#[test]
+fn an_import_refuses_what_cannot_be_meant() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    for (line, options, says) in [
+        (r#"{"key": "k", "siblings": [2, 1], "value": 3}"#, "", "remove siblings"),
+        (r#"{"key": "k", "siblings": [2, 1], "value": 1}"#, "", "remove siblings"),
+        (r#"{"key": "k", "value": 1, "ttl": "5M"}"#, "", "minutes or months"),
+        (r#"{"key": "k", "value": 1}"#, "--prefix staging/", "is not put in front"),
+    ] {
+        let (code, _, error) = import(&fleet, &peer, line, options);
+        assert!(code == 1 && error.contains(says), "{line}: {error}");
+    }
+
+    let (status, refusal) = peer.ask("PUT /kvs/k", &json!({ "value": 1, "ttl": "5M" }));
+    assert!(status == 400 && refusal.to_string().contains("minutes or months"), "{refusal}");
+    assert_eq!(values(&peer), json!({}));
+
+    let respelt = r#"{"key": "k", "siblings": [{"a":1,"b":2}, 1], "value": {"b": 2, "a": 1}}"#;
+    assert_eq!(import(&fleet, &peer, respelt, "").0, 0);
+}
+
+#[test]
+fn a_delete_of_a_small_prefix_takes_all_of_a_concurrent_batch_or_none() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("--ephemeral");
+    let write = |keys: &[&str]| {
+        let writes: Value = keys.iter().map(|key| json!({ "key": key, "value": 1 })).collect();
+        assert_eq!(peer.ask("POST /kvs", &json!({ "writes": writes })).0, 200);
+    };
+
+    for round in 0..150 {
+        write(&["a/old"]);
+        std::thread::scope(|scope| {
+            scope.spawn(|| assert_eq!(peer.ask("DELETE /kvs?prefix=a/", &Value::Null).0, 200));
+            scope.spawn(|| write(&["a/old", &format!("a/{round}")]));
+        });
+        let left = values(&peer);
+        assert_eq!(left["a/old"], left[format!("a/{round}")], "round {round}: {left}");
+    }
+}
+
+#[test]
+fn a_delete_by_prefix_and_a_pruning_stop_when_their_client_has_gone() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    import(&fleet, &peer, &lines((0..5_000).map(|number| format!("a/{number}")), 1), "");
+
+    let file = closed(&lines(["a/kept"], 1));
+    for (request, body) in
+        [("POST /kvs/import?prune=true", &file[..]), ("DELETE /kvs?prefix=a/", "")]
+    {
+        let mut socket = TcpStream::connect(peer.addr).unwrap();
+        let head =
+            format!("{request} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}", body.len());
+        socket.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).unwrap();
+        socket.shutdown(Shutdown::Write).unwrap();
+
+        let mut answer = String::new();
+        socket.read_to_string(&mut answer).unwrap();
+        assert!(answer.contains(r#""code":"cancelled""#), "{answer}");
+        assert_eq!(peer.get("/kvs/a/999")["value"], 1, "the last batch is not deleted");
+    }
+}
+
+#[test]
+fn ctrl_c_reports_that_a_command_with_batches_is_half_done() {
+    let sandbox = Sandbox::new();
+    sandbox.write("file", &lines(["a/1"], 1));
+    sandbox.write("script", "delete --prefix a/\n");
+
+    for words in ["delete --prefix a/", "delete --all", "import file", "< script"] {
+        // This peer answers only the health check, with which a script begins.
+        let peer = TcpListener::bind("127.0.0.1:0").unwrap();
+        let line = format!("exec {PEER} --attach {} {words}", peer.local_addr().unwrap());
+        let command = sandbox.start(&line);
+        let _unanswered = peer.incoming().map(Result::unwrap).find(|socket| {
+            let mut head = BufReader::new(socket).lines().map(Result::unwrap);
+            let is_health_check = head.next().unwrap().contains("/health");
+            if is_health_check {
+                head.find(String::is_empty);
+                write!(&*socket, "HTTP/1.1 204 OK\r\nconnection: close\r\n\r\n").unwrap();
+            }
+            !is_health_check
+        });
+
+        command.signal("INT");
+        let ended = command.output();
+        let said = String::from_utf8(ended.stderr).unwrap();
+        assert!(said.contains("only a part is done"), "{words}: {said}");
+        assert_eq!(ended.status.signal(), Some(2), "a shell's loop has to end too");
+    }
 }
 
 #[test]

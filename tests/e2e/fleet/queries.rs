@@ -45,6 +45,19 @@ fn a_command_that_fails_hangs_or_prints_too_much_gives_no_answer() {
 }
 
 #[test]
+fn in_a_pipe_an_answer_keeps_its_tabs_and_lost_bytes_are_reported() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    let _answer = fleet.handler(&peer, "log", "answer run -- sh");
+
+    let tabs = fleet.attach(&peer, r#"query run 'printf "a\tb\033"'"#);
+    assert_eq!(tabs, (0, format!("{}: a\tb\\u001b\n", peer.addr), String::new()));
+
+    let (_, printed, error) = fleet.attach(&peer, r#"query run 'printf "caf\351"'"#);
+    assert!(printed.contains("caf") && error.contains("lost bytes that were not UTF-8"), "{error}");
+}
+
+#[test]
 fn a_plain_http_client_answers_a_query() {
     let fleet = Fleet::new();
     let peer = fleet.start("");
