@@ -342,3 +342,23 @@ fn typed<T: DeserializeOwned>(
     let value = value.map(|stored| read(&key, &stored)).transpose()?;
     Ok((key, value))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::TestNetwork;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_value_of_put_for_lasts_for_its_ttl() {
+        let network = TestNetwork::new(1);
+        let peer = network.peer(0).peer().await.unwrap();
+        network.peer(1).peer().await.unwrap().ready().await.unwrap();
+
+        let store = peer.store();
+        store.put_for("session", "cart", Duration::from_secs(30)).await.unwrap();
+        for (seconds, value) in [(20, Some("cart")), (11, None)] {
+            tokio::time::sleep(Duration::from_secs(seconds)).await;
+            assert_eq!(store.get_as::<String>("session").await.unwrap().as_deref(), value);
+        }
+    }
+}

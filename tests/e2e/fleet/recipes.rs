@@ -27,7 +27,7 @@ fn blocks(heading: &str) -> Vec<String> {
     let blocks: Vec<String> = blocks
         .map(|block| block.lines().map(|line| format!("{}\n", &line[4..])).collect())
         .collect();
-    assert!(blocks.iter().all(|block| block.lines().count() <= 8), "{heading}");
+    assert!(blocks.iter().all(|block| block.lines().count() <= 5), "{heading}");
     blocks
 }
 
