@@ -140,13 +140,35 @@ impl MarkedMessage {
     }
 }
 
+/// A string to search for.
+pub(crate) struct Search {
+    /// In upper case if the case is ignored. Unlike a lower-case letter, an upper-case one does not
+    /// depend on its place in the word.
+    wanted: String,
+    ignores_case: bool,
+}
+
+impl Search {
+    pub(crate) fn new(wanted: String, ignores_case: bool) -> Self {
+        Self { wanted: if ignores_case { wanted.to_uppercase() } else { wanted }, ignores_case }
+    }
+
+    fn is_in(&self, text: &str) -> bool {
+        if self.ignores_case {
+            text.to_uppercase().contains(&self.wanted)
+        } else {
+            text.contains(&self.wanted)
+        }
+    }
+}
+
 /// The messages that a list has.
 pub(crate) struct MessageSelection {
     pub topics: Option<Arc<TopicFilter>>,
     /// Only those that were delivered before this one.
     pub before: Option<MessageId>,
     /// Only those with this text in their payload, topic or origin.
-    pub contains: Option<String>,
+    pub contains: Option<Search>,
     /// The greatest number of messages. The newest ones are kept.
     pub most: usize,
 }
@@ -156,13 +178,13 @@ impl MessageSelection {
         if self.topics.as_ref().is_some_and(|topics| !topics.matches(&entry.payload())) {
             return false;
         }
-        let Some(wanted) = &self.contains else { return true };
+        let Some(search) = &self.contains else { return true };
 
         let whole = entry.payload();
         let (topic, payload) = split_topic(&whole).unwrap_or(("", &whole));
-        topic.contains(wanted)
-            || String::from_utf8_lossy(payload).contains(wanted)
-            || entry.origin.addr.to_string().contains(wanted)
+        search.is_in(topic)
+            || search.is_in(&String::from_utf8_lossy(payload))
+            || search.is_in(&entry.origin.addr.to_string())
     }
 }
 
@@ -296,6 +318,8 @@ pub(crate) struct HistoryView {
     pub history: Vec<Outcome>,
     /// The reports of its death.
     pub accusation: Accusation,
+    /// The number of reporters from which the seeds vote on its death.
+    pub reports_needed: usize,
     /// Since when the history is complete.
     pub since: Time,
 }
@@ -303,12 +327,20 @@ pub(crate) struct HistoryView {
 /// Copies the record of an address, and the decisions about it since the seed started.
 pub(crate) fn history(machine: &SeedMachine, now: Time, address: &Addr) -> Option<HistoryView> {
     let record = machine.registry().get(address)?;
+
+    // A dead member has only the reports of its death, and not earlier false accusations.
+    let mut accusation = machine.accusation(address).cloned().unwrap_or_default();
+    if record.status == Status::Dead {
+        accusation.drop_refuted();
+    }
+
     Some(HistoryView {
         member: MemberView::at_seed(machine, now, address, record),
         identity: record.identity,
         votes: machine.votes_for(record),
         history: machine.history(address).collect(),
-        accusation: machine.accusation(address).cloned().unwrap_or_default(),
+        accusation,
+        reports_needed: machine.reports_needed(address),
         since: machine.remembers_since(address),
     })
 }

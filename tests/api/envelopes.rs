@@ -12,6 +12,7 @@ use rumormill::internals::proto::base::signature::Signature;
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::base::version_vector::Dot;
 use rumormill::internals::proto::kv::write::Write;
+use rumormill::internals::proto::membership::change::{CastVote, Change, ChangeKind, Decision};
 use rumormill::internals::proto::membership::seed_list::SeedList;
 use rumormill::internals::proto::message::burst::Burst;
 use rumormill::internals::proto::message::call::{Call, CallKind, Undelivered};
@@ -30,7 +31,7 @@ use rumormill::internals::proto::message::needs::{Need, NeedyMember};
 use rumormill::internals::proto::message::order::{Cargo, Notice, Ordered, TagOrder};
 use rumormill::internals::proto::message::poll::{PollStep, RelayedPoll};
 use rumormill::internals::proto::message::progress::{AnchorChain, Progress};
-use rumormill::internals::proto::message::seed::DeathVote;
+use rumormill::internals::proto::message::seed::{DeathVote, Rejection};
 use rumormill::internals::proto::message::seed_lists::{Intent, ListLookup, ListNews};
 use rumormill::internals::proto::message::signal::{
     Answer, Evicted, Exchange, Intake, Offer, RateLimit, Signal,
@@ -147,6 +148,7 @@ kinds! {
     "DataDisks::Add" Envelope::DataDisks(DataDisks::Add),
     "DataDisks::Remove" Envelope::DataDisks(DataDisks::Remove(_)),
     "DeathVote" Envelope::DeathVote(_),
+    "Rejection" Envelope::Rejection(_),
     "ToClaimant::Waiters" Envelope::ToClaimant(ToClaimant::Waiters { .. }),
     "Custody::AskTimeLeft" Envelope::Custody(Custody::AskTimeLeft(_)),
     "Custody::TimeLeft" Envelope::Custody(Custody::TimeLeft(_)),
@@ -236,6 +238,20 @@ fn of_version_17() -> Vec<Envelope> {
         Envelope::DeathVote(Box::new(vote)),
         ToClaimant::Waiters { number: 4, lines: vec![line] }.into(),
     ]
+}
+
+fn of_version_18() -> Vec<Envelope> {
+    let change = Change {
+        kind: ChangeKind::Dead,
+        peer: addr(6001),
+        incarnation: 5,
+        at: 8,
+        reporters: vec![addr(6002)],
+        identity: None,
+    };
+    let votes = vec![CastVote { seed: addr(5000), accept: false, reason: "no".into() }];
+    let decision = Decision { change, proposer: addr(5000), decided: 9, votes, committed: false };
+    vec![Envelope::Rejection(Box::new(Rejection { decision, reason: "no".into() }))]
 }
 
 /// A message with one write of a batch, as the first one of a link.
@@ -438,6 +454,7 @@ pub fn examples() -> Vec<Envelope> {
         of_version_15(),
         of_version_16(),
         of_version_17(),
+        of_version_18(),
     ]
     .concat()
 }

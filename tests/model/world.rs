@@ -452,8 +452,8 @@ impl World {
     /// Sends a message of a seed. Returns false if it has no consequences: the connection is gone,
     /// or it only updates a peer's member list.
     fn send(&mut self, scenario: &Scenario, seed: usize, conn: Conn, message: Envelope) -> bool {
-        // Only operators see this message. Its place among the others would multiply the states.
-        if matches!(message, Envelope::DeathVote(_)) {
+        // Only operators see these messages. Their places among the others would multiply the states.
+        if matches!(message, Envelope::DeathVote(_) | Envelope::Rejection(_)) {
             return false;
         }
 

@@ -254,7 +254,12 @@ fn list(log: &EventLog, after: Option<u64>, most: u64) -> Value {
     let News { missed, items } = follower.take(all).news;
 
     let left_out = items.len().saturating_sub(usize::try_from(most).unwrap_or(usize::MAX));
-    let lines = items.iter().skip(left_out).map(|(_, line)| to_json(line));
+    let lines = items.iter().skip(left_out).map(|(_, logged)| {
+        // The fields alone do not show the order and the quotes that they have in the log file.
+        let mut line = to_json(logged);
+        line["text"] = logged.event.to_string().into();
+        line
+    });
     json!({
         "lines": lines.collect::<Value>(),
         "position": id_before(follower.number()),

@@ -27,7 +27,7 @@ use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::request_body::{as_documented, body_of};
 use crate::http::json;
 use crate::http::store::dump::{in_pieces, joined, plain};
-use crate::http::views::{self, MarkedMessage, MessageSelection, MessageView};
+use crate::http::views::{self, MarkedMessage, MessageSelection, MessageView, Search};
 use crate::node::callers::mailbox::{Portion, SELECTOR_BYTES};
 use crate::node::callers::message_feed::{Cursor, FedMessage, MessageFeed, Start};
 use crate::node::{Accepted, PeerHandle, Stopped};
@@ -81,10 +81,11 @@ async fn messages(
     let has_clock = flag_of(&mut parameters, "clock")?;
     let topics = Topics::of(&uri)?;
     if !is_watch {
+        let ignores_case = flag_of(&mut parameters, "ignore-case")?;
         let selection = MessageSelection {
             topics: topics.filter,
             before: parameters.remove("before").as_deref().map(id_of).transpose()?,
-            contains: parameters.remove("contains"),
+            contains: parameters.remove("contains").map(|text| Search::new(text, ignores_case)),
             most: number_of(&mut parameters, "last", "a number of messages")?.unwrap_or(usize::MAX),
         };
         let cut = number_of(&mut parameters, "cut", "a number of characters")?;

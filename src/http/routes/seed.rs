@@ -122,7 +122,15 @@ async fn member(
 
     require_members(&seed).await?;
     let found = seed.look_now(move |machine, now| views::history(machine, now, &address)).await?;
-    let Some(views::HistoryView { member, identity, votes, history, accusation, since }) = found
+    let Some(views::HistoryView {
+        member,
+        identity,
+        votes,
+        history,
+        accusation,
+        reports_needed,
+        since,
+    }) = found
     else {
         return Err(ApiError::new(Code::MemberNotFound, "no such member"));
     };
@@ -131,12 +139,14 @@ async fn member(
         let signature = signature.map(|signature| signature.to_string());
         json!({ "seed": seed.to_string(), "signature": signature })
     });
-    let reports = accusation.reports.iter().map(
-        |report| json!({ "reporter": report.reporter, "time": json::rfc3339(report.at.micros()) }),
-    );
+    let reports = accusation.reports.iter().map(|report| {
+        let time = json::rfc3339(report.at.micros());
+        json!({ "reporter": report.reporter, "time": time, "refuted": report.is_refuted })
+    });
 
     let mut member = json::member(&member);
     member["reports"] = reports.collect();
+    member["reports_needed"] = reports_needed.into();
     if accusation.has_more_reports {
         member["more_reports"] = true.into();
     }
@@ -171,9 +181,11 @@ fn with_peer(mut json: Value, decision: &Decision) -> Value {
     json
 }
 
-fn decision_json(Outcome { decision, reason }: &Outcome) -> Value {
+fn decision_json(Outcome { decision, reason, is_undecided, unreachable }: &Outcome) -> Value {
     let mut json = proposal_json(decision);
     json["committed"] = decision.committed.into();
+    json["undecided"] = (*is_undecided).into();
+    json["unreachable"] = unreachable.iter().map(Addr::to_string).collect();
     json["time"] = json::rfc3339(decision.decided.saturating_mul(1_000)).into();
     if let Some(reason) = reason {
         json["reason"] = reason.as_str().into();

@@ -185,6 +185,11 @@ fn spread_json(
     missing.sort();
     silent.sort();
 
+    // The origin's own arrival is the publication. It is unknown if the origin has ended or
+    // restarted since, does not answer, or was not asked.
+    let has_origin =
+        arrivals.iter().any(|(_, member, is_fetched)| *member == message.origin && !is_fetched);
+
     // Each arrival also has the time since the first one that was not fetched. That is capped, so
     // that its microseconds fit 64 bits.
     let first = arrivals.iter().find(|(_, _, is_fetched)| !is_fetched);
@@ -205,6 +210,7 @@ fn spread_json(
         "message": json::message(message),
         "members": member_count,
         "arrivals": arrivals.collect::<Value>(),
+        "origin_missing": !has_origin,
         "missing": missing,
         "silent": silent.collect::<Value>(),
     })

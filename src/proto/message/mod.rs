@@ -134,6 +134,8 @@ pub enum Envelope {
     DataDisks(data_disks::DataDisks),
     /// The sender's vote on a death, for the operators of other seeds.
     DeathVote(Box<seed::DeathVote>),
+    /// A failed ballot of the sender, for the operators of other seeds. Since protocol version 18.
+    Rejection(Box<seed::Rejection>),
 }
 
 /// The most basic messages. Each variant holds those of one conversation.

@@ -246,3 +246,10 @@ pub struct DeathVote {
     pub accept: bool,
     pub reason: String,
 }
+
+/// A ballot that has failed, as its proposer has logged it. It changes no record.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Rejection {
+    pub decision: Decision,
+    pub reason: String,
+}

@@ -6,13 +6,16 @@ use super::order::Ordered;
 use super::progress::Progress;
 use super::signal::{Exchange, Signal};
 use super::{Envelope, Message};
-use crate::proto::base::protocol_version::{LOWEST, ProtocolVersion};
+use crate::proto::base::protocol_version::{LOWEST, ProtocolVersion, VERSION_18};
 
 impl Envelope {
     /// The first protocol version that can carry this message. An older process would close the
     /// link on receiving it.
     pub(crate) fn since(&self) -> ProtocolVersion {
-        LOWEST
+        match self {
+            Self::Rejection(_) => VERSION_18,
+            _ => LOWEST,
+        }
     }
 
     /// Whether this message may pass those that wait in the send queue of its connection.
@@ -117,6 +120,7 @@ impl Envelope {
             | Self::EarlierIncarnation(_)
             | Self::DataDisks(_)
             | Self::DeathVote(_)
+            | Self::Rejection(_)
             | Self::Needs(_) => true,
             Self::Call(_)
             | Self::TagSync(_)

@@ -766,6 +766,7 @@ impl PeerMachine {
             | Envelope::EarlierIncarnation(_)
             | Envelope::DataDisks(_)
             | Envelope::DeathVote(_)
+            | Envelope::Rejection(_)
             | Envelope::DiskStalled(_)
             | Envelope::Numbered(_)
             | Envelope::KeyProof(_)

@@ -17,7 +17,7 @@ use super::ballot::{ChangeKey, key};
 use super::context::SeedContext;
 use super::event::SeedEvent;
 use super::inquiries::{Inquiries, PRESENT, death};
-use super::status::ReportedLinks;
+use super::status::{ReportedLinks, is_undecided};
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::limits::Limit;
@@ -521,6 +521,11 @@ impl DeathDetector {
         }
     }
 
+    /// The number of members that have to report the death of `peer` before it is proposed.
+    pub(crate) fn reports_needed(&self, registry: &Registry, peer: &Addr) -> usize {
+        self.reports.needed(registry, peer)
+    }
+
     /// Counts the members that have reported a death to this seed or to the proposer.
     pub(crate) fn evidence(&self, registry: &Registry, change: &Change) -> Evidence {
         let mut reporters: BTreeSet<Addr> = change.reporters.iter().copied().collect();
@@ -542,10 +547,8 @@ impl DeathDetector {
 
         // A seed that has found a death itself is its first reporter.
         let is_own = decision.change.reporters.first() == Some(&cx.electorate.me());
-        let quorum = cx.electorate.network().quorum();
-        let rejects = decision.votes.iter().filter(|vote| !vote.accept).count();
-        let lacked_answers = cx.electorate.count() >= quorum + rejects;
-        if is_own && lacked_answers && cx.connections.connected() >= quorum {
+        let has_quorum = cx.connections.connected() >= cx.electorate.network().quorum();
+        if is_own && is_undecided(cx, decision) && has_quorum {
             self.probes.retry(cx.turn.now, Suspect::with_one_probe_left(peer, incarnation));
         }
     }

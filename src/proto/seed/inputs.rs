@@ -3,7 +3,6 @@
 //! The session of a connection decides which messages may arrive over it. Any other message is a
 //! [breach](Breach) of the protocol, which closes the connection.
 
-use super::accusations::FirstReport;
 use super::ballot::{Accept, BallotId};
 use super::bootstrap::MAX_FOUNDERS;
 use super::context::SeedContext;
@@ -12,7 +11,7 @@ use super::event::SeedEvent;
 use super::goals::own_intent;
 use super::reconfiguration::send_lists;
 use super::seed_connections::{DialResult, PeerSession, SeedSession};
-use super::status::MAX_NEIGHBOURS;
+use super::status::{MAX_NEIGHBOURS, Outcome};
 use super::{SeedParts, adoption, registry_sync};
 use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::limits::Limit;
@@ -209,8 +208,12 @@ impl SeedParts {
         // A probe needs only the handshake.
         let is_for_vote = self.judge.is_probe(conn);
         let is_for_death = self.deaths.is_probe(conn);
-        if (is_for_vote || is_for_death) && result.is_ok() {
+        if (is_for_vote || is_for_death)
+            && let Ok(welcome) = &result
+        {
             cx.turn.close(conn);
+            self.accusations
+                .refute(MemberId { peer: welcome.from, incarnation: welcome.incarnation });
         }
 
         if is_for_vote {
@@ -274,8 +277,11 @@ impl SeedParts {
         let Some(session) = cx.connections.session(conn) else { return };
         if let SeedSession::FromPeer(session) = session
             && session.is_member(cx.registry)
+            && let Some(incarnation) =
+                cx.registry.get(&session.peer).map(|record| record.incarnation)
         {
             cx.member_runs(session.peer);
+            self.accusations.refute(MemberId { peer: session.peer, incarnation });
         }
 
         let result = match (session, message) {
@@ -323,6 +329,11 @@ impl SeedParts {
             Envelope::DeathVote(vote) => {
                 if cx.electorate.is_seed(&seed) {
                     self.accusations.add_vote(cx.turn.wall(), seed, *vote);
+                }
+            }
+            Envelope::Rejection(rejection) => {
+                if let Some(outcome) = Outcome::reported(cx, seed, *rejection) {
+                    self.history.add(outcome);
                 }
             }
             Envelope::DiskStalled(is_stalled) => cx.connections.disk_reported(&seed, is_stalled),
@@ -426,8 +437,7 @@ impl SeedParts {
         let is_known = cx.registry.get(&dead).is_some_and(|it| it.incarnation == incarnation);
         if is_known && reporter != dead && cx.registry.alive(&reporter).is_some() {
             let member = MemberId { peer: dead, incarnation };
-            let report = FirstReport { reporter, at: cx.turn.wall() };
-            self.accusations.add_report(cx.turn.now, member, report);
+            self.accusations.add_report(cx.turn.now, cx.turn.wall(), member, reporter);
         }
     }
 

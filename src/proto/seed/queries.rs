@@ -39,7 +39,7 @@ impl SeedMachine {
 
     fn with_all_votes(&self, outcome: &Outcome) -> Outcome {
         let mut outcome = outcome.clone();
-        self.parts.accusations.complete(&mut outcome.decision);
+        self.parts.accusations.complete(&mut outcome);
         outcome
     }
 
@@ -47,6 +47,11 @@ impl SeedMachine {
     pub(crate) fn accusation(&self, peer: &Addr) -> Option<&Accusation> {
         let incarnation = self.registry.get(peer)?.incarnation;
         self.parts.accusations.of(MemberId { peer: *peer, incarnation })
+    }
+
+    /// Returns the number of members that have to report a member's death before the seeds vote.
+    pub(crate) fn reports_needed(&self, peer: &Addr) -> usize {
+        self.parts.deaths.reports_needed(&self.registry, peer)
     }
 
     /// Whether a member was lately reported dead, and has sent this seed nothing since.

@@ -14,6 +14,7 @@ use crate::proto::base::planted::Flaw;
 use crate::proto::machine::event::Event;
 use crate::proto::membership::change::{BootstrapStage, ChangeKind, Decision};
 use crate::proto::membership::registry::{Merge, Record, Status};
+use crate::proto::message::seed::Rejection;
 use crate::proto::message::{Council, Envelope};
 
 impl SeedParts {
@@ -42,7 +43,11 @@ impl SeedParts {
                 if decision.change.kind == ChangeKind::Dead {
                     self.deaths.rejected(cx, &decision);
                 }
-                self.history.add(Outcome { decision: *decision, reason: Some(reason) });
+
+                // The other seeds have voted, but only the proposer knows the outcome.
+                let rejection = Rejection { decision: *decision, reason };
+                cx.broadcast(Envelope::Rejection(Box::new(rejection.clone())));
+                self.history.add(Outcome::new(cx, rejection.decision, Some(rejection.reason)));
             }
             SeedEvent::NeedsNoVote(key) => self.proposals.committed_elsewhere(cx, &key),
             SeedEvent::AlreadyCommitted { request, kind, peer } => {
@@ -118,7 +123,7 @@ impl SeedParts {
         match write {
             PendingWrite::Record { peer, record, ballot, decision } => {
                 if let Some(decision) = &decision {
-                    self.history.add(Outcome { decision: Decision::clone(decision), reason: None });
+                    self.history.add(Outcome::new(cx, Decision::clone(decision), None));
                 }
 
                 // Unless this seed has proposed the record, the seed that has sent it has it on

@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::accusations::MAX_REPORTERS;
+use super::context::SeedContext;
 use crate::proto::base::address::Addr;
 use crate::proto::base::frames::frames;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
@@ -10,6 +12,7 @@ use crate::proto::base::time::Time;
 use crate::proto::membership::change::{Decision, LinkReport};
 use crate::proto::membership::registry::Registry;
 use crate::proto::membership::topology::Topology;
+use crate::proto::message::seed::Rejection;
 
 /// Maximum number of decisions kept per member: enough to see why it comes and goes.
 const MAX_OF_MEMBER: usize = 16;
@@ -19,6 +22,9 @@ const MAX_DECISIONS: usize = 65_536;
 const LATEST: usize = 64;
 /// Maximum length in bytes of a reason that is kept. Other seeds write these reasons.
 const MAX_REASON: usize = 256;
+/// Maximum length in bytes of the reason for another seed's rejection, which joins those of its
+/// votes.
+const MAX_REJECTION: usize = 8 * MAX_REASON;
 /// Maximum number of neighbours kept per peer, far more than any peer has. The rest of a report is
 /// cut off.
 pub(super) const MAX_NEIGHBOURS: usize = 1_024;
@@ -31,6 +37,41 @@ pub(crate) struct Outcome {
     pub decision: Decision,
     /// The reason of a rejection, as in the log.
     pub reason: Option<String>,
+    /// Whether the ballot has failed only because too few seeds answered in time.
+    pub is_undecided: bool,
+    /// The seeds that this seed was not connected to at that time.
+    pub unreachable: IgnoredInEq<Vec<Addr>>,
+}
+
+impl Outcome {
+    /// The outcome of a ballot that has just ended.
+    pub(super) fn new(cx: &SeedContext<'_>, decision: Decision, reason: Option<String>) -> Self {
+        let is_undecided = is_undecided(cx, &decision);
+        let unreachable = cx.connections.unconnected().map(|(seed, _)| seed).collect();
+        Self { decision, reason, is_undecided, unreachable: IgnoredInEq(unreachable) }
+    }
+
+    /// The outcome of a ballot that `seed` reports as failed. None unless `seed` is in the seed
+    /// list, and can have proposed that ballot.
+    pub(super) fn reported(cx: &SeedContext<'_>, seed: Addr, rejection: Rejection) -> Option<Self> {
+        let Rejection { mut decision, mut reason } = rejection;
+        let is_from_proposer = cx.electorate.is_seed(&seed) && decision.proposer == seed;
+        if !is_from_proposer || decision.committed || decision.votes.len() > cx.electorate.count() {
+            return None;
+        }
+
+        decision.change.reporters.truncate(MAX_REPORTERS);
+        reason.truncate(reason.floor_char_boundary(MAX_REJECTION));
+
+        // The copies have no more room allocated than they need.
+        Some(Self::new(cx, decision.clone(), Some(reason.clone())))
+    }
+}
+
+/// Whether a ballot has failed although the seeds that did not refuse would have made a quorum.
+pub(super) fn is_undecided(cx: &SeedContext<'_>, decision: &Decision) -> bool {
+    let refusals = decision.votes.iter().filter(|vote| !vote.accept).count();
+    !decision.committed && cx.electorate.count() >= cx.electorate.network().quorum() + refusals
 }
 
 /// The decisions that this seed took part in or received since its start.
@@ -236,20 +277,24 @@ mod tests {
         }
     }
 
+    fn outcome(decision: Decision) -> Outcome {
+        Outcome { decision, reason: None, is_undecided: false, unreachable: IgnoredInEq::default() }
+    }
+
     #[test]
     #[ignore = "deep suite"]
     fn the_newest_decisions_are_kept_and_their_number_is_bounded() {
         let mut history = History::default();
         let peer = addr(1);
         for incarnation in 0..100 {
-            history.add(Outcome { decision: decision(1, incarnation), reason: None });
+            history.add(outcome(decision(1, incarnation)));
         }
         let kept: Vec<u64> = history.of(&peer).map(|d| d.decision.change.incarnation).collect();
         assert_eq!(kept, (84..100).collect::<Vec<_>>());
         assert!(history.of(&peer).all(|d| d.decision.votes[0].reason.len() <= MAX_REASON));
         for port in 2..u16::MAX {
-            history.add(Outcome { decision: decision(port, 1), reason: None });
-            history.add(Outcome { decision: decision(port, 2), reason: None });
+            history.add(outcome(decision(port, 1)));
+            history.add(outcome(decision(port, 2)));
         }
         assert!(history.order.len() <= MAX_DECISIONS);
         assert_eq!(history.of(&peer).count(), 0, "the oldest go first");
@@ -262,14 +307,11 @@ mod tests {
         history.start(start);
         assert_eq!(history.complete_since(&last), start);
         for decided in 5..5 + MAX_OF_MEMBER as u64 {
-            history.add(Outcome {
-                decision: Decision { decided, ..decision(1, decided) },
-                reason: None,
-            });
+            history.add(outcome(Decision { decided, ..decision(1, decided) }));
         }
         let since = history.complete_since(&peer);
         assert_eq!(since, Time::from_millis(5), "earlier ones may be gone");
-        history.add(Outcome { decision: decision(u16::MAX - 1, 1), reason: None });
+        history.add(outcome(decision(u16::MAX - 1, 1)));
         let latest: Vec<Addr> = history.latest().map(|d| d.decision.change.peer).collect();
         assert_eq!((latest.len(), latest.first()), (LATEST, Some(&last)));
     }

@@ -116,12 +116,13 @@ fn a_false_accusation_waits_for_a_second_one_and_is_then_voted_down() {
         });
     }
 
-    // Each seed that lists the rejection shows all three votes, although two have decided it.
-    until(|| {
-        let members: Vec<_> = seeds.iter().map(|seed| member(seed, accused)).collect();
-        let mut decisions = members.iter().filter_map(last_decision).peekable();
-        decisions.peek().is_some() && decisions.all(|it| addresses(&it["votes"], "seed").len() == 3)
-    });
+    // Each seed lists the rejection with all three votes, although two have decided it.
+    let is_complete = |rejection: &Value| {
+        rejection["undecided"] == false && addresses(&rejection["votes"], "seed").len() == 3
+    };
+    for seed in &seeds {
+        until(|| last_decision(&member(seed, accused)).is_some_and(is_complete));
+    }
     assert_eq!(network.log.events("dead-node committed").count(), 0);
 }
 

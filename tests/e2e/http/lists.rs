@@ -57,6 +57,8 @@ fn messages_can_be_cut_paged_searched_and_read_one_by_one() {
     assert_eq!(column(&list("cut=2"), "cut"), json!([true, null, null]));
     for (query, expected) in [
         ("contains=needle".to_owned(), json!(["a", "b"])),
+        ("contains=Needle".to_owned(), json!([])),
+        ("contains=Needle&ignore-case=true".to_owned(), json!(["a", "b"])),
         ("contains=needle&last=1".to_owned(), json!(["b"])),
         (format!("contains={}", peer.addr), json!(["a", "b", "c"])),
         (format!("before={last}&last=1"), json!(["b"])),

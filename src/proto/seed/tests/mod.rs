@@ -23,6 +23,7 @@ use crate::proto::machine::network::Network;
 use crate::proto::machine::{Conn, OpenError};
 use crate::proto::membership::change::{CastVote, Change, ChangeKind, Decision};
 use crate::proto::membership::registry::{Record, Registry, Status};
+use crate::proto::message::seed::Rejection;
 use crate::proto::message::{
     Council, Envelope, Hello, Message, Purpose, Reconfiguration, Records, Role, ToPeer, ToSeed,
     Welcome,
@@ -329,6 +330,21 @@ fn reports_never_remove_a_peer_that_answers() {
     stage.vote(1, false);
     assert_eq!(stage.status(0), Some(Status::Alive));
     assert_eq!(stage.events(|e| matches!(e, Event::DeadNodeRejected { .. })), 1);
+}
+
+#[test]
+fn only_the_proposer_of_a_ballot_can_report_its_rejection() {
+    let mut stage = Stage::new(3);
+    let mut reported = |by: u16, committed| {
+        let decision = Decision { proposer: seed_addr(1), committed, ..decision(peer_addr(0)) };
+        let rejection = Rejection { decision, reason: "ü".repeat(100_000) };
+        let conn = stage.conn_to(by);
+        stage.give(Input::Received { conn, message: Envelope::Rejection(Box::new(rejection)) });
+        stage.seed.history(&peer_addr(0)).map(|outcome| outcome.reason.unwrap().len()).sum()
+    };
+
+    let kept_bytes: [usize; 3] = [reported(2, false), reported(1, true), reported(1, false)];
+    assert_eq!(kept_bytes, [0, 0, 2_048]);
 }
 
 #[test]
