@@ -11,7 +11,7 @@ const SILENCE = 10_000;
 
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
-/** Sends a request. An answer other than 2xx is thrown, with its `status` and its fields. */
+/** Sends a request. An answer other than 2xx is thrown, with its `status`, `code` and fields. */
 async function send(method, path, { body, headers, signal = AbortSignal.timeout(SILENCE) } = {}) {
   headers = { 'Content-Type': 'application/json', ...headers };
   if (httpToken) headers.Authorization = `Bearer ${httpToken}`;
@@ -28,6 +28,9 @@ async function send(method, path, { body, headers, signal = AbortSignal.timeout(
 
   // The error of a proxy is no JSON.
   const fields = await answer.json().catch(() => ({ error: answer.statusText }));
+  // A peer of 0.2.0 sends no code. These are the two that this file needs.
+  if (fields.holder) fields.code ??= 'lock_held';
+  if (answer.status === 404) fields.code ??= 'key_not_found';
   throw Object.assign(new Error(`${answer.status} ${fields.error}`), fields, {
     status: answer.status,
   });
@@ -80,7 +83,7 @@ async function* events(path, id = '') {
 async function withLock(name, work) {
   const path = `/claims/${encodeURIComponent(name)}`;
   const grant = await call('PUT', `${path}?ttl=10s&wait=5s`).catch((error) => {
-    if (!error.holder) throw error;
+    if (error.code !== 'lock_held') throw error;
   });
   if (!grant) return;
 
@@ -178,7 +181,7 @@ async function readRounds(fence) {
   try {
     return (await call('GET', `/kvs/rounds?${fence}`)).value;
   } catch (error) {
-    if (error.status === 404) return 0;
+    if (error.code === 'key_not_found') return 0;
     if (!error.lost_writes) throw error;
     // An earlier leader's write is lost. Its round was not published, because a fenced write has
     // two copies first. A published round is lost only with the last peer that has it.
