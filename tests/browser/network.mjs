@@ -83,7 +83,7 @@ export class Network {
     const args = [
       '127.0.0.1',
       port,
-      'config.txt',
+      ...(more.includes('--peers') ? [] : ['config.txt']),
       '--http',
       '127.0.0.1:0',
       ...this.options,

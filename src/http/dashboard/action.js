@@ -1,6 +1,6 @@
 // A change that the user requests with a button.
 
-import { messageOf, Refusal } from './api.js';
+import { Refusal } from './api.js';
 import { el } from './dom.js';
 import { draw } from './state.js';
 
@@ -11,7 +11,7 @@ export class Action {
   #error;
 
   /**
-   * @param {string} subject Identifies the button, if the action has several.
+   * @param {string} subject Identifies what is changed, such as a key.
    * @param {() => Promise<void>} work
    */
   async run(subject, work) {
@@ -25,7 +25,7 @@ export class Action {
     } catch (error) {
       const unanswered =
         'The peer has not answered. Look whether it was done before you repeat it.';
-      this.#error = { subject, text: error instanceof Refusal ? messageOf(error) : unanswered };
+      this.#error = { subject, text: error instanceof Refusal ? error.message : unanswered };
     }
 
     this.isBusy = false;
@@ -33,7 +33,15 @@ export class Action {
   }
 
   /**
-   * The error to show beside a button.
+   * Forgets the error if the user has moved on to another subject.
+   * @param {string} subject
+   */
+  moveTo(subject) {
+    if (this.#error?.subject !== subject) this.#error = undefined;
+  }
+
+  /**
+   * The error to show with a subject.
    * @param {string} subject
    */
   errorOf(subject) {

@@ -8,6 +8,7 @@ export interface Ready {
   seeds_reachable: number;
   /** The number of seeds. */
   of: number;
+  disk_full?: boolean;
 }
 
 export interface Member {
@@ -54,7 +55,7 @@ export interface Vote {
   reason: string;
 }
 
-/** An open proposal has no `committed` and no `time`. A member's history has no `peer`. */
+/** An open proposal has none of the fields after `peer`. A member's history has no `peer`. */
 export interface Decision {
   change: string;
   incarnation: number;
@@ -63,6 +64,8 @@ export interface Decision {
   votes: Vote[];
   peer?: string;
   committed?: boolean;
+  undecided?: boolean;
+  unreachable?: string[];
   time?: string;
   reason?: string;
 }
@@ -83,7 +86,8 @@ export interface History {
   identity: string | null;
   history: Decision[];
   since: string;
-  reports: { reporter: string; time: string }[];
+  reports: { reporter: string; time: string; refuted: boolean }[];
+  reports_needed: number;
   more_reports?: boolean;
 }
 
@@ -105,6 +109,7 @@ export interface Arrival {
 export interface Spread {
   members: number;
   arrivals: Arrival[];
+  origin_missing: boolean;
   missing: string[];
   silent: { address: string; reason: string }[];
 }
@@ -149,7 +154,11 @@ export interface Link {
 export interface LogLine {
   time: string;
   level: string;
+  who: string;
+  address: string;
   event: string;
+  /** The event and its keys, as in the log file. */
+  text: string;
   [key: string]: string;
 }
 

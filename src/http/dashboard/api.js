@@ -10,7 +10,38 @@ export const isSeed = role === 'seed';
 const TIMEOUT = 20_000;
 
 /** An error that the node has answered with. Any other error means that it has not answered. */
-export class Refusal extends Error {}
+export class Refusal extends Error {
+  /**
+   * @param {string} message
+   * @param {string} [code] The cause. Decide by this, and never by the message.
+   */
+  constructor(message, code) {
+    super(message);
+    this.code = code;
+  }
+}
+
+/** Milliseconds by which the node's clock is ahead of the browser's. */
+let clockShift = 0;
+
+/** The time by the node's clock. Use it for the age of each time that the node has reported. */
+export function nodeTime() {
+  return Date.now() + clockShift;
+}
+
+/**
+ * Moves `nodeTime` into the range that the `Date` of an answer allows, which has whole seconds.
+ * @param {Response} answer
+ * @param {number} sentAt The time of its request by the browser's clock.
+ */
+function followClock(answer, sentAt) {
+  const date = Date.parse(answer.headers.get('Date') ?? '');
+  if (Number.isNaN(date)) return;
+
+  const least = date - Date.now();
+  const most = date + 1000 - sentAt;
+  clockShift = Math.min(Math.max(clockShift, least), most);
+}
 
 /**
  * The URL of a path of the API. It is relative to this file, because the routes may be nested.
@@ -46,6 +77,7 @@ export function withQuery(path, parameters) {
  */
 export async function send(path, { method, body, headers, signal }) {
   const timeout = AbortSignal.timeout(TIMEOUT);
+  const sentAt = Date.now();
   const answer = await fetch(urlOf(path), {
     method,
     body: JSON.stringify(body),
@@ -55,11 +87,12 @@ export async function send(path, { method, body, headers, signal }) {
     cache: 'no-store',
     signal: signal ? AbortSignal.any([signal, timeout]) : timeout,
   });
+  followClock(answer, sentAt);
   if (answer.status < 400) return answer;
 
   const copy = answer.clone();
   const fields = await copy.json().catch(() => undefined);
-  if (fields?.error) throw new Refusal(fields.error);
+  if (fields?.error) throw new Refusal(fields.error, fields.code);
 
   // The 503 of `ready` has no `error`, because it is a state. Any other such answer is a proxy's.
   if (fields?.ready !== false) throw new Error(`${answer.status} ${answer.statusText}`);
@@ -76,9 +109,4 @@ export async function send(path, { method, body, headers, signal }) {
 export async function ask(path, options) {
   const answer = await send(path, options);
   return answer.json();
-}
-
-/** @param {unknown} error */
-export function messageOf(error) {
-  return error instanceof Error ? error.message : String(error);
 }

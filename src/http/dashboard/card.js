@@ -7,7 +7,7 @@ import { isSeed } from './api.js';
 import { decisionCards } from './decisions.js';
 import { el } from './dom.js';
 import { logList, readLog } from './log.js';
-import { findMember, nameOf, readMembers, tagsOf } from './network.js';
+import { findMember, isPresent, nameOf, readMembers, tagsOf } from './network.js';
 import { read } from './state.js';
 import { clock, count, dateAndTime } from './text.js';
 import { note, whenKnown } from './widgets.js';
@@ -29,31 +29,35 @@ function statusOf(member) {
 
 /**
  * The members that have suspected this one, and have reported that to the seed.
+ * @param {Member} member
  * @param {History} history
  */
-function reportsOf({ reports, more_reports }) {
+function reportsOf(member, { reports, more_reports, reports_needed }) {
   if (reports.length === 0) return undefined;
 
-  const lines = reports.map(({ reporter, time }) =>
-    el('li', {}, `${reporter} `, el('time', { class: 'quiet' }, clock(time))),
-  );
+  const lines = reports.map(({ reporter, time, refuted }) => {
+    const when = el('time', { class: 'quiet' }, clock(time));
+    return el('li', {}, `${reporter} `, when, refuted && ', but it has answered since');
+  });
+  const rule = `A vote needs the reports of ${count(reports_needed, 'member')} within a minute.`;
   return [
     el('h3', {}, `Suspected and reported by ${count(reports.length, 'member')}`),
     el('ul', { id: 'reports' }, lines, more_reports && el('li', {}, 'and by more')),
+    isPresent(member) && note(rule),
   ];
 }
 
 /**
  * What a seed remembers about a member.
- * @param {string} address
+ * @param {Member} member
  */
-function historyOf(address) {
+function historyOf(member) {
   /** @type {Reading<History>} */
-  const reading = read(`members/${encodeURIComponent(address)}`);
+  const reading = read(`members/${encodeURIComponent(member.address)}`);
 
   return whenKnown(reading, (data) => [
     data.identity ? note(`identity ${data.identity}`) : undefined,
-    reportsOf(data),
+    reportsOf(member, data),
     decisionCards(data.history.toReversed()),
     note(`This seed remembers all that was decided about it since ${dateAndTime(data.since)}.`),
   ]);
@@ -82,7 +86,7 @@ export function cardOf(address) {
   return [
     el('h2', {}, address, nameOf(address)),
     status,
-    isSeed && member && historyOf(address),
+    isSeed && member && historyOf(member),
     linesAbout(address),
   ];
 }

@@ -8,19 +8,30 @@ import { clock } from './text.js';
 import { note } from './widgets.js';
 
 /** @param {Decision} decision */
-function outcomeOf({ committed, reason }) {
+function outcomeOf({ committed, undecided }) {
   if (committed === undefined) return 'open';
   if (committed) return 'committed';
 
   // The log says `rejected` for this too, although no seed need have refused.
-  return reason?.includes('no quorum:') ? 'undecided' : 'rejected';
+  return undecided ? 'undecided' : 'rejected';
+}
+
+/**
+ * Why a decision has no vote of a seed, as far as that is known.
+ * @param {Decision} decision
+ * @param {string} seed
+ */
+function absenceOf({ committed, unreachable }, seed) {
+  if (unreachable?.includes(seed)) return 'was not reachable, and has not voted';
+  return committed ? 'had not voted when the quorum was reached' : 'has not voted';
 }
 
 /**
  * A line for each seed, also for those without a vote.
  * @param {Decision} decision
  */
-function voteLines({ votes, committed }) {
+function voteLines(decision) {
+  const { votes } = decision;
   const cast = votes.map(({ seed, accept, reason }) => {
     const verdict = el('b', { class: accept ? 'yes' : 'no' }, accept ? '✓ accepts' : '✕ refuses');
     return el('li', {}, `${seed} `, verdict, `: ${reason}`);
@@ -28,8 +39,10 @@ function voteLines({ votes, committed }) {
 
   const seeds = readSeeds().data?.seeds ?? [];
   const others = seeds.filter(({ address }) => !votes.some(({ seed }) => seed === address));
-  const why = committed ? 'was not needed for the quorum' : 'has not voted';
-  return [cast, others.map(({ address }) => el('li', { class: 'quiet' }, `${address} ${why}`))];
+  const absent = others.map(({ address }) =>
+    el('li', { class: 'quiet' }, `${address} ${absenceOf(decision, address)}`),
+  );
+  return [cast, absent];
 }
 
 /**
@@ -75,5 +88,9 @@ function cardOf(decision, attempts) {
  */
 export function decisionCards(decisions) {
   const groups = Map.groupBy(decisions, identityOf);
-  return [...groups.values()].map((same) => cardOf(same[0], same.length));
+  return [...groups.values()].map((same) => {
+    const [newest] = same;
+    const attempts = same.filter(({ proposer }) => proposer === newest.proposer);
+    return cardOf(newest, attempts.length);
+  });
 }

@@ -121,10 +121,12 @@ function updateChildren(parent, wanted) {
  * @param {...Children} children
  */
 export function patch(id, ...children) {
+  const parent = byId(id);
   const focused = document.activeElement;
-  updateChildren(byId(id), nodesOf(children));
+  updateChildren(parent, nodesOf(children));
+  if (!(focused instanceof HTMLElement) || focused === document.activeElement) return;
 
-  // Its row may have moved.
-  const hasLostFocus = focused instanceof HTMLElement && focused !== document.activeElement;
-  if (hasLostFocus) focused.focus({ preventScroll: true });
+  // The focused element has moved with its row, or is gone. The keyboard goes on from near it.
+  if (!focused.isConnected && !parent.hasAttribute('tabindex')) parent.tabIndex = -1;
+  (focused.isConnected ? focused : parent).focus({ preventScroll: true });
 }

@@ -1,9 +1,10 @@
 // The header above each view: the health of the network, and the age of what the page shows.
 
 /** @import { Member, Ready, SlowMember } from './answers.d.ts' */
+/** @import { Refusal } from './api.js' */
 /** @import { Reading } from './state.js' */
 
-import { isSeed } from './api.js';
+import { isSeed, nodeTime } from './api.js';
 import { byId, el, patch } from './dom.js';
 import { goneAt, quorumOf, readMembers, readSeeds } from './network.js';
 import { isUnanswered, read, staleSince } from './state.js';
@@ -11,8 +12,8 @@ import { ago, count } from './text.js';
 
 /** Milliseconds for which a death counts as trouble. */
 const RECENT_DEATH = 600_000;
-/** The start of the last part of a peer's reason, while its disk is full. */
-const DISK_FULL = 'the disk is full';
+const DISK_FULL = `the disk is full, so writes of values are refused: delete keys, or free some \
+space on the volume of the data directory`;
 
 /** @param {Ready} ready */
 function lacksQuorum({ seeds_reachable, of }) {
@@ -40,7 +41,7 @@ function seedFact(ready) {
 /** @param {Member[]} members */
 function memberFacts(members) {
   const { alive = [], suspect = [], dead = [] } = Object.groupBy(members, ({ status }) => status);
-  const hasRecentDeath = dead.some((member) => Date.now() - goneAt(member) < RECENT_DEATH);
+  const hasRecentDeath = dead.some((member) => nodeTime() - goneAt(member) < RECENT_DEATH);
 
   // A node knows only some of the suspicions in the network, so it cannot say that there is none.
   return [
@@ -51,10 +52,10 @@ function memberFacts(members) {
 }
 
 /** @param {Ready} ready */
-function readyFacts({ ready, reason }) {
+function readyFacts({ ready, disk_full }) {
   return [
     ready ? fact('ready') : fact('not ready', 'dead'),
-    reason.includes(DISK_FULL) && fact('disk full', 'dead'),
+    disk_full && fact('disk full', 'dead'),
   ];
 }
 
@@ -72,18 +73,38 @@ function slowFact({ address, sync_ms, lag_ms, unsent_ms }) {
 }
 
 /**
+ * Why the node has not reported its state.
+ * @param {Refusal} refusal
+ */
+function refusalOf({ code, message }) {
+  if (code === 'unauthorized') return 'token refused: reload the page, and enter the current token';
+  const isInTransition = code === 'starting' || code === 'stopping';
+  return isInTransition ? `not ready: ${message}` : `refused: ${message}`;
+}
+
+/**
+ * The seeds that are missing, and how many more the quorum can lose.
+ * @param {Ready} ready
+ */
+function degradationOf({ seeds_reachable: reached, of }) {
+  const losses = reached - quorumOf(of) + 1;
+  const margin = losses === 1 ? 'one more loss ends' : `${losses} more losses end`;
+  return `${count(of - reached, 'seed does', 'seeds do')} not answer; ${margin} the quorum`;
+}
+
+/**
  * The worst trouble of the node in words, if it has any.
  * @param {Reading<Ready>} reading
  */
 function troubleOf({ data, error }) {
   if (isUnanswered('ready')) return 'no answer';
-  if (!data) return error && `not ready: ${error}`;
+  if (!data) return error && refusalOf(error);
 
   const { ready, reason, seeds_reachable: reached, of } = data;
   if (!ready) return `not ready: ${reason}`;
   if (lacksQuorum(data)) return `no quorum: ${reason}`;
-  if (reason.includes(DISK_FULL)) return reason.slice(reason.indexOf(DISK_FULL));
-  if (reached < of) return `degraded: ${count(of - reached, 'seed does', 'seeds do')} not answer`;
+  if (data.disk_full) return DISK_FULL;
+  if (reached < of) return `degraded: ${degradationOf(data)}`;
   return undefined;
 }
 

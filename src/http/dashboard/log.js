@@ -5,12 +5,10 @@
 import { ask, withQuery } from './api.js';
 import { el } from './dom.js';
 import { read } from './state.js';
-import { clock } from './text.js';
+import { clock, inOneDirection } from './text.js';
 
 /** Number of lines that the page keeps, which is as many as a node does. */
 const KEPT = 1024;
-/** The fields of a line that are not among its keys. */
-const COMMON_FIELDS = ['time', 'level', 'who', 'address', 'event'];
 
 /**
  * A line with the texts that are shown for it.
@@ -29,8 +27,7 @@ const COMMON_FIELDS = ['time', 'level', 'who', 'address', 'event'];
  * @returns {Entry}
  */
 function entryOf(line, number) {
-  const pairs = Object.entries(line).filter(([key]) => !COMMON_FIELDS.includes(key));
-  const keys = pairs.map(([key, value]) => ` ${key}=${value}`).join('');
+  const keys = inOneDirection(line.text.slice(line.event.length));
   return { id: `${line.time} ${number}`, line, time: clock(line.time), keys };
 }
 
@@ -56,14 +53,6 @@ export function readLog(isHeld = false) {
   /** @param {KeptLog} [log] */
   const pause = (log) => (isHeld && log ? Number.POSITIVE_INFINITY : 1000);
   return read('events', { load: loadLog, pause, showsOwnAge: isHeld });
-}
-
-/**
- * All that is shown for an entry, so that a filter finds whatever is on the screen.
- * @param {Entry} entry
- */
-export function textOf({ line, time, keys }) {
-  return `${time} ${line.event}${keys}`;
 }
 
 /**

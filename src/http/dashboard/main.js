@@ -51,4 +51,10 @@ byId('skip').addEventListener('click', (event) => {
   byId('view').focus();
 });
 
+// The first click on a link changes the page, so the second of a double click would hit another.
+document.addEventListener('click', (event) => {
+  const isOnLink = event.target instanceof Element && event.target.closest('a') !== null;
+  if (isOnLink && event.detail === 2) event.preventDefault();
+});
+
 keepDrawing(drawPage);

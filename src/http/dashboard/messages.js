@@ -4,13 +4,13 @@
 /** @import { Reading } from './state.js' */
 
 import { Action } from './action.js';
-import { ask, withQuery } from './api.js';
+import { ask, urlOf, withQuery } from './api.js';
 import { choose, chosen } from './choice.js';
 import { byId, el, patch } from './dom.js';
 import { memberLink, nameOf } from './network.js';
 import { spreadOf } from './spread.js';
 import { read } from './state.js';
-import { clock, dateAndTime, distinct, shorten } from './text.js';
+import { clock, dateAndTime, distinct, inOneDirection, shorten } from './text.js';
 import {
   brief,
   choiceLink,
@@ -27,7 +27,7 @@ const PAGE = 25;
 /** Code units of a payload that the list shows. */
 const PREVIEW = 120;
 
-const input = /** @type {HTMLInputElement} */ (byId('payload'));
+const input = /** @type {HTMLTextAreaElement} */ (byId('payload'));
 const publishing = new Action();
 
 /**
@@ -62,8 +62,12 @@ async function loadPage(path, signal, previous = []) {
  * @returns {Reading<Message[]>}
  */
 function readPage() {
-  const query = { last: PAGE + 1, before: pageStart('before'), contains: chosen('contains') };
-  const path = withQuery('gossip', query);
+  const path = withQuery('gossip', {
+    last: PAGE + 1,
+    before: pageStart('before'),
+    contains: chosen('contains'),
+    'ignore-case': 'true',
+  });
   return read(path, { load: (signal, previous) => loadPage(path, signal, previous) });
 }
 
@@ -75,13 +79,14 @@ function topicOf({ topic }) {
 /** @param {Message} message */
 function rowOf(message) {
   const { id, message: payload, origin, received } = message;
+  const preview = payload.trim() ? inOneDirection(shorten(payload, PREVIEW)) : '(blank)';
   return el(
     'li',
     { 'data-key': id },
     el('time', {}, clock(received)),
     ' ',
     topicOf(message),
-    choiceLink('message', id, payload.trim() ? shorten(payload, PREVIEW) : '(blank)'),
+    choiceLink('message', id, preview),
     el('span', { class: 'quiet' }, ` from ${origin}`, nameOf(origin)),
   );
 }
@@ -89,9 +94,7 @@ function rowOf(message) {
 /** @param {Message[]} messages */
 function listOf(messages) {
   const page = messages.slice(0, PAGE);
-  const last = messages.length > PAGE ? page.at(-1)?.id : undefined;
-  const rows = page.length > 0 ? el('ol', { class: 'rows' }, page.map(rowOf)) : note('No message.');
-  return [pager('before', last), rows];
+  return page.length > 0 ? el('ol', { class: 'rows' }, page.map(rowOf)) : note('No message.');
 }
 
 /** @param {string} id */
@@ -104,7 +107,7 @@ function detailsOf(id) {
 
   return whenKnown(reading, (message) => [
     el('h2', {}, topicOf(message), 'From ', memberLink(message.origin)),
-    longText(message.message, path),
+    longText(message.message, urlOf(path)),
     note(`Received here ${dateAndTime(message.received)}.`),
     el('h3', {}, 'Its spread'),
     spreadOf(path, message),
@@ -121,7 +124,11 @@ async function publish() {
 export function drawMessages() {
   input.readOnly = publishing.isBusy;
   patch('publish-error', publishing.errorOf('form'));
-  patch('latest', whenKnown(readPage(), listOf));
+
+  const page = readPage();
+  const last = page.data?.[PAGE] && page.data[PAGE - 1].id;
+  patch('latest', pager('before', last), whenKnown(page, listOf));
+
   drawDetails(
     'message',
     'message',
@@ -133,4 +140,11 @@ export function drawMessages() {
 byId('publish').addEventListener('submit', (event) => {
   event.preventDefault();
   if (input.value !== '') publishing.run('form', publish);
+});
+
+// The field keeps the line breaks of a pasted text. Enter sends, and Shift+Enter adds a line.
+input.addEventListener('keydown', (event) => {
+  if (event.key !== 'Enter' || event.shiftKey || event.isComposing) return;
+  event.preventDefault();
+  input.form?.requestSubmit();
 });

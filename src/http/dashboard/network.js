@@ -6,6 +6,7 @@
 import { hrefWith } from './choice.js';
 import { el } from './dom.js';
 import { read } from './state.js';
+import { inOneDirection } from './text.js';
 import { brief } from './widgets.js';
 
 /** @returns {Reading<Members>} */
@@ -51,7 +52,7 @@ export function goneAt({ gone }) {
  */
 export function tagsOf({ tags = {} }, except) {
   const shown = Object.entries(tags).filter(([name]) => name !== except);
-  return shown.map((tag) => tag.join('=')).join(', ');
+  return inOneDirection(shown.map((tag) => tag.join('=')).join(', '));
 }
 
 /**

@@ -54,8 +54,10 @@ function degreesOf(links) {
  * @param {Links} links
  */
 function matching(members, links) {
-  const words = chosen('find').trim();
-  const found = members.filter((member) => `${member.address} ${tagsOf(member)}`.includes(words));
+  const words = chosen('find').trim().toLowerCase();
+  const found = members.filter((member) =>
+    `${member.address} ${tagsOf(member)}`.toLowerCase().includes(words),
+  );
   const groups = Object.groupBy(found, ({ status }) => status);
   const { suspect = [], dead = [], alive = [], left = [] } = groups;
 

@@ -2,7 +2,7 @@
 
 /** @import { Member, Status } from './answers.d.ts' */
 
-import { isSeed, ownAddress } from './api.js';
+import { isSeed, nodeTime, ownAddress } from './api.js';
 import { goneAt, isPresent } from './network.js';
 import { count } from './text.js';
 
@@ -71,7 +71,7 @@ function surroundings({ items, links }, chosen) {
  * @returns {Picture}
  */
 export function pictureOf(members, links, chosen) {
-  const justGone = members.filter((member) => Date.now() - goneAt(member) < GONE_SHOWN);
+  const justGone = members.filter((member) => nodeTime() - goneAt(member) < GONE_SHOWN);
   const lastGone = justGone.sort((a, b) => goneAt(b) - goneAt(a)).slice(0, MAX_GONE);
   const shown = members.filter(
     (member) => isPresent(member) || lastGone.includes(member) || member.address === chosen,

@@ -1,6 +1,6 @@
-// How many of this replica's writes each other replica has.
+// How many of this replica's writes each other replica lacks.
 
-import { ask, messageOf, ownAddress, Refusal } from './api.js';
+import { ask, ownAddress, Refusal } from './api.js';
 import { el } from './dom.js';
 import { memberLink } from './network.js';
 import { read } from './state.js';
@@ -43,39 +43,46 @@ async function loadReplicas(signal) {
       replicas.push({ address, clock: await clockOf(address, signal) });
     } catch (error) {
       if (!(error instanceof Refusal)) throw error;
-      replicas.push({ address, error: messageOf(error) });
+      replicas.push({ address, error: error.message });
     }
   }
   return { ours, replicas, total: view.length };
 }
 
-/** @param {number[]} numbers */
-function sum(numbers) {
-  return numbers.reduce((total, number) => total + number, 0);
+/**
+ * The seals in a clock, as one string. A seal, whose name ends in `!`, replaces the entries of
+ * writers that have ended. So two clocks can be subtracted only if they have the same seals.
+ * @param {Clock} clock
+ */
+function sealsOf(clock) {
+  const seals = Object.keys(clock).filter((writer) => writer.endsWith('!'));
+  return seals.sort().join();
 }
 
 /**
  * @param {Replica} replica
  * @param {Clock} ours
  */
-function cellsOf({ address, clock, error }, ours) {
-  if (!clock) return [memberLink(address), undefined, el('b', { class: 'no' }, `✕ ${error}`)];
+function stateOf({ clock, error }, ours) {
+  if (!clock) return el('b', { class: 'no' }, `✕ ${error}`);
+  if (sealsOf(clock) !== sealsOf(ours)) return el('b', { class: 'suspect' }, '▲ differs');
 
-  const gaps = Object.entries(ours).map(([writer, writes]) => writes - (clock[writer] ?? 0));
-  const lacking = sum(gaps.filter((gap) => gap > 0));
-  const state = lacking > 0 ? el('b', { class: 'suspect' }, `▲ lacks ${lacking}`) : '✓ has all';
-  return [memberLink(address), sum(Object.values(clock)), state];
+  let lacking = 0;
+  for (const [writer, writes] of Object.entries(ours)) {
+    lacking += Math.max(0, writes - (clock[writer] ?? 0));
+  }
+  return lacking > 0 ? el('b', { class: 'suspect' }, `▲ lacks ${lacking}`) : '✓ has all';
 }
 
 export function replicaTable() {
   const reading = read('view', { load: loadReplicas, pause: PAUSE, showsOwnAge: true });
 
   return whenKnown(reading, ({ ours, replicas, total }) => {
-    const rows = replicas.map((one) => ({ key: one.address, cells: cellsOf(one, ours) }));
+    const rows = replicas.map((one) => ({
+      key: one.address,
+      cells: [memberLink(one.address), stateOf(one, ours)],
+    }));
     const sample = total > replicas.length && `${replicas.length} of ${total} replicas. `;
-    return [
-      table(['replica', 'writes seen', 'of ours'], rows),
-      note(sample, `Asked ${ago(reading.at)}.`),
-    ];
+    return [table(['replica', 'our writes'], rows), note(sample, `Asked ${ago(reading.at)}.`)];
   });
 }

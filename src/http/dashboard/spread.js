@@ -3,6 +3,7 @@
 /** @import { Arrival, Message, Spread } from './answers.d.ts' */
 /** @import { Reading } from './state.js' */
 
+import { nodeTime } from './api.js';
 import { spreadChart } from './charts.js';
 import { el } from './dom.js';
 import { memberLink } from './network.js';
@@ -28,8 +29,11 @@ function rowOf({ address, after_us, fetched, received }) {
   return { key: address, cells: [memberLink(address), when] };
 }
 
-/** @param {Spread} spread */
-function reportOf({ members, arrivals, missing, silent }) {
+/**
+ * @param {Spread} spread
+ * @param {string} origin
+ */
+function reportOf({ members, arrivals, origin_missing, missing, silent }, origin) {
   const asked = arrivals.length + missing.length + silent.length;
   const sample = asked < members ? ` that were asked (of ${members})` : '';
 
@@ -45,7 +49,10 @@ function reportOf({ members, arrivals, missing, silent }) {
 
   const times = delays.map((delay) => delay / 1000);
   const reasons = silent.map(({ address, reason }) => `${address} (${reason})`);
+  const warning = `▲ The origin ${origin} is missing from these times. They count from the first \
+receiver, not from the publication.`;
   return [
+    origin_missing && delays.length > 0 && el('p', { class: 'suspect' }, warning),
     el('p', {}, sentences),
     times.length > 0 && spreadChart(times, asked - fetchers),
     silent.length > 0 && problem(`No answer: ${reasons.join(', ')}`),
@@ -58,14 +65,17 @@ function reportOf({ members, arrivals, missing, silent }) {
  * @param {string} path The path of the message.
  * @param {Message} message
  */
-export function spreadOf(path, { received }) {
+export function spreadOf(path, { origin, received }) {
   /** @param {Spread} [spread] */
   const pause = (spread) => {
-    const isNew = Date.now() - Date.parse(received) < SPREADING;
+    const isNew = nodeTime() - Date.parse(received) < SPREADING;
     return !spread || (isNew && spread.missing.length > 0) ? 1000 : SLOW_PAUSE;
   };
 
   /** @type {Reading<Spread>} */
   const reading = read(`${path}/spread`, { pause, showsOwnAge: true });
-  return whenKnown(reading, (spread) => [reportOf(spread), note(`Asked ${ago(reading.at)}.`)]);
+  return whenKnown(reading, (spread) => [
+    reportOf(spread, origin),
+    note(`Asked ${ago(reading.at)}.`),
+  ]);
 }

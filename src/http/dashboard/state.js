@@ -7,7 +7,7 @@
 //
 // The page holds no stream. A browser opens only six connections to a node, for all its windows.
 
-import { ask, messageOf, Refusal } from './api.js';
+import { ask, Refusal } from './api.js';
 
 /** Milliseconds between two requests of a source, unless it has a pause of its own. */
 const PAUSE = 1000;
@@ -25,7 +25,7 @@ const DRAW_DELAY = 30;
  * @template T
  * @typedef {object} Reading
  * @property {T} [data]
- * @property {string} [error] The node's refusal.
+ * @property {Refusal} [error] The node's refusal.
  * @property {number} at The time of the answer, or else of the first request.
  */
 
@@ -117,7 +117,7 @@ class Source {
       const data = await (load ? load(signal, this.reading.data) : ask(this.path, { signal }));
       return { data, at: Date.now() };
     } catch (error) {
-      return error instanceof Refusal ? { error: messageOf(error), at: Date.now() } : undefined;
+      return error instanceof Refusal ? { error, at: Date.now() } : undefined;
     }
   }
 }

@@ -38,14 +38,15 @@ function listOf({ keys, conflicts }) {
     return el('li', { 'data-key': key }, choiceLink('key', key, distinct(key)), mark);
   });
 
-  // A page is longer than the window, so both of its ends have the links.
-  const last = keys.length > PAGE ? page.at(-1) : undefined;
-  if (rows.length === 0) return [pager('after', last), note('No key.')];
-  return [pager('after', last), el('ol', { class: 'rows' }, rows), pager('after', last)];
+  return rows.length > 0 ? el('ol', { class: 'rows' }, rows) : note('No key.');
 }
 
 export function drawStore() {
-  patch('keys', whenKnown(readPage(), listOf));
+  // A page is longer than the window, so both of its ends have the links.
+  const page = readPage();
+  const last = page.data?.keys[PAGE] && page.data.keys[PAGE - 1];
+  patch('keys', pager('after', last), whenKnown(page, listOf), pager('after', last));
+
   patch('replicas', replicaTable());
   drawDetails('versions', 'key', 'Choose a key to see its value.', versionsOf);
 }

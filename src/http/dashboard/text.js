@@ -18,7 +18,11 @@ const UNITS = [
 ];
 
 /** The characters that show nothing or look like a space, and the sign that stands for a space. */
-const UNSEEN = /[\s\p{Cc}\p{Default_Ignorable_Code_Point}␣]/gu;
+const UNSEEN = /[\s\p{Cc}\p{Default_Ignorable_Code_Point}␣]/u;
+/** One character, or a whole emoji. Such characters are a visible part of an emoji, as in ❤️. */
+const SYMBOL = /\p{RGI_Emoji}|./gsv;
+/** The characters that change the direction of the text after them. */
+const DIRECTIONS = /[\u202a-\u202e\u2066-\u2069]/g;
 
 /**
  * @param {Intl.DateTimeFormat} format
@@ -84,16 +88,39 @@ export function shorten(text, limit) {
   return `${text.slice(0, firstLeftOut?.index)}…`;
 }
 
+/** @param {string} character */
+function escaped(character) {
+  return `\\u{${character.codePointAt(0)?.toString(16)}}`;
+}
+
+/**
+ * A user's text that cannot reverse the text beside it.
+ * @param {string} text
+ */
+export function inOneDirection(text) {
+  return text.replace(DIRECTIONS, escaped);
+}
+
+/**
+ * Replaces each character that cannot be seen by one that can.
+ * @param {string} text
+ */
+function revealed(text) {
+  if (!UNSEEN.test(text)) return text;
+
+  return text.replace(SYMBOL, (symbol) => {
+    const isEmoji = [...symbol].length > 1;
+    if (isEmoji || !UNSEEN.test(symbol)) return symbol;
+    return symbol === ' ' ? '␣' : escaped(symbol);
+  });
+}
+
 /**
  * The name of a key, lock or topic, such that names that differ in spaces look different. Words
  * with single spaces stay as they are. Any other name is quoted, with `␣` for each space.
  * @param {string} name
  */
 export function distinct(name) {
-  const isPlain = name.split(' ').every((word) => word !== '' && word.search(UNSEEN) < 0);
-  if (isPlain && !name.startsWith('"')) return name;
-
-  return JSON.stringify(name).replace(UNSEEN, (character) =>
-    character === ' ' ? '␣' : `\\u{${character.codePointAt(0)?.toString(16)}}`,
-  );
+  const isPlain = name.split(' ').every((word) => word !== '' && revealed(word) === word);
+  return isPlain && !name.startsWith('"') ? name : revealed(JSON.stringify(name));
 }

@@ -3,7 +3,6 @@
 /** @import { Children } from './dom.js' */
 /** @import { Reading } from './state.js' */
 
-import { urlOf } from './api.js';
 import { chosen, chosenList, hrefWith } from './choice.js';
 import { byId, el, patch } from './dom.js';
 import { shorten } from './text.js';
@@ -33,7 +32,7 @@ export function problem(...children) {
  */
 export function whenKnown({ data, error }, drawData) {
   if (data !== undefined) return drawData(data);
-  return error ? problem(error) : note('Waiting for the answer.');
+  return error ? problem(error.message) : note('Waiting for the answer.');
 }
 
 /**
@@ -45,7 +44,9 @@ export function table(head, rows) {
 
   const titles = head.map((title) => el('th', { scope: 'col' }, title));
   const body = rows.map(({ key, cells }) => {
-    const filled = cells.map((cell) => el('td', {}, cell ?? '–'));
+    const filled = cells.map((cell, column) =>
+      el('td', { 'data-title': head[column] }, cell ?? '–'),
+    );
     return el('tr', { 'data-key': key }, filled);
   });
   return el('table', {}, el('thead', {}, el('tr', {}, titles)), el('tbody', {}, body));
@@ -63,10 +64,10 @@ export function brief(kind, text) {
 /**
  * A user's text of any length. If it is cut, a link leads to the whole.
  * @param {string} text
- * @param {string} path The path of the API that has the text.
+ * @param {string | undefined} href The URL of the whole text.
  */
-export function longText(text, path, limit = LONG_TEXT) {
-  const whole = el('a', { href: urlOf(path), target: '_blank' }, 'Open the whole text');
+export function longText(text, href, limit = LONG_TEXT) {
+  const whole = el('a', { href, target: '_blank' }, 'Open the whole text');
   return [
     el('pre', { tabindex: 0 }, shorten(text, limit)),
     text.length > limit && note('This is only the beginning. ', whole),
@@ -81,7 +82,11 @@ export function longText(text, path, limit = LONG_TEXT) {
  */
 export function choiceLink(name, value, label) {
   const isChosen = chosen(name) === value;
-  return el('a', { href: hrefWith({ [name]: value }), 'aria-current': isChosen && 'true' }, label);
+  return el(
+    'a',
+    { href: hrefWith({ [name]: value }), 'aria-current': isChosen && 'true' },
+    el('bdi', {}, label),
+  );
 }
 
 /**
@@ -111,23 +116,27 @@ export function pageStart(name) {
 }
 
 /**
- * The links to the pages before and after the chosen one.
+ * The links to the pages before and after the chosen one. Draw them while a page loads, too. A link
+ * without a target stays in its place, so that it keeps the focus and the other link does not move.
  * @param {string} name The name of the choice.
  * @param {string | undefined} last The last entry of this page, if further ones follow.
  */
 export function pager(name, last) {
   const earlier = chosenList(name);
-  if (earlier.length === 0 && last === undefined) return undefined;
+  const isInUse = document.activeElement?.closest('.pager');
+  if (earlier.length === 0 && last === undefined && !isInUse) return undefined;
 
-  /** @type {(label: string, starts: string[]) => Children} */
-  const link = (label, starts) =>
-    el('a', { 'data-key': label, href: hrefWith({ [name]: starts }) }, label);
+  /** @type {(label: string, starts: string[] | false) => Children} */
+  const link = (label, starts) => {
+    const href = starts && hrefWith({ [name]: starts });
+    return el('a', { href, role: 'link', tabindex: 0, 'aria-disabled': !href && 'true' }, label);
+  };
 
   return el(
     'p',
-    { class: 'pager' },
-    earlier.length > 0 && link('Previous page', earlier.slice(0, -1)),
+    { class: 'pager', 'data-key': 'pager' },
+    link('Previous page', earlier.length > 0 && earlier.slice(0, -1)),
     el('span', { class: 'quiet' }, `Page ${earlier.length + 1}`),
-    last !== undefined && link('Next page', [...earlier, last]),
+    link('Next page', last !== undefined && [...earlier, last]),
   );
 }

@@ -1,7 +1,8 @@
 // The troubles of members that the header names.
 
 import { spawn } from 'node:child_process';
-import { readFileSync } from 'node:fs';
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { test } from 'node:test';
 import { ask, freeze, Network, until } from '../network.mjs';
 import { PHONE, Tab } from './tab.mjs';
@@ -12,15 +13,8 @@ test('a full disk is named on the first page', async (t) => {
   } = await Network.ready(t, { seeds: 1, peers: 1 });
   const tab = await Tab.open(t, peer, '', { size: PHONE });
 
-  // A small volume needs root, so the reason comes from the peer's source. `tests/e2e/store/disk.rs`
-  // fills a real one.
-  const source = readFileSync(
-    new URL('../../../src/proto/peer/readiness.rs', import.meta.url),
-    'utf8',
-  );
-  const [, full] = source.match(/DISK_FULL: &str =\s+"(.*)";/);
-  const state = await ask(peer, 'ready');
-  const body = JSON.stringify({ ...state, reason: state.reason + full });
+  // A small volume needs root, so the answer is changed. `tests/e2e/store/disk.rs` fills a real one.
+  const body = JSON.stringify({ ...(await ask(peer, 'ready')), disk_full: true });
 
   let isFull = true;
   await tab.page.setRequestInterception(true);
@@ -35,6 +29,17 @@ test('a full disk is named on the first page', async (t) => {
   isFull = false;
   await tab.shows('#feed', /^live$/);
   await tab.lists('#health .dead', []);
+});
+
+test('a token that the node no longer accepts is named as the cause', async (t) => {
+  const network = await Network.ready(t, { seeds: 1, peers: 0 });
+  const token = 'the-token-of-this-peer-0123456789';
+  writeFileSync(join(network.place, 'token'), token, { mode: 0o600 });
+  network.peers.push(await network.node('peer', 0, '--http-token-file', 'token'));
+  const tab = await Tab.open(t, { ...network.peers[0], token }, '');
+
+  await tab.sendToken('a-former-token');
+  await tab.shows('#feed', /^token refused: reload the page/);
 });
 
 test('a seed and a peer name a member with a slow disk, and one that lags', async (t) => {

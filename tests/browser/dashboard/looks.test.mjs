@@ -77,6 +77,9 @@ test('names and topics are shown as text, and long ones do not widen the page', 
     await showsName('#members td', web, name);
     await showsName('#members td', long, LONG);
     await showsName('#card h2', long, LONG);
+    await tab.fill('[name=find]', 'ROLE=Web');
+    await tab.lists('#members a', [web.address]);
+    await tab.fill('[name=find]', '');
     await tab.inspect(`names-${size.width}`);
 
     await tab.click('nav a', 'Messages');

@@ -18,6 +18,26 @@ test('a double click sends a message once, which spreads and stays text', async 
   await tab.lists('#latest li a', [HOSTILE]);
   assert.equal((await tab.texts('#message tbody tr')).length, 5);
   assert.equal((await ask(peer, 'gossip')).messages.length, 1);
+
+  await t.test('a long text with line breaks is published whole', async () => {
+    const text = `${'x'.repeat(1000)}\n${'y'.repeat(1016)}`;
+    await tab.page.focus('#payload');
+    await tab.page.evaluate((pasted) => document.execCommand('insertText', false, pasted), text);
+    await tab.page.keyboard.press('Enter');
+    await tab.lists('#message pre', [text]);
+  });
+
+  await t.test('a payload does not reverse the text beside it', async () => {
+    // The first character would end an isolation of the payload.
+    await ask(peer, 'gossip', 'POST', { payload: '\u2069\u202egnp.exe' });
+    for (const [view, rows] of [
+      ['Messages', '#latest li'],
+      ['Events', '#lines li'],
+    ]) {
+      await tab.click('nav a', view);
+      await tab.shows(rows, '\\u{2069}\\u{202e}gnp.exe');
+    }
+  });
 });
 
 test('each of 80 samples can be found and read, and an idle view fetches no payload', async (t) => {
@@ -37,7 +57,8 @@ test('each of 80 samples can be found and read, and an idle view fetches no payl
 
   const ids = new Set();
   for (const [page, length] of [25, 25, 25, 5].entries()) {
-    if (page > 0) await tab.click('#latest a', 'Next page');
+    if (page === 1) await tab.click('#latest a', 'Next page');
+    if (page > 1) await tab.page.keyboard.press('Enter');
     await tab.shows('#latest .pager', `Page ${page + 1}`);
     const previews = await tab.until('#latest li a', (rows) => rows.length === length);
     for (const preview of previews) assert.match(preview, /^x*(👩‍👩‍👧)+…$/u);
@@ -47,9 +68,10 @@ test('each of 80 samples can be found and read, and an idle view fetches no payl
       ids.add(id);
   }
   assert.equal(ids.size, 80);
+  assert.equal(await tab.focused(), 'Next page');
 
   // The filter searches the part that the list does not show too.
-  await tab.fill('[name=contains]', 'sample 0-3.');
+  await tab.fill('[name=contains]', 'SAMPLE 0-3.');
   await tab.until('#latest li', ({ length }) => length === 1);
   await tab.click('#latest li a');
   await tab.page.reload();
@@ -70,6 +92,7 @@ test('the spread of a message sets a member apart that has fetched it after a re
   const hasMessage = async (node) => (await ask(node, 'gossip')).messages?.length === 1;
   for (const node of network.peers) await until('it has the message', () => hasMessage(node));
 
+  await ask(restarted, 'kvs/before', 'PUT', { value: 1 });
   await kill(restarted);
   network.peers.push(await network.peer(portOf(restarted)));
   await until('it has the message again', () => hasMessage(network.peers.at(-1)));
@@ -81,6 +104,19 @@ test('the spread of a message sets a member apart that has fetched it after a re
   );
   await tab.shows('#message tr', new RegExp(`${restarted.address}\\s+fetched at`));
   await tab.inspect('fetched');
+  await tab.lists('#message .suspect', []);
+
+  await t.test('the replicas have no count that a restart lowers', async () => {
+    await tab.click('nav a', 'Store');
+    await tab.lists('#replicas td:not(:first-child)', Array(3).fill('✓ has all'));
+  });
+
+  await t.test('without its origin a spread says where its times begin', async () => {
+    await kill(peer);
+    const other = await Tab.open(t, network.peers[1], `messages?message=${id}`);
+    await other.shows('#message .suspect', `The origin ${peer.address} is missing`);
+    await other.inspect('origin-missing');
+  });
 });
 
 test('on a phone the error of a message is at its button, and its text is kept', async (t) => {

@@ -81,7 +81,7 @@ test('the picture is the overlay, and a death has the reporters and votes of the
     const isOnDeath = ({ event, on, peer }) =>
       event === 'vote' && on === 'dead-node' && peer === victim.address;
     const hasVoted = (await logOf(node)).some(isOnDeath);
-    await tab.shows(death, `${node.address} ${hasVoted ? '✓ accepts: probe' : 'was not needed'}`);
+    await tab.shows(death, `${node.address} ${hasVoted ? '✓ accepts: probe' : 'had not voted'}`);
   }
 
   // This is the picture of README.md.
@@ -89,6 +89,41 @@ test('the picture is the overlay, and a death has the reporters and votes of the
   await tab.page.$eval('[name=find]', (field) => field.blur());
   await tab.graph();
   await tab.shot('dashboard');
+});
+
+test('each seed shows a false accusation as rejected, and not as a report of the death', async (t) => {
+  const { seeds, peers } = await Network.ready(t, { peers: 4 });
+  const accused = peers.at(-1);
+  const tabs = [];
+  for (const seed of seeds) tabs.push(await Tab.open(t, seed, `overlay?member=${accused.address}`));
+
+  async function accuse(peer) {
+    const path = `members/${accused.address}/accuse`;
+    await until('it knows the member', async () => !(await ask(peer, path, 'POST')).error);
+  }
+
+  await accuse(peers[0]);
+  for (const tab of tabs) await tab.shows('#card p', 'A vote needs the reports of 2 members');
+
+  await accuse(peers[1]);
+  for (const tab of tabs) {
+    await tab.shows('#card article', /^dead-node rejected(.*✕ refuses: answered the probe){3}/s);
+    await tab.shows('#reports', /(answered since.*){2}/s);
+  }
+  await tabs[0].inspect('rejected');
+  const accusations = await tabs[0].texts('#reports time');
+
+  const stopped = seeds.pop();
+  await kill(stopped);
+  for (const tab of tabs.slice(0, 2)) await tab.shows('#feed', /^degraded/);
+  await kill(accused);
+
+  const [tab] = tabs;
+  const absence = `${stopped.address} was not reachable`;
+  await tab.shows('#card article', new RegExp(`^dead-node committed.*${absence}`, 's'), 60_000);
+  const reports = await tab.until('#reports time', ({ length }) => length > 0);
+  assert.ok(new Set(reports).isDisjointFrom(new Set(accusations)), `${reports}`);
+  await tab.inspect('death-after-accusation');
 });
 
 test('a dead member is the first row, in view on a phone', async (t) => {

@@ -1,8 +1,10 @@
 // What holds for the whole page: the age of its data, its health, its connections, and its log.
 
 import assert from 'node:assert/strict';
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { test } from 'node:test';
-import { ask, freeze, kill, Network, portOf, until } from '../network.mjs';
+import { ask, freePort, freeze, kill, Network, portOf, until } from '../network.mjs';
 import { PHONE, Tab } from './tab.mjs';
 
 test('a tab that was hidden shows the true age of its data at once', async (t) => {
@@ -106,7 +108,8 @@ test('without a quorum the page says what has stopped, what works and what to do
   const lost = network.seeds.splice(1);
 
   await kill(lost[0]);
-  for (const tab of [seed, peer]) await tab.shows('#feed', /^degraded: 1 seed does not answer$/);
+  for (const tab of [seed, peer])
+    await tab.lists('#feed', ['degraded: 1 seed does not answer; one more loss ends the quorum']);
   await seed.shows('#seed-row .dead', lost[0].address);
   await seed.shows('#health', '▲ 2 of 3 seeds, quorum 2');
 
@@ -141,6 +144,13 @@ test('without a quorum the page says what has stopped, what works and what to do
   for (const tab of [seed, peer, joiner]) await tab.shows('#feed', /^live$/, 60_000);
   await seed.shows('#card', /dead · /, 60_000);
   await seed.lists('#notice', []);
+
+  // The accepts of the returned seeds belong to a later proposal.
+  await seed.shows('#card article', /^dead-node committed/);
+  const undecided = await (await seed.find('#card article', 'undecided')).evaluate(
+    (card) => card.innerText,
+  );
+  for (const { address } of lost) assert.ok(!undecided.includes(`${address} ✓`), undecided);
 });
 
 test('a lock has its holder, and the peers that wait in their order', async (t) => {
@@ -158,9 +168,28 @@ test('a lock has its holder, and the peers that wait in their order', async (t) 
   await tab.lists('#claims li', [first.address, second.address]);
   await tab.inspect('waiters');
 
+  await tab.page.setViewport(PHONE);
+  assert.ok(await tab.isInView('#claims li', second.address));
+  assert.ok(await tab.page.$eval('#claims', (table) => table.scrollWidth <= table.clientWidth));
+  await tab.inspect('waiters-phone');
+
+  // The age of a lock does not depend on the browser's clock.
+  await tab.shiftClock(3 * 3600_000);
+  await tab.polls('claims', 2);
+  await tab.shows('#claims [data-title="held for"]', /^\d+ (s|min)$/);
+
   await ask(holder, `claims/leader?token=${token}`, 'DELETE');
   await granted;
   await tab.lists('#claims a', [first.address, second.address]);
+});
+
+test('without seeds the view Locks says that there are none', async (t) => {
+  const network = await Network.ready(t, { seeds: 0, peers: 0 });
+  const port = await freePort();
+  network.peers.push(await network.node('peer', port, '--peers', `127.0.0.1:${port}`));
+
+  const tab = await Tab.open(t, network.peers[0], 'locks');
+  await tab.shows('#claims', /^This network has no seeds, so it has no locks/);
 });
 
 test('the events', async (t) => {
@@ -195,6 +224,22 @@ test('the events', async (t) => {
       '#lines li',
       (all) => all.includes(line) && all.every((text) => text.includes('votes=')),
     );
+    await tab.fill('[name=words]', '');
+  });
+
+  await t.test('the filter finds each line that is copied from the log file', async () => {
+    const log = readFileSync(join(network.place, 'outputfile.txt'), 'utf8').split('\n');
+    const lines = log.slice(0, -1).filter((line) => line.includes(` seed ${seed.address} `));
+    assert.ok(lines.some((line) => / peer=.* reason="/.test(line)));
+
+    for (const line of lines) {
+      const event = line.split(' ').slice(4).join(' ');
+      await tab.fill('[name=words]', line);
+      await tab.until(
+        '#lines li',
+        (all) => all.length > 0 && all.every((it) => it.endsWith(event)),
+      );
+    }
     await tab.fill('[name=words]', '');
   });
 

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
-import { ask, Network, until } from '../network.mjs';
+import { ask, freeze, Network, until } from '../network.mjs';
 import { DESK, HOSTILE, PHONE, Tab } from './tab.mjs';
 
 let network;
@@ -83,6 +83,76 @@ test('a double click keeps a sibling once, and without the ttl of the other', as
   assert.equal(tab.requests.filter((path) => path === 'kvs/twice').length, 1);
 });
 
+test('the second of two windows that keep a sibling is told until it leaves the key', async (t) => {
+  for (const value of ['"left"', '"right"']) await addSibling('race', value);
+  const tabs = [];
+  while (tabs.length < 3) tabs.push(await Tab.open(t, peer, 'store?key=race'));
+  const [first, second, onlooker] = tabs;
+  await onlooker.shows('.version', 'right');
+
+  // The second window clicks the button as it was before the first one's write.
+  const button = await keepButtonOf(second, 'right');
+  await (await keepButtonOf(first, 'left')).click();
+  await first.lists('.version pre', ['"left"']);
+  await button.evaluate((pressed) => pressed.click());
+
+  await second.lists('.version pre', ['"left"']);
+  await second.polls('kvs/race?', 2);
+  assert.ok(await second.isInView('[role=alert]', 'nothing was written'));
+  await second.inspect('second-window');
+  await onlooker.shows('.outcome', 'Nothing was written here');
+  await first.lists('.outcome p', []);
+
+  await second.click('#versions a', 'Close');
+  await second.lists('.version', []);
+  await second.click('#keys a', 'race');
+  await second.lists('.version pre', ['"left"']);
+  await second.lists('.outcome p', []);
+});
+
+test('a new sibling moves no other, and a click at its arrival is refused', async (t) => {
+  for (const value of ['"one"', '"two"']) await addSibling('third', value);
+  const tab = await Tab.open(t, peer, 'store?key=third');
+  const before = await tab.until('.version pre', ({ length }) => length === 2);
+
+  // The page itself clicks, so the click follows at once on a slow machine too.
+  await tab.page.evaluate(() => {
+    const boxes = document.querySelector('.siblings');
+    const button = boxes.querySelector('button');
+    const place = () => JSON.stringify(button.getBoundingClientRect());
+    const old = place();
+    new MutationObserver(() => {
+      window.hasMoved = place() !== old;
+      button.click();
+    }).observe(boxes, { childList: true });
+  });
+  await addSibling('third', '"three"');
+  await tab.shows('[role=alert]', 'nothing was written');
+  await tab.lists('.version pre', [...before, '"three"']);
+  assert.equal(await tab.page.evaluate(() => window.hasMoved), false);
+  await tab.inspect('third-sibling');
+
+  await tab.shiftClock(2000);
+  await (await keepButtonOf(tab, 'two')).click();
+  await tab.lists('.version pre', ['"two"']);
+});
+
+test('long siblings show where they differ, and each link opens its own', async (t) => {
+  const values = ['blue', 'green'].map((end) => JSON.stringify(`${'x'.repeat(12_000)} ${end}`));
+  for (const value of values) await addSibling('long', value);
+  const tab = await Tab.open(t, peer, 'store?key=long');
+  await tab.until('.difference', ({ length }) => length === 2);
+  await tab.inspect('long-siblings');
+
+  const reader = await tab.page.browserContext().newPage({ type: 'window' });
+  t.after(() => reader.close());
+  for (const value of values) {
+    const box = await tab.find('.version', value.slice(-20));
+    await reader.goto(await box.$eval('a', ({ href }) => href));
+    assert.equal(await reader.evaluate(() => document.body.textContent), value);
+  }
+});
+
 test('a key far down the list shows its value in the window, also after a reload', async (t) => {
   const keys = Array.from({ length: 250 }, (_, index) => `many/${String(index).padStart(3, '0')}`);
   await ask(peer, 'kvs', 'POST', {
@@ -93,7 +163,7 @@ test('a key far down the list shows its value in the window, also after a reload
     const tab = await Tab.open(t, peer, 'store', { size });
     await tab.fill('[name=prefix]', 'many/');
     await tab.lists('#keys li', keys.slice(0, 100));
-    await tab.click('#keys a', 'Next page');
+    await tab.click('#keys a', 'Next page', { count: 2, delay: 100 });
     await tab.click('#keys a', 'many/190');
     assert.ok(await tab.isInView('.version pre', 'value of many/190'));
     await tab.shot(`far-key-${size.width}`);
@@ -141,6 +211,11 @@ test('keys that differ only in spaces look different, and each has its own value
     await tab.lists('.version pre', [String(keys.indexOf(key))]);
   }
   await tab.shot('spaces');
+
+  const emoji = ['i ❤️ you', 'i 👩‍👩‍👧'];
+  for (const key of [...emoji, 'i\ufe0f']) await put(key, 1);
+  await tab.fill('[name=prefix]', 'i');
+  await tab.lists('#keys a', [...emoji, '"i\\u{fe0f}"']);
 });
 
 test('the deleted key `export` is absent, and not the backup', async (t) => {
@@ -170,7 +245,7 @@ test('a large value is cut between two letters, and is sent only once', async (t
   assert.deepEqual(statuses.slice(0, 2), [200, 304]);
 });
 
-test('on a phone an error is at its button', async (t) => {
+test('on a phone the error of a click is in view', async (t) => {
   for (const letter of 'abc') await addSibling('refused', JSON.stringify(letter.repeat(2000)));
   const tab = await Tab.open(t, peer, 'store?key=refused', { size: PHONE });
   await tab.until('.version', ({ length }) => length === 3);
@@ -178,10 +253,26 @@ test('on a phone an error is at its button', async (t) => {
   await tab.page.setRequestInterception(true);
   tab.page.on('request', (request) => {
     if (request.method() === 'PUT')
-      request.respond({ status: 507, body: '{"error":"Store is full"}' });
+      request.respond({ status: 507, body: '{"code":"store_full","error":"Store is full"}' });
     else request.continue();
   });
   await (await keepButtonOf(tab, 'bbb')).click();
   assert.ok(await tab.isInView('[role=alert]', 'Store is full'));
   await tab.shot('refused');
+});
+
+test('keeping a sibling shows that it waits, and that it got one copy', async (t) => {
+  for (const value of ['"near"', '"far"']) await addSibling('alone', value);
+  const tab = await Tab.open(t, peer, 'store?key=alone');
+  const button = await keepButtonOf(tab, 'near');
+
+  await freeze(other);
+  t.after(() => other.child.kill('SIGCONT'));
+  const label = await button.evaluate((pressed) => {
+    pressed.click();
+    return pressed.textContent;
+  });
+  assert.match(label, /^Waiting/);
+  await tab.shows('.outcome', 'Kept with one copy', 60_000);
+  await tab.inspect('one-copy');
 });

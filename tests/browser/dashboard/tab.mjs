@@ -46,6 +46,7 @@ export class Tab {
 
     await tab.page.setViewport(size);
     if (media) await tab.emulate(media);
+    if (node.token) await tab.sendToken(node.token);
     await tab.page.goto(`${node.url}#${hash}`);
     await tab.shows('#feed', state);
     return tab;
@@ -74,6 +75,24 @@ export class Tab {
 
     assert.equal(isHacked, false);
     assert.deepEqual(this.#faults, []);
+  }
+
+  /** Sends this HTTP token with each request, as a browser does after its login dialog. */
+  sendToken(token) {
+    return this.page.setExtraHTTPHeaders({ Authorization: `Bearer ${token}` });
+  }
+
+  /** Sets the clock of the page ahead. */
+  shiftClock(milliseconds) {
+    return this.page.evaluate((shift) => {
+      const now = Date.now;
+      Date.now = () => now() + shift;
+    }, milliseconds);
+  }
+
+  /** The text of the element that has the focus. */
+  focused() {
+    return this.page.evaluate(() => document.activeElement.innerText);
   }
 
   emulate(media) {
