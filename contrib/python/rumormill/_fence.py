@@ -1,8 +1,9 @@
 """The locks that fence a client's own reads and writes.
 
 Inside `with client.lock("job")`, `client.put` names that grant as `held.store.put` does. A context variable has the
-blocks that surround the running code, so a task that is created inside a block inherits its fence. Other code may get a
-copy of the context too, as through `asyncio.to_thread` or a fork. So a block counts only in its own thread and process.
+blocks that surround the running code. So the fence goes with each copy of the context: to a task that is created inside
+a block, and to a call through `asyncio.to_thread`. A forked child and a new thread may inherit a copy too, although
+they are no part of the block's work. The block does not count there.
 
 A task can outlive the block. Its requests are plain after the release of the lock, and raise `LockLost` after a loss.
 The client decides that, and does not use the peer's `["name",T,true]`: a restarted peer has forgotten its lost grants.
@@ -15,6 +16,7 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
+import threading
 from collections.abc import Iterator, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -42,16 +44,37 @@ class _Block:
 
     def applies(self) -> bool:
         """Whether it fences the running code, which has it in its context."""
-        if self.process != os.getpid() or self.thread != thread_id():
+        if self.process != os.getpid():
+            return False
+        is_own_thread = self.thread == thread_id()
+        if not is_own_thread and _is_in_inherited_context():
             return False
         if not self.grant.has_left_block:
             return True
-        # The task of the block has got its `LockLost`, and goes on outside.
-        return self.task is not _current_task() and not self.grant.is_released()
+
+        # The caller that has entered the block has got its `LockLost`, and goes on outside.
+        is_own_caller = is_own_thread and self.task is _current_task()
+        return not is_own_caller and not self.grant.is_released()
 
 
 # The outermost block comes first.
 _blocks: ContextVar[tuple[_Block, ...]] = ContextVar("rumormill.blocks", default=())
+# Python does not reveal the current context. A value that is set here shows which one it is.
+_marker: ContextVar[object] = ContextVar("rumormill.marker")
+
+
+def _is_in_inherited_context() -> bool:
+    """Whether the running code has the context with which its thread was started.
+
+    From Python 3.14 on, that can be a copy of the starter's context. It is by default in a free-threaded build.
+    """
+    inherited = getattr(threading.current_thread(), "_context", None)
+    if inherited is None:
+        return False
+
+    marker = object()
+    _marker.set(marker)
+    return inherited.get(_marker) is marker
 
 
 def _current_task() -> object:

@@ -2,9 +2,11 @@
 
 import asyncio
 import contextlib
+import os
 import re
 from collections.abc import Coroutine
 from typing import Any, TypeVar
+from unittest import mock
 
 import rumormill
 from network import GEVENT, TIMEOUT, NetworkCase, PeerCase, in_thread, until
@@ -52,6 +54,48 @@ class ThreadTest(PeerCase):
             with client.register("here", 1), client.watch("") as watch:
                 values = watch.values
         self.assertEqual(values, {"client": 1, "here": 1, "thread": 1})
+
+    def test_a_call_through_to_thread_is_fenced_as_a_task_is(self) -> None:
+        client = self.peer.connect()
+
+        async def work() -> None:
+            is_released, is_lost = asyncio.Event(), asyncio.Event()
+            with client.lock("job", ttl=600):
+                await asyncio.to_thread(client.put, "key", 1)
+                after_release = asyncio.create_task(after(is_released, asyncio.to_thread(client.put, "plain", 1)))
+            is_released.set()
+            await after_release
+
+            with self.assertRaises(LockLost), client.lock("job", ttl=600):
+                after_loss = asyncio.create_task(after(is_lost, asyncio.to_thread(client.put, "key", 2)))
+                self.peer.revoke("job")
+                await asyncio.to_thread(client.put, "key", 3)
+            is_lost.set()
+            with self.assertRaisesRegex(LockLost, "created inside its block"):
+                await after_loss
+
+            # The threads of the pool keep no fence.
+            await asyncio.to_thread(client.put, "outside", 1)
+            await asyncio.get_running_loop().run_in_executor(None, client.put, "pool", 1)
+
+        asyncio.run(work())
+        self.assertEqual(client.items(), {"key": 1, "outside": 1, "plain": 1, "pool": 1})
+
+    def test_a_thread_that_inherits_the_context_stays_plain(self) -> None:
+        script = """
+            import asyncio, httpx
+            with client.lock("job", ttl=600):
+                httpx.delete(f"http://{address}/claims/job?force=true", trust_env=False)
+                thread = threading.Thread(target=lambda: print(client.get("key", "thread")))
+                thread.start()
+                thread.join()
+                try: asyncio.run(asyncio.to_thread(client.get, "key"))
+                except rumormill.LockLost: print("refused")
+                os._exit(0)
+        """
+        # Before Python 3.14 no thread inherits a context, and the variable has no effect.
+        with mock.patch.dict(os.environ, PYTHON_THREAD_INHERIT_CONTEXT="1"):
+            self.assertEqual(self.output_of(script), ["thread", "refused"])
 
     def test_a_forked_child_and_another_greenlet_stay_plain(self) -> None:
         script = """
@@ -130,11 +174,12 @@ class TaskTest(PeerCase):
                 results = await asyncio.gather(client.put("child", 1), client.get("key"), return_exceptions=True)
                 self.assertEqual(list(map(type, results)), [LockLost] * 2)
                 await earlier
-                await asyncio.to_thread(lambda: asyncio.run(client.put("thread", 1)))
+                with self.assertRaises(LockLost):
+                    await asyncio.to_thread(lambda: asyncio.run(client.put("thread", 1)))
                 await client.publish("news", "text")
                 await client.members()
                 await client.put("own", 1)
-        self.assertEqual(await asyncio.create_task(client.items()), {"earlier": 1, "thread": 1})
+        self.assertEqual(await asyncio.create_task(client.items()), {"earlier": 1})
 
     @in_loop
     async def test_a_task_that_outlives_a_release_is_plain(self, client: aio.Client) -> None:
