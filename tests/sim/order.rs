@@ -251,7 +251,7 @@ fn a_holder_is_told_of_a_cut_store_also_after_an_idle_holder_and_a_restart_of_th
 }
 
 #[test]
-fn writes_that_are_lost_for_good_mark_one_grant() {
+fn writes_that_are_lost_for_good_mark_each_grant() {
     let mut load = network(0, 3, None);
     let [writer, second, third] = load.peers[..] else { unreachable!() };
     write_apart(&mut load, "job");
@@ -263,7 +263,7 @@ fn writes_that_are_lost_for_good_mark_one_grant() {
     let sent = load.world.watch.as_ref().and_then(|watch| watch.sent).unwrap();
     assert!(sent < 50_000, "the renewals during the wait took {sent} bytes");
     release(&mut load, second, held);
-    assert_eq!((is_incomplete, take(&mut load, third, "job").2), (true, false));
+    assert_eq!((is_incomplete, take(&mut load, third, "job").2), (true, true));
 }
 
 #[test]
@@ -356,7 +356,7 @@ fn a_write_that_is_lost_with_its_machine_is_not_waited_for_by_each_name() {
 }
 
 #[test]
-fn only_a_holder_that_runs_gives_up_the_write_of_a_sleeping_laptop() {
+fn no_release_gives_up_the_write_of_a_sleeping_laptop() {
     let mut load = network(0, 3, None);
     let [laptop, second, third] = load.peers[..] else { unreachable!() };
     write_apart(&mut load, "job");
@@ -377,8 +377,17 @@ fn only_a_holder_that_runs_gives_up_the_write_of_a_sleeping_laptop() {
     let (held, ..) = claim(&mut load, third, "job", SECOND, None).unwrap();
     release(&mut load, third, held);
 
-    let (held, _, is_incomplete) = take(&mut load, third, "job");
-    assert!(is_incomplete, "no holder has accepted the mark yet");
+    // These programs drop their claims without a request to the store, as an early `?` does.
+    for id in [third, second] {
+        let (held, _, is_incomplete) = take(&mut load, id, "job");
+        assert!(is_incomplete, "no holder has given the write up");
+        release(&mut load, id, held);
+    }
+
+    let (held, ..) = take(&mut load, third, "job");
+    load.world
+        .command(third, PeerCommand::GiveUpLostWrites { held: held.clone(), token: u64::MAX });
+    load.run_for(SECOND);
     release(&mut load, third, held);
     assert!(claim(&mut load, second, "job", SECOND, required).is_ok());
 }

@@ -150,18 +150,15 @@ impl Claim {
 
     /// Whether the name was granted although this peer's store may lack writes of the last holders.
     /// The grant has waited for those until they stopped arriving
-    /// ([`PeerConfig::delivery_wait`](crate::PeerConfig::delivery_wait)).
+    /// ([`PeerConfig::delivery_wait`](crate::PeerConfig::delivery_wait)). The next holder needs
+    /// them too, unless this one [gives them up](Self::give_up_lost_writes).
     pub fn is_incomplete(&self) -> bool {
         self.inherited.is_incomplete
     }
 
     /// Gives the name up without having done any work. The next holder gets the same
-    /// [`last_holder`](Self::last_holder), and [is incomplete](Self::is_incomplete) if it lacks the
-    /// same writes.
-    ///
-    /// Dropping an incomplete claim accepts the loss instead: later holders go on without the
-    /// writes that no member has. That does not hold if [`Claim::store`] has refused the holder's
-    /// last request.
+    /// [`last_holder`](Self::last_holder) as this one. After a drop it would get
+    /// [`LastHolder::Released`].
     pub fn decline(mut self) {
         self.guard.is_granted = false;
     }

@@ -165,18 +165,17 @@ impl Held {
     /// The writes that the next holder needs, for this holder's release: those that it has
     /// inherited from earlier holders, and those that it may have made or read.
     fn needed_next(&self, work: Work, local: &LocalWrites) -> NeededWrites {
-        let HolderData { inherited, is_ordered, insists, was_served, .. } = &self.data;
+        let HolderData { inherited, is_ordered, is_behind, was_served, .. } = &self.data;
 
-        // `given` is all that earlier holders have left. In `accepted`, the writes that were
-        // missing here are no longer required. A holder accepts their loss if it has waited for
-        // them (`is_ordered`) and has then run without them, unless it `insists` on them.
+        // `given` is all that earlier holders have left. `accepted` no longer names the writes that
+        // were missing at the grant, so it counts only once they are here.
         //
         // Missing writes from before an operator's write-off (`kv::write_off`) are needed only if a
         // member has them.
         let has_used_order = *is_ordered && work != Work::NotBegun;
         let lacks_written_off =
             !inherited.lacks.is_empty() && inherited.given.is_written_off(local.write_off.as_ref());
-        let mut needed = if has_used_order && !insists {
+        let mut needed = if has_used_order && !is_behind {
             inherited.accepted.clone()
         } else if lacks_written_off {
             NeededWrites::of_all_members(VersionVector::new())
@@ -244,10 +243,9 @@ pub(in crate::proto::peer) struct HolderData {
     is_ordered: bool,
     /// Set while the members are being asked again for those writes.
     asking: Option<Patience>,
-    /// Whether the holder passes missing writes on, instead of accepting their loss. It does if its
-    /// last request to the store was refused for them, or if it is another process and has made
-    /// none.
-    insists: bool,
+    /// Whether writes were missing at the holder's last request to the store, or else at the grant.
+    /// The next holder then needs them too. Only an explicit request gives them up.
+    is_behind: bool,
     /// Whether the store has served the holder. The release then names this peer's writes, whatever
     /// else the holder has declared.
     was_served: bool,
@@ -257,16 +255,9 @@ pub(in crate::proto::peer) struct HolderData {
 }
 
 impl HolderData {
-    /// `is_remote` is true for a holder in another process. Such a job may never look at its grant,
-    /// so only an explicit request gives writes up.
-    pub(super) fn new(
-        inheritance: Inheritance,
-        inherited: Inherited,
-        is_ordered: bool,
-        is_remote: bool,
-    ) -> Self {
+    pub(super) fn new(inheritance: Inheritance, inherited: Inherited, is_ordered: bool) -> Self {
         Self {
-            insists: is_remote && inherited.missing().is_some(),
+            is_behind: inherited.missing().is_some(),
             inheritance,
             inherited,
             is_ordered,
@@ -292,12 +283,12 @@ impl HolderData {
         store: &StoreState,
     ) {
         // The refusal is noted now, because the grant may end while the request waits.
-        self.insists = self.inherited.is_behind(store);
+        self.is_behind = self.inherited.is_behind(store);
 
         // Writes that are known to be lost stay so, unless an operator has written them off.
         let is_final = self.inherited.missing().is_some_and(|missing| missing.are_lost)
             && !self.inherited.given.is_written_off(store.write_off().as_ref());
-        if self.insists && !is_final && !self.is_polling() {
+        if self.is_behind && !is_final && !self.is_polling() {
             self.ask(cx, held, Patience::PollOnly);
         }
     }
@@ -365,8 +356,8 @@ impl HolderData {
         name: &str,
         store: &StoreState,
     ) -> Result<(), StoreError> {
-        self.insists = self.inherited.is_behind(store);
-        self.was_served |= !self.insists;
+        self.is_behind = self.inherited.is_behind(store);
+        self.was_served |= !self.is_behind;
 
         // Waiting does not bring lost writes back, so the operator is advised what does help.
         if let Some(missing) = self.missing(store)
@@ -386,6 +377,6 @@ impl HolderData {
             cx.warn_once("writes of the last holder are lost", keys);
         }
 
-        if self.insists { Err(StoreError::Behind) } else { Ok(()) }
+        if self.is_behind { Err(StoreError::Behind) } else { Ok(()) }
     }
 }

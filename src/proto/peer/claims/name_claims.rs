@@ -908,7 +908,7 @@ impl NameClaims {
             is_lost: false,
             work: None,
             accepted_before: common.local.accepted.clone(),
-            data: HolderData::new(inheritance, inherited, is_ordered, is_remote),
+            data: HolderData::new(inheritance, inherited, is_ordered),
         };
 
         // Only the members can show which writes a crashed holder has left. A holder that has not

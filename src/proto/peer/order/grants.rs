@@ -32,9 +32,9 @@ pub(crate) struct Inherited {
     /// Whether an unconfirmed write was dropped. It may still take effect, or its peer may have
     /// confirmed it while cut off from the others. So the last holder counts as lost.
     pub has_left_write_behind: bool,
-    /// The writes that the next holder needs if this one runs nothing.
+    /// The writes that the next holder needs if this one runs nothing, or still lacks writes.
     pub given: NeededWrites,
-    /// The writes that the next holder needs if this one runs, and so accepts an incomplete grant.
+    /// The writes that the next holder needs if this one runs, and has got the missing writes.
     pub accepted: NeededWrites,
 }
 
@@ -349,7 +349,7 @@ impl DataWaiter {
 
     /// Ends the wait of a lock's new holder for the writes of the last holders, whether they have
     /// arrived or not. Returns what it has and lacks, and which writes it requires of the next
-    /// holder: `given` if it releases the lock unused, and `accepted` if it runs.
+    /// holder: `accepted` if it runs and has got all writes by then, and otherwise `given`.
     pub(super) fn end(
         mut self,
         cx: &Context,
@@ -393,8 +393,8 @@ impl DataWaiter {
         // Whether the wait has dropped a needed write that its writer may never have confirmed.
         let has_left_write_behind = self.has_left_write_behind;
 
-        // A holder that has waited in vain, and runs all the same, gives the missing writes up. Any
-        // other holder of an incomplete grant requires all that it needed of the next one too.
+        // The holder of an incomplete grant requires all that it needed of the next one too, unless
+        // it has waited for the missing writes and gets them later.
         let (given, accepted) = match (is_complete, self.waits()) {
             (true, _) => (accepted.clone(), accepted),
             (false, true) => (self.needed, accepted),
