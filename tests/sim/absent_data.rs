@@ -90,3 +90,45 @@ fn a_clock_that_is_ahead_after_a_reboot_expires_nothing_even_if_the_network_is_l
         assert_eq!(read_for(&mut load, &peers, 1), peers.len());
     });
 }
+
+/// Stops all peers, and starts the writer alone. Its clock and those of these seeds are two days
+/// ahead.
+fn return_alone(number: u64, seeds_ahead: &[NodeId]) -> Workload {
+    let mut load = fleet(number);
+    let writer = load.peers[0];
+    load.peers.clone().into_iter().for_each(|id| load.world.crash(id));
+    load.world.run_for(30 * SECOND);
+
+    for id in seeds_ahead.iter().copied().chain([writer]) {
+        load.world.crash(id);
+        load.world.nodes[id].ahead += 2 * DAY.as_micros() as i64;
+        load.world.start(id);
+    }
+    load
+}
+
+#[test]
+fn a_lone_peer_does_not_trust_its_clock_against_most_seeds() {
+    for_all(numbers(4, 12), |number| {
+        // One seed may share the peer's machine. The last seed may answer only after the two others
+        // have registered the peer.
+        let mut load = return_alone(number, &[0][..number as usize % 2]);
+        let peers = load.peers.clone();
+        load.world.cut((number / 2 % 2) << 2);
+        assert!(read_for(&mut load, &peers[..1], 15) > 0, "number {number}");
+        load.world.heal();
+        read_for(&mut load, &peers[..1], 30);
+
+        peers[1..].iter().for_each(|id| load.world.start(*id));
+        read_for(&mut load, &peers, 15);
+        assert_eq!(read_for(&mut load, &peers, 1), peers.len(), "number {number}");
+    });
+}
+
+#[test]
+fn a_value_expires_during_an_outage_if_most_seeds_confirm_the_time() {
+    let mut load = return_alone(0, &[0, 1]);
+    load.world.cut(1 << 2);
+    load.world.run_for(20 * SECOND);
+    assert!(load.world.nodes[load.peers[0]].peer().unwrap().replica().store().get(KEY).is_empty());
+}

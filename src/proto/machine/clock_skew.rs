@@ -1,8 +1,8 @@
 //! Detects clock skew between this process and others.
 //!
-//! No decision depends on the skew (docs/design/gossip.md). It is logged so that an operator can
-//! fix a clock before its timestamps mislead people. Handshakes and pings carry the sender's clock.
-//! For gossip, the origin's clock is the message's publication time plus its age.
+//! No decision depends on these measurements (docs/design/gossip.md). Skew is logged so that an
+//! operator can fix a clock before its timestamps mislead people. Handshakes and pings carry the
+//! sender's clock. For gossip, the origin's clock is the message's publication time plus its age.
 //!
 //! A late message looks like one of a slow clock. But delays vary, and skew does not. So a small
 //! difference that a delay could explain counts only once a second measurement agrees.

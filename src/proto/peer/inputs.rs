@@ -358,6 +358,10 @@ impl PeerMachine {
 
         let (mut turn, clocks) = self.cx.turn_with_clocks();
         clocks.observe(&mut turn, to, welcome.clock);
+        if let Dial::Seed(seed) = dial {
+            let seeds = self.network().seeds().to_vec();
+            self.replica.on_seed_clock(&mut self.cx.turn(), &seeds, seed, welcome.clock);
+        }
         if let Authority::Peers(seedless) = &mut self.authority {
             seedless.reached(&mut self.cx, &welcome);
         }

@@ -226,7 +226,7 @@ fn a_directory_is_accepted_by_seeds_that_have_replaced_all_that_it_knows() {
 }
 
 #[test]
-fn a_clock_that_is_ahead_after_a_reboot_expires_values_only_at_a_peer_that_is_alone() {
+fn a_clock_that_is_ahead_after_a_reboot_expires_no_value_even_at_a_peer_that_is_alone() {
     require!(Faketime);
     let mut cluster = Cluster::on_loopback();
     let peers = cluster.start_processes(0..3);
@@ -250,10 +250,10 @@ fn a_clock_that_is_ahead_after_a_reboot_expires_values_only_at_a_peer_that_is_al
         assert_eq!(get(*peer, "session"), 1);
     }
 
-    // The corrected deadline is on the disk.
+    // Without neighbours, the clocks of the seeds count.
     peers[1..].iter().for_each(|peer| _ = cluster.network.stop(*peer, "TERM"));
     reboot(&mut cluster, "+2d");
     assert_eq!(get(peers[0], "session"), 1);
     reboot(&mut cluster, "+4d");
-    assert_eq!(get(peers[0], "session"), Value::Null);
+    assert_eq!(get(peers[0], "session"), 1);
 }

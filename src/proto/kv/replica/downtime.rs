@@ -1,4 +1,4 @@
-//! Corrects the deadlines of values after a restart, by those of the neighbours.
+//! Corrects the deadlines of values after a restart, by the neighbours and the seeds.
 //!
 //! Only the wall clock shows how long a peer was down, and that may be days ahead after a reboot.
 //! The peer would then delete values that have time left at all other replicas. So it asks each
@@ -7,13 +7,16 @@
 //!
 //! It never takes back more than its *downtime*, which is the time from its last checkpoint to its
 //! start. Until it is synced and its neighbours have answered, the downtime does not count at all,
-//! because its network may come up late. A peer that is synced without a neighbour is alone, and
-//! trusts its clock.
+//! because its network may come up late.
+//!
+//! The first peer that returns after an outage has no neighbour to ask. So a peer also takes back
+//! the time by which its clock is ahead of most seeds. A lone peer without seeds trusts its clock.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::{BTreeMap, BTreeSet, Dot, PeerTurn, Replication, StoreState, Time, VersionVector};
+use crate::proto::base::address::Addr;
 use crate::proto::kv::value::MAX_TTL;
 use crate::proto::machine::Conn;
 use crate::proto::message::Breach;
@@ -27,6 +30,8 @@ const TOLERANCE: Duration = Duration::from_secs(1);
 pub(super) struct Downtime {
     /// The part of it that still counts against those values. Zero if there is nothing to correct.
     counted: Duration,
+    /// The part of it that no longer counts, because the deadlines were put off by it.
+    taken_back: Duration,
     /// The writes that were on the disk.
     recovered: VersionVector,
     /// The values about which the neighbours are asked.
@@ -35,6 +40,11 @@ pub(super) struct Downtime {
     questions: BTreeMap<Conn, Samples>,
     /// The links whose answers the deletes wait for.
     awaited: BTreeSet<Conn>,
+    /// The time by which this peer's clock was ahead of each seed's at their first connection.
+    leads: BTreeMap<Addr, Duration>,
+    /// The time by which this peer's clock may be ahead of most seeds, if those that have not
+    /// answered yet are behind it.
+    possible_lead: Duration,
     is_synced: bool,
 }
 
@@ -51,8 +61,28 @@ impl Downtime {
 
     /// The time by which the deadlines of the recovered values may still be put off.
     pub(crate) fn in_doubt(&self) -> Duration {
-        let is_settled = self.samples.is_empty() || (self.is_synced && self.awaited.is_empty());
-        if is_settled { Duration::ZERO } else { self.counted }
+        if self.samples.is_empty() {
+            return Duration::ZERO;
+        }
+        if !self.is_synced || !self.awaited.is_empty() {
+            return self.counted;
+        }
+        self.left_of(self.possible_lead).min(self.counted)
+    }
+
+    /// The part of an error of the clock that was not taken back yet. Zero if that is negligible.
+    fn left_of(&self, error: Duration) -> Duration {
+        let left = error.saturating_sub(self.taken_back);
+        if left > TOLERANCE { left } else { Duration::ZERO }
+    }
+
+    /// The time by which this peer's clock is ahead of more than half of the seeds. A seed that has
+    /// not answered counts with the lead `unknown`.
+    fn lead_over_most(&self, seeds: &[Addr], unknown: Duration) -> Duration {
+        let mut leads: Vec<Duration> =
+            seeds.iter().map(|seed| self.leads.get(seed).copied().unwrap_or(unknown)).collect();
+        leads.sort_unstable();
+        leads.iter().rev().nth(seeds.len() / 2).copied().unwrap_or_default()
     }
 
     /// The recovered values with their deadlines.
@@ -155,6 +185,36 @@ impl Replication {
         self.follow_downtime();
     }
 
+    /// Compares this peer's clock with that of one of the `seeds`, which has just answered a dial.
+    /// `clock` is that seed's time in Unix milliseconds, or 0 if it has sent none.
+    pub(crate) fn on_seed_clock(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        seeds: &[Addr],
+        seed: Addr,
+        clock: u64,
+    ) {
+        let downtime = &mut self.downtime;
+        if downtime.samples.is_empty() {
+            return;
+        }
+
+        // The deadlines follow the clock of the start, even if the wall clock was corrected since.
+        // So does `turn.now`.
+        let lead = turn.now.millis().saturating_sub(clock);
+        let lead = if clock == 0 { Duration::ZERO } else { Duration::from_millis(lead) };
+        downtime.leads.entry(seed).or_insert(lead);
+        downtime.leads.retain(|seed, _| seeds.contains(seed));
+        downtime.possible_lead = downtime.lead_over_most(seeds, Duration::MAX);
+
+        let certain_lead = downtime.lead_over_most(seeds, Duration::ZERO);
+        let error = downtime.left_of(certain_lead).min(downtime.counted);
+        if !error.is_zero() {
+            self.take_back(turn, error);
+        }
+        self.follow_downtime();
+    }
+
     /// Sets the timer of the deletes by the downtime that is still in doubt.
     pub(super) fn follow_downtime(&mut self) {
         self.expiries.doubt = self.downtime.in_doubt();
@@ -164,6 +224,7 @@ impl Replication {
     /// Puts the deadlines of all recovered values off by this time, also on the disk.
     fn take_back(&mut self, turn: &mut PeerTurn<'_>, time: Duration) {
         self.downtime.counted -= time;
+        self.downtime.taken_back += time;
 
         let keys: BTreeSet<Arc<str>> =
             self.downtime.values(&self.store).map(|(_, key, _)| Arc::clone(key)).collect();
