@@ -169,9 +169,9 @@ fn builder() -> Builder {
     let mut builder = Database::builder();
     // All pages are read and compared with their checksums. Without this, redb trusts a file that
     // was closed properly. If such a file was damaged later, redb panics at some point, and a
-    // second panic during unwinding aborts the process. One case is still not detected: the process
-    // was killed, and a page of the very last commit is damaged as well. Then redb treats that
-    // commit as unfinished.
+    // second panic during unwinding aborts the process. One case is still not detected: a seed was
+    // killed, and a page of its very last commit is damaged as well. Then redb treats that commit as
+    // unfinished. A replica rules that out by commits in two phases.
     builder.set_cache_size(CACHE).set_check_integrity_on_open(true);
     builder
 }

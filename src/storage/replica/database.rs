@@ -393,6 +393,17 @@ fn write_versions(
     Ok(size(&json) - replaced)
 }
 
+/// Begins a commit in two phases: its pages are synced before it counts as the last one.
+///
+/// With one phase, redb cannot tell a damaged page of the last commit from one that a power cut has
+/// torn. It then falls back to the commit before, although the journal no longer has the changes
+/// since. The second sync costs little, because clients wait only for the journal.
+fn begin_write(database: &Database) -> Result<WriteTransaction, redb::Error> {
+    let mut transaction = database.begin_write()?;
+    transaction.set_two_phase_commit(true);
+    Ok(transaction)
+}
+
 /// Writes the versions of some keys in one commit. `ending` decides whether a crash may undo it,
 /// and whether it completes a checkpoint, which moves all changes of the journal into the database.
 /// Returns the bytes by which the stored versions have grown.
@@ -401,7 +412,7 @@ pub(super) fn commit(
     keys: &[(Arc<str>, Vec<Version>)],
     ending: &Ending<'_>,
 ) -> Result<i64, redb::Error> {
-    let mut transaction = database.begin_write()?;
+    let mut transaction = begin_write(database)?;
     let growth = write_keys(&transaction, keys)?;
 
     match ending {
@@ -498,7 +509,7 @@ fn write_bookkeeping(
 /// Stores the epoch of the journal, and the current format. A clean stop passes None, because the
 /// database then needs no journal.
 pub(super) fn commit_epoch(database: &Database, epoch: Option<u64>) -> Result<(), redb::Error> {
-    let transaction = database.begin_write()?;
+    let transaction = begin_write(database)?;
     (FORMAT.make_tables)(&transaction)?;
 
     let mut meta = transaction.open_table(META)?;

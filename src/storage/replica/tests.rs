@@ -222,6 +222,86 @@ fn format_of(dir: &Path) -> Option<u64> {
     database::read_meta(&open(dir, FILE).unwrap().0).unwrap().format
 }
 
+/// The files of a running replica around the checkpoint that replaces the value of the key `k`.
+struct Checkpoint {
+    /// The database has `old value`, and the journal has `new value`.
+    before: tempfile::TempDir,
+    /// The database has `new value`, and the journal is empty.
+    after: tempfile::TempDir,
+}
+
+impl Checkpoint {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let text = |text: &str| Value::new(&json!(text)).unwrap();
+        Running::start(dir.path()).put("k", text("old value"));
+
+        let mut open = OpenReplica::open(dir.path()).unwrap();
+        let mut store = open.take_store();
+        store.rename("127.0.0.1:6000@8".into());
+        let (write, _) = store.put(NOW, "k", text("new value"), None);
+        let (queue, batches) = std::sync::mpsc::channel();
+        queue.send(vec![(1, applied(&store, write))]).unwrap();
+
+        // The writer reports between its steps, so the files do not change during a copy.
+        let mut queue = Some(queue);
+        let mut before = None;
+        let mut after = None;
+        let report = |_, durable: Option<u64>| {
+            let journal = fs::metadata(dir.path().join(JOURNAL)).unwrap().len();
+            match &before {
+                None if durable.is_some() => before = Some((crashed(dir.path()), journal)),
+                Some((_, with_record)) if journal < *with_record => {
+                    after = Some(crashed(dir.path()));
+                    drop(queue.take());
+                }
+                _ => {}
+            }
+        };
+        open.writer.run(&batches, report).unwrap();
+        Self { before: before.unwrap().0, after: after.unwrap() }
+    }
+}
+
+/// Changes one byte of each copy of the text `new value` in a database.
+fn damage_new_value(database: &mut [u8]) {
+    let text = b"new value";
+    let places: Vec<usize> =
+        (0..database.len()).filter(|at| database[*at..].starts_with(text)).collect();
+    assert!(!places.is_empty());
+    places.into_iter().for_each(|at| database[at] = b'f');
+}
+
+#[test]
+fn a_damaged_value_of_the_last_checkpoint_is_refused_after_a_crash() {
+    let Checkpoint { after, .. } = Checkpoint::new();
+    let file = after.path().join(FILE);
+    let mut database = fs::read(&file).unwrap();
+    damage_new_value(&mut database);
+    fs::write(&file, database).unwrap();
+
+    for _ in 0..2 {
+        let error = OpenReplica::open(after.path()).map(drop).unwrap_err();
+        assert!(matches!(&error, StorageError::Damaged { file: named, .. } if *named == file));
+    }
+}
+
+#[test]
+fn a_checkpoint_that_a_power_cut_has_torn_is_repeated_from_the_journal() {
+    /// The byte of redb's header that selects the last commit. It is written in the second phase.
+    const SELECTOR: usize = 9;
+
+    let Checkpoint { before, after } = Checkpoint::new();
+    let file = before.path().join(FILE);
+    let mut torn = fs::read(after.path().join(FILE)).unwrap();
+    torn[SELECTOR] = fs::read(&file).unwrap()[SELECTOR];
+    damage_new_value(&mut torn);
+    fs::write(&file, torn).unwrap();
+
+    let open = OpenReplica::open(before.path()).unwrap();
+    assert_eq!(open.store().get("k")[0].value.json(), json!("new value"));
+}
+
 #[test]
 fn a_count_that_was_cut_back_stays_low_and_its_dots_take_other_texts() {
     let long = |letter: &str| Value::new(&json!(letter.repeat(1_000))).unwrap();
