@@ -22,6 +22,7 @@ pub(crate) mod own_entry;
 pub(super) mod place;
 pub(super) mod platform;
 pub(super) mod queue;
+mod sleep;
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -240,7 +241,8 @@ impl<M: Hosted> Host<M> {
             }
             was_busy = has_several_inputs(&batch);
 
-            now = self.clock.now();
+            let last_turn = std::mem::replace(&mut now, self.clock.now());
+            self.drop_links_after_sleep(now, last_turn, wake);
             self.report_clock_jump(now);
             let has_more_work = self.turn(now, &mut batch);
             self.flush(now);

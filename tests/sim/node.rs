@@ -65,6 +65,7 @@ fn to_seed(input: Input) -> Option<interface::Input<SeedCommand>> {
         Input::OpenFailed { conn, error } => ToSeed::OpenFailed { conn, error },
         Input::Received { conn, message } => ToSeed::Received { conn, message },
         Input::Closed { conn } => ToSeed::Closed { conn },
+        Input::Dropped { conns } => ToSeed::Dropped { conns },
         Input::Congested { conn } => ToSeed::Congested { conn },
         Input::Relieved { conn } => ToSeed::Relieved { conn },
         Input::Arriving { conn, bytes } => ToSeed::Arriving { conn, bytes },

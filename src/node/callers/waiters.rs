@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -180,6 +181,10 @@ impl Hosted for PeerMachine {
 
     fn network(&self) -> &Network {
         PeerMachine::network(self)
+    }
+
+    fn suspect_timeout(&self) -> Duration {
+        PeerMachine::suspect_timeout(self)
     }
 
     fn wake_for_callers(waiting: &PeerWaiters, now: Time) -> Option<Time> {

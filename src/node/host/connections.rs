@@ -385,6 +385,13 @@ impl<M: Hosted> Conns<M> {
         }
     }
 
+    /// Drops all open and closing connections, and sends nothing more over them. Returns the open
+    /// ones.
+    pub(crate) fn drop_all(&mut self) -> Vec<Conn> {
+        self.closing_tasks.abort_all();
+        std::mem::take(&mut self.open).into_keys().collect()
+    }
+
     /// Waits until the last messages of all closed connections are sent.
     pub(crate) async fn wait_until_closed(&mut self) {
         while self.closing_tasks.join_next().await.is_some() {}

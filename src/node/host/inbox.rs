@@ -2,6 +2,7 @@
 //! this process. [`Hosted`] is the trait of a machine that takes them.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
@@ -103,6 +104,9 @@ pub trait Hosted:
     fn stop(waiting: &mut Self::Waiters) -> Self::Command;
 
     fn network(&self) -> &Network;
+
+    /// The silence after which a member is suspected.
+    fn suspect_timeout(&self) -> Duration;
 
     /// The time at which the callers need a turn, if the machine has none earlier.
     fn wake_for_callers(_waiting: &Self::Waiters, _now: Time) -> Option<Time> {

@@ -5,6 +5,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::handle::{Handle, Node, Stopped, also_on_node};
 #[cfg(feature = "durable")]
@@ -90,6 +91,10 @@ impl Hosted for SeedMachine {
 
     fn network(&self) -> &Network {
         SeedMachine::network(self)
+    }
+
+    fn suspect_timeout(&self) -> Duration {
+        SeedMachine::suspect_timeout(self)
     }
 
     fn on_reply((): &mut (), _: &mut HostLog, _: Clock, reply: Infallible) {

@@ -33,6 +33,9 @@ pub enum Input<C> {
     Arriving { conn: Conn, bytes: usize },
     /// An open connection has ended without this machine requesting it.
     Closed { conn: Conn },
+    /// The host has dropped these connections after a long sleep of this process. Unlike
+    /// [`Input::Closed`], that is no sign that the other side has failed.
+    Dropped { conns: Vec<Conn> },
     /// The queue of a connection has passed its high-water mark. Messages should not be pushed over
     /// it now.
     Congested { conn: Conn },

@@ -51,6 +51,9 @@ impl PeerMachine {
             Input::Received { conn, message } => self.received(conn, message),
             Input::Arriving { conn, bytes } => self.part_arrived(conn, bytes),
             Input::Closed { conn } => self.connection_lost(conn, true),
+            Input::Dropped { conns } => {
+                conns.into_iter().for_each(|conn| self.connection_lost(conn, false))
+            }
 
             // The host's send queue of a connection is full, or has room again.
             Input::Congested { conn } if self.cx.connections.carries_calls(conn) => {

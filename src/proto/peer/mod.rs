@@ -456,6 +456,10 @@ impl PeerMachine {
         &self.cx.config.network
     }
 
+    pub(crate) fn suspect_timeout(&self) -> Duration {
+        self.cx.config.detection.suspect_timeout
+    }
+
     /// Number of the seed list that `seed` last reported, or else of this peer's list.
     /// `None` if the seed is not connected.
     pub fn list_at(&self, seed: &Addr) -> Option<u64> {

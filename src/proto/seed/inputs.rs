@@ -38,6 +38,9 @@ impl SeedParts {
             Input::OpenFailed { conn, error } => self.opened(cx, conn, Err(error.into_error())),
             Input::Received { conn, message } => self.received(cx, conn, message),
             Input::Closed { conn } => self.closed(cx, conn),
+            Input::Dropped { conns } => {
+                conns.into_iter().for_each(|conn| _ = self.end_session(cx, conn))
+            }
             Input::Congested { .. } | Input::Relieved { .. } | Input::Tick => {}
             // `SeedMachine::handle` takes these itself, because they run no timers.
             Input::ClockSet { .. }
@@ -253,22 +256,27 @@ impl SeedParts {
         }
     }
 
-    /// Handles the end of a connection. A peer leaves the lines for locks, and a member may have
-    /// died.
+    /// Handles the end of a connection. If it was that of a member, the member may have died.
     fn closed(&mut self, cx: &mut SeedContext<'_>, conn: Conn) {
-        match cx.connections.closed(&mut cx.turn, conn) {
-            Some(SeedSession::ToSeed(seed) | SeedSession::FromSeed(seed)) => {
+        if let Some(SeedSession::FromPeer(session)) = self.end_session(cx, conn)
+            && session.is_member(cx.registry)
+        {
+            self.deaths.connection_closed(cx, session.peer);
+            self.judge.connection_changed(cx, &self.deaths, session.peer);
+        }
+    }
+
+    /// Forgets a connection that has ended, and returns its session. A peer leaves the lines for
+    /// locks.
+    fn end_session(&mut self, cx: &mut SeedContext<'_>, conn: Conn) -> Option<SeedSession> {
+        let session = cx.connections.closed(&mut cx.turn, conn)?;
+        match session {
+            SeedSession::ToSeed(seed) | SeedSession::FromSeed(seed) => {
                 self.lists.caller_gone(cx, &seed);
             }
-            Some(SeedSession::FromPeer(session)) => {
-                self.claims.drop_absent(cx, Some(conn));
-                if session.is_member(cx.registry) {
-                    self.deaths.connection_closed(cx, session.peer);
-                    self.judge.connection_changed(cx, &self.deaths, session.peer);
-                }
-            }
-            None => {}
+            SeedSession::FromPeer(_) => self.claims.drop_absent(cx, Some(conn)),
         }
+        Some(session)
     }
 
     /// Handles a message according to the session of its connection. A message that does not belong

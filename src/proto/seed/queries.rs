@@ -1,5 +1,7 @@
 //! The state of a seed as its host and operators read it.
 
+use std::time::Duration;
+
 use super::death_detection::CASE_LIFETIME;
 use super::{Accusation, Held, Outcome, SeedMachine};
 use crate::proto::base::address::{Addr, MemberId};
@@ -127,6 +129,10 @@ impl SeedMachine {
     /// Returns the clocks of other processes that disagree with this one's.
     pub(crate) fn clocks(&self) -> &Clocks {
         &self.log.clocks
+    }
+
+    pub(crate) fn suspect_timeout(&self) -> Duration {
+        self.electorate.suspect_timeout()
     }
 
     /// Returns the overlay as its members report it.

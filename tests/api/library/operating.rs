@@ -127,6 +127,38 @@ async fn running_peers_change_their_key_and_keep_their_link() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_whole_network_with_a_key_wakes_with_new_links_and_suspects_nobody() {
+    for seeds in [3, 0] {
+        let (network, keys) = (TestNetwork::new(1).with_seeds(seeds), fresh_keys());
+        let log = EventLog::new(Severity::Info);
+        let with_key = |setup: Setup| setup.keys(keys.clone()).with_log(log.clone());
+        let _seeds = network.start_seeds_with(with_key).await.unwrap();
+        let mut peers = Vec::new();
+        for index in 0..3 {
+            peers.push(with_key(network.peer(index)).peer().await.unwrap());
+        }
+        sleep(Duration::from_secs(10)).await;
+
+        // All nodes sleep for a minute. One peer answers only some seconds after the others.
+        let mut lines = log.follow(None);
+        network.isolate(peers[2].address());
+        tokio::time::advance(Duration::from_secs(60)).await;
+        sleep(Duration::from_secs(6)).await;
+        network.heal();
+        sleep(Duration::from_secs(20)).await;
+        peers[2].store().copies(3, TIMEOUT).put_as("key", &1).await.unwrap();
+
+        let mut events = Vec::new();
+        while let Ok(Some(news)) = timeout(Duration::from_millis(1), lines.next()).await {
+            events.extend(news.items.iter().map(|(_, line)| line.event.to_string()));
+        }
+        let count = |words| events.iter().filter(|event| event.starts_with(words)).count();
+        assert_eq!(count("links renewed"), peers.len() + usize::from(seeds), "{events:#?}");
+        assert_eq!(count("suspected") + count("dead-node"), 0, "{events:#?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_seed_waits_for_its_name_and_knows_it_after_a_restart() {
     for advertises_name in [false, true] {
         let (network, log) = (TestNetwork::new(1), EventLog::default());

@@ -3,9 +3,15 @@
 
 use std::fs::{self};
 use std::net::SocketAddr;
+use std::time::Duration;
+
+use rumormill::internals::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
+use rumormill::internals::proto::message::{Message, Purpose};
+use tokio::time::{sleep, timeout};
 
 use crate::harness::{CONFIG, Network, fresh_key};
-use crate::support::wait::until;
+use crate::support::stub::{Behaviour, Stub, fresh_security};
+use crate::support::wait::{TIMEOUT, until};
 
 /// Options of peers that send two messages at once.
 const TALKATIVE: [&str; 4] = ["--gossip-interval", "200ms", "--gossip-count", "2"];
@@ -138,4 +144,41 @@ fn a_seed_with_another_identity_is_refused_until_config_names_it() {
     network.kill(others[0]);
     let newcomer = network.start_peer(&TALKATIVE);
     network.wait_for("a join with its vote", |log| log.is_registered(newcomer).then_some(()));
+}
+
+/// After a revert, each record on an old link would repeat a nonce.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_seed_and_a_peer_send_nothing_on_their_old_links_after_a_long_sleep() {
+    const PING: u64 = 7;
+
+    let (mut network, key) = (Network::of_seeds(1), fresh_key());
+    network.give_keys("key", &[&key]);
+    network.env.push(("RUMORMILL_SUSPECT_TIMEOUT", "3s".to_owned()));
+    let seed = network.seeds()[0];
+    network.start_seed(seed);
+    let peer = network.start_peer(&["--gossip-count", "0"]);
+    network.wait_for_members(&[peer]);
+
+    let name = Name::new(DEFAULT_NETWORK, [seed.into()]);
+    let security = Some(fresh_security(&name, &key));
+    let any_port = ([127, 0, 0, 1], 0).into();
+    let stub = Stub::start_with(&name, any_port, security, Behaviour::without_links()).await;
+    let mut lines = [stub.call(seed).await.unwrap(), stub.dial(peer, Purpose::Link).await.unwrap()];
+
+    // A ping waits at each process when it wakes.
+    [seed, peer].into_iter().for_each(|node| network.signal(node, "STOP"));
+    sleep(Duration::from_millis(3_500)).await;
+    for line in &mut lines {
+        line.say(&Message::Ping(PING)).await.unwrap();
+    }
+    let woken = u64::try_from(chrono::Utc::now().timestamp_micros()).unwrap();
+    [seed, peer].into_iter().for_each(|node| network.signal(node, "CONT"));
+
+    // The number of a process's own ping is its time.
+    for line in &mut lines {
+        while let Ok(message) = timeout(TIMEOUT, line.hear()).await.expect("the link ends") {
+            assert_ne!(message, Message::Pong(PING));
+            assert!(!matches!(message, Message::Ping(sent) if sent >= woken));
+        }
+    }
 }
