@@ -56,6 +56,7 @@ fn a_name_has_one_holder_while_the_seed_list_changes() {
         name: "a claim, and one seed more",
         script: [claims(0, &[0], 1), claims(1, &[0, 1], 2)].concat(),
         configs: [&[0], &[0, 1], &[]],
+        before: |world, scenario| world.configure(scenario, 0, &[0, 1], 1),
         faults: faults(2, &[(Fault::Tick, 2)]),
         ..rivals()
     };

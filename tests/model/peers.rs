@@ -30,6 +30,16 @@ const LEASE: Duration = Duration::from_secs(600);
 pub const READER: Conn = Conn::MAX;
 
 impl World {
+    /// Writes the CONFIG of a seed at the time `written`, and lets the seed read it.
+    pub fn configure(&mut self, scenario: &Scenario, seed: usize, seeds: &[usize], written: u64) {
+        self.process(seed).write_config(seeds, written);
+
+        let read =
+            ConfiguredSeeds { seeds: seeds.iter().copied().map(seed_addr).collect(), written };
+        let command = SeedCommand::Seeds(AboutSeeds::Config { read, identities: None });
+        self.give(scenario, seed, Input::Command(command));
+    }
+
     /// Sends a message of a peer to a seed. Opens a connection first if there is none.
     pub fn send_to_seed(
         &mut self,
@@ -85,21 +95,9 @@ impl World {
                     ToSeed::DeadNode { peer: peer_addr(accused), incarnation, text: String::new() };
                 self.send_to_seed(scenario, seed, other_peer, Message::ToSeed(report));
             }
+            // A later line stands for a newer file.
             Step::Configure { seed, seeds } => {
-                // `written` is the modification time of CONFIG. A later line stands for a newer
-                // file.
-                let config = ConfiguredSeeds {
-                    seeds: seeds.iter().copied().map(seed_addr).collect(),
-                    written: 1 + line as u64,
-                };
-                self.give(
-                    scenario,
-                    seed,
-                    Input::Command(SeedCommand::Seeds(AboutSeeds::Config {
-                        read: config,
-                        identities: None,
-                    })),
-                );
+                self.configure(scenario, seed, seeds, 1 + line as u64)
             }
             Step::Teach { peer, seed } => {
                 let message = ListNews::Forgotten(scenario.remembered_lists());

@@ -9,8 +9,9 @@ use super::seed_model::{HEALED, KEPT, LISTED, VOTED};
 
 /// A peer registers at the first seed.
 const REGISTER: Step = Step::Register { peer: 0, incarnation: 7, seed: 0 };
-/// An operator removes the first seed.
-const TAKE_OUT: Step = Step::Configure { seed: 1, seeds: &[1] };
+/// An operator removes the first seed, in the CONFIG of both seeds.
+const TAKE_OUT: [Step; 2] =
+    [Step::Configure { seed: 0, seeds: &[1] }, Step::Configure { seed: 1, seeds: &[1] }];
 
 /// A second seed joins the first. Two timers let it propose the list, and propose it again.
 fn growth() -> Scenario {
@@ -18,6 +19,7 @@ fn growth() -> Scenario {
         name: "one seed more",
         peers: [registered(7), None],
         configs: [&[0], &[0, 1], &[]],
+        before: |world, scenario| world.configure(scenario, 0, &[0, 1], 1),
         slow_probes: false,
         faults: faults(2, &[(Fault::Tick, 2)]),
         ..Scenario::default()
@@ -28,8 +30,9 @@ fn growth() -> Scenario {
 fn shrinkage() -> Scenario {
     Scenario {
         name: "one seed less",
-        script: vec![line(TAKE_OUT)],
+        script: TAKE_OUT.map(line).into(),
         configs: [&[0, 1], &[0, 1], &[]],
+        before: |_, _| (),
         ..growth()
     }
 }
@@ -109,14 +112,12 @@ fn no_seed_retires_for_a_forgotten_list_without_a_quorum() {
 
 #[test]
 fn checker_finds_seed_list_accepted_by_the_old_quorum_alone() {
-    let add = Step::Configure { seed: 0, seeds: &[0, 1] };
-    let asked = Scenario { script: vec![line(add)], ..growth() };
-    breaks(asked.with(Flaw::OldQuorumAlone), &[LISTED]);
+    breaks(growth().with(Flaw::OldQuorumAlone), &[LISTED]);
 }
 
 #[test]
 fn checker_finds_new_seed_that_votes_before_catching_up() {
-    let replaced = Scenario { script: vec![line(TAKE_OUT)], ..growth() };
+    let replaced = Scenario { script: TAKE_OUT.map(line).into(), ..growth() };
     breaks(replaced.with(Flaw::EmptyVoter), &[KEPT, HEALED]);
 }
 
@@ -126,6 +127,7 @@ fn checker_finds_stale_votes_under_the_next_seed_list() {
         name: "a third seed, and a ballot that is open",
         configs: [&[0, 1], &[0, 1], &[0, 1, 2]],
         before: |world, scenario| {
+            (0..2).for_each(|seed| world.configure(scenario, seed, &[0, 1, 2], 1));
             world.start(scenario, 2);
             world.deliver_all(scenario);
         },

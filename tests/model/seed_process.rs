@@ -107,6 +107,12 @@ impl SeedProcess {
         }
     }
 
+    /// Replaces the CONFIG that each later start reads.
+    pub fn write_config(&mut self, seeds: &[usize], written: u64) {
+        self.config.network = network(seeds);
+        self.config.written = written;
+    }
+
     /// Makes a new process with the data on the disk. It does not start yet.
     pub fn boot(&mut self) {
         self.now = self.now + RESTART;
@@ -215,7 +221,7 @@ impl SeedProcess {
         // This is the hasher of stateright, with fixed keys. Hashing is a large part of a model's
         // cost.
         let mut hash = RandomState::with_seeds(1, 2, 3, 4).build_hasher();
-        (&self.machine, self.now, &self.disk, &self.probes).hash(&mut hash);
+        (&self.machine, self.now, &self.disk, &self.probes, self.config.written).hash(&mut hash);
         (&self.clients, self.incoming, &self.durable_records, self.is_retired).hash(&mut hash);
 
         // 0 stands for a process without a fingerprint.

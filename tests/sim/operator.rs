@@ -195,11 +195,12 @@ fn a_removed_seed_never_founds_a_network_with_an_empty_seed() {
     let (mut operator, empty, removed) =
         (Operator::new(&mut world, 0, Flaw::None), seeds[1], seeds[2]);
     world.run_for(Duration::from_secs(10));
-    operator.give(&mut world, seeds[0], &[0, 1].map(seed_addr));
+    seeds[..2].iter().for_each(|id| operator.give(&mut world, *id, &[0, 1].map(seed_addr)));
     world.run_for(Duration::from_secs(10));
     assert!(!world.nodes[removed].is_up(), "it is removed");
     seeds[..2].iter().for_each(|id| world.crash(*id));
     world.lose_disk(empty);
+    operator.give(&mut world, empty, &[0, 1, 2].map(seed_addr));
     world.trace.in_words();
     world.start(empty);
     world.start(removed);

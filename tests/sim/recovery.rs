@@ -759,7 +759,7 @@ fn a_request_survives_a_restart_and_an_old_config_is_none() {
     both(|number| {
         let mut site = Site::new(number, false, &[0, 1, 2]);
         site.seeds.push(3);
-        // With a key, two seeds are the quorum that needs the new CONFIG.
+        // Two seeds are the quorum that needs the new CONFIG.
         for id in [0, 1] {
             site.write_config(id);
             site.world.hangup(id);
@@ -773,8 +773,7 @@ fn a_request_survives_a_restart_and_an_old_config_is_none() {
         site.heals("an edit of CONFIG");
 
         site.seeds.push(4);
-        let edited = if site.world.keyed { vec![0, 1, 2, 4] } else { vec![4] };
-        for id in edited {
+        for id in [0, 1, 2, 4] {
             site.write_config(id);
             site.world.hangup(id);
         }
@@ -830,10 +829,5 @@ fn mistyped_seeds_do_not_block_a_real_one() {
         site.world.hangup(0);
         site.pass(secs(2));
     }
-    site.write_config(0);
-    site.world.hangup(0);
-    site.seeds.push(3);
-    site.write_config(3);
-    site.world.start(3);
-    site.heals("an edit of CONFIG");
+    site.change_seeds(&[0, 1, 2, 3]);
 }

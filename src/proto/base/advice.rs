@@ -77,12 +77,12 @@ advice! {
     OLD_SEEDS_SILENT:
         "no quorum of the seeds in force answers: start the old seeds once with this CONFIG, or remove the data directory to begin afresh; --force-new-network keeps the members",
         "no quorum of the seeds in force answers: start the old seeds once with this seed list, or remove the data directory to begin afresh; forces_new_network keeps the members";
-    ONE_SEED_AT_A_TIME:
-        "change one seed at a time, or give a quorum of the seeds in force this CONFIG and SIGHUP",
-        "change one seed at a time, or pass this list to set_seeds() at a quorum of the seeds in force";
+    LIST_NOT_SHARED:
+        "to change the seeds, give a quorum of the seeds in force this CONFIG and SIGHUP; otherwise write the seeds in force into this CONFIG",
+        "to change the seeds, pass this list to set_seeds() at a quorum of the seeds in force; otherwise pass the seeds in force here";
     MAKE_SEED_AGAIN:
-        "to make it a seed again, write its CONFIG anew with the seeds in force and itself (alone it would found a second network); with a key, also give those seeds that CONFIG and SIGHUP",
-        "to make it a seed again, start it with the seeds in force and itself (alone it would found a second network); with a key, also pass that list to set_seeds() at those seeds";
+        "to make it a seed again, write its CONFIG anew with the seeds in force and itself (alone it would found a second network); also give those seeds that CONFIG and SIGHUP",
+        "to make it a seed again, start it with the seeds in force and itself (alone it would found a second network); also pass that list to set_seeds() at those seeds";
     CALLER_NOT_LISTED:
         "the caller is in no seed list; if it is a new seed, add it to CONFIG here, and send SIGHUP",
         "the caller is in no seed list; if it is a new seed, pass a list with it to set_seeds() here";

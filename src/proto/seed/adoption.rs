@@ -78,8 +78,8 @@ impl Adoption {
             return false;
         }
 
-        // Over plain links nothing is signed, and any process may propose a list. So the lists
-        // count if one of them has the seeds in force here, or is the next step from them.
+        // Over plain links nothing is signed, and each process is trusted. So the lists count if
+        // one of them has the seeds in force here, or is the next step from them.
         let signer = cx.electorate.signer();
         let is_trusted = signer.is_none()
             && lists.iter().any(|list| list.seeds == ours.seeds || list.follows(ours));

@@ -1,8 +1,9 @@
 //! Chooses the list that this seed proposes next: a step towards its CONFIG, or one with new
 //! identities.
 //!
-//! One seed's CONFIG is enough for one change. For more, and for a new identity, the seeds first
-//! compare their [intents](Intent), which cover both their CONFIG and their pins.
+//! The seeds first compare their [intents](Intent), which cover both their CONFIG and their pins. A
+//! seed proposes only what a quorum wants. Otherwise it would accept a list that no other seed
+//! does, such as one with a typing error, and later rounds of Paxos would have to propose it again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,10 +30,15 @@ pub(super) struct Goals {
     intents: BTreeMap<Addr, ReceivedIntent>,
 }
 
+/// How the seeds in this seed's CONFIG relate to the list in force.
+pub(super) fn course_of(cx: &SeedContext<'_>) -> Course {
+    cx.electorate.network().course(Some(cx.electorate.me()))
+}
+
 /// This seed's intent. None if no other seed can need it.
 pub(super) fn own_intent(cx: &SeedContext<'_>) -> Option<ListNews> {
     let network = cx.electorate.network();
-    let is_needed = cx.electorate.is_signing() || !network.list().is_near(network.configured());
+    let is_needed = cx.electorate.is_signing() || network.seeds() != network.configured();
     is_needed.then(|| ListNews::Intent(intent_of(cx)))
 }
 
@@ -49,10 +55,10 @@ fn intent_of(cx: &SeedContext<'_>) -> Intent {
 }
 
 impl Goals {
-    /// Keeps the intent of another seed. Only those of the seeds in force stay.
+    /// Keeps the intent of another seed. That of a candidate counts as soon as it is added.
     pub(crate) fn received(&mut self, cx: &SeedContext<'_>, seed: Addr, intent: Intent) {
         self.intents.insert(seed, ReceivedIntent { at: cx.turn.now, intent });
-        self.intents.retain(|seed, _| cx.electorate.is_seed(seed));
+        self.intents.retain(|seed, _| cx.connections.contains(seed));
     }
 
     /// The intent that a seed has sent within [`INTENT_TIME`].
@@ -79,17 +85,13 @@ impl Goals {
     }
 
     /// The seeds of the list to propose next, if there is one.
-    pub(crate) fn next(&self, cx: &SeedContext<'_>, course: Course) -> Option<Vec<Addr>> {
+    pub(crate) fn next(&self, cx: &SeedContext<'_>) -> Option<Vec<Addr>> {
         // A list with the same seeds gives some of them new identities.
         if self.are_pins_shared(cx) {
             return Some(cx.electorate.seeds().to_vec());
         }
 
-        let may_step = match course {
-            Course::Near => true,
-            Course::Far => self.is_config_shared(cx),
-            Course::InForce | Course::Behind | Course::Foreign => false,
-        };
+        let may_step = course_of(cx).is_reachable() && self.is_config_shared(cx);
         may_step.then(|| next_step(cx))
     }
 

@@ -131,7 +131,7 @@ impl SeedParts {
     /// it. `is_rival` is true for a seed that has founded a second network although this one
     /// existed.
     ///
-    /// As a side effect, this seed may dial a caller that wants to become a seed.
+    /// As a side effect, this seed may dial a caller that has a newer seed list.
     fn refusal(
         &mut self,
         cx: &mut SeedContext<'_>,

@@ -13,7 +13,7 @@
 //! | `DeathDetector` | finds members that may be dead |
 //! | `Bootstrap` | when this seed may vote after its start |
 //! | `RegistrySync` | keeps the registries of all seeds equal |
-//! | `SeedListChanges` | the seed list and its changes, by `goals.rs`, `paxos.rs` and `adoption.rs` |
+//! | `SeedListChanges` | the seed list and its changes, by `agreement.rs` and `adoption.rs` |
 //! | `PeerRequests` | requests of peers, and updates for them |
 //! | `ClaimVotes` | this seed's votes on who holds a name |
 //! | `History`, `ReportedLinks` | data for operators |
@@ -26,6 +26,7 @@
 
 mod accusations;
 mod adoption;
+mod agreement;
 mod ballot;
 mod bootstrap;
 mod claims;

@@ -1,54 +1,39 @@
-//! The change of the seed list, one seed at a time (docs/design/seed-list.md).
+//! Keeps a seed in line with CONFIG and with the seed list in force (docs/design/seed-list.md).
 //!
 //! CONFIG lists the seeds that an operator wants. This seed compares it with the list in force,
-//! proposes the next list by `paxos.rs`, and judges the lists that others propose. `goals.rs`
-//! chooses that list, and `adoption.rs` takes those that are in force at other nodes.
-//!
-//! A seed accepts the next list only after it has compared its registry with a quorum under the
-//! present one. So every quorum of the list in force has all granted changes.
+//! connects with the seeds of both, and retires when it is removed. `agreement.rs` decides on the
+//! next list, and `adoption.rs` takes those that are in force at other nodes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::adoption::{self, Adoption};
+use super::agreement::Agreement;
 use super::bootstrap::Bootstrap;
 use super::context::SeedContext;
 use super::electorate::Electorate;
 use super::event::SeedEvent;
-use super::goals::{Goals, broadcast_intent};
-use super::paxos::{Paxos, PaxosQuestion};
+use super::goals::{broadcast_intent, course_of};
 use super::pending_writes::PendingWrite;
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
-use crate::proto::base::planted::Flaw;
-use crate::proto::base::signature::Signature;
 use crate::proto::base::time::{Time, track_since};
 use crate::proto::machine::Conn;
 use crate::proto::machine::commands::{ConfiguredSeeds, KeptLists};
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::network::Course;
-use crate::proto::machine::turn::SeedTurn;
 use crate::proto::membership::change::BootstrapStage;
-use crate::proto::membership::registry::MAX_AHEAD_MILLIS;
-use crate::proto::membership::seed_list::{Difference, SeedList};
-use crate::proto::message::seed::{AcceptorState, Round};
+use crate::proto::membership::seed_list::SeedList;
 use crate::proto::message::seed_lists::ListNews;
 use crate::proto::message::{Hello, Reconfiguration, Role, ToPeer};
 
 /// Maximum number of connected processes that are no seeds, and are dialled back.
 const MAX_APPLICANTS: usize = 64;
-/// How far in the future a proposed list's timestamp may be.
-const MAX_AHEAD: Duration = Duration::from_secs(86_400);
 /// Time without a quorum after which a seed logs a warning. Until then the other seeds may still be
 /// starting, or waiting for their SIGHUP.
 const ALONE: Duration = Duration::from_secs(5);
-
-/// Time after a start in which a seed takes no step towards a distant CONFIG. The seed may have
-/// been restored, and the peers may know the lists that have led there. Other steps would fork the
-/// history.
-const WAIT_FOR_PEERS: Duration = Duration::from_secs(4);
 
 /// Time for which a removed seed waits to be added again, if its CONFIG was written anew with the
 /// same seeds.
@@ -69,27 +54,21 @@ pub(super) struct SeedListChanges {
     was_rewritten: bool,
     /// Whether this seed was removed from the list while it had this version of the file.
     was_removed: bool,
-    /// Whether it was removed with an earlier version. It then proposes nothing, but the others may
-    /// add it.
+    /// Whether it was removed with an earlier version. The others may then add it.
     may_return: bool,
-    /// Whether it returns only if another seed proposes that, whatever its CONFIG requests. A file
+    /// Whether it waits to be added only for [`RETURN_TIME`], whatever its CONFIG requests. A file
     /// that was restored from a backup looks newly written too, and only the other seeds can tell
     /// that from an edit.
     awaits_invitation: bool,
     /// Time since which it waits to be added.
     waits_since: IgnoredInEq<Option<Time>>,
-    /// The end of `WAIT_FOR_PEERS`, if this seed has started with members.
-    waits_for_peers_until: IgnoredInEq<Time>,
-    paxos: Paxos,
-    goals: Goals,
+    agreement: Agreement,
     adoption: Adoption,
-    /// Processes that are connected as seeds, and are not in the list.
+    /// Processes that are connected as seeds of a newer list, and are not in this seed's list.
     applicants: BTreeSet<Addr>,
-    /// The seed that another one has last proposed to add.
-    proposed: Option<Addr>,
     /// Time since which this seed has not reached a quorum.
     alone_since: IgnoredInEq<Option<Time>>,
-    /// Time since which no quorum has this seed's CONFIG, although that needs one.
+    /// Time since which no quorum has this seed's CONFIG, although that requests a change.
     unshared_since: IgnoredInEq<Option<Time>>,
 }
 
@@ -102,12 +81,9 @@ impl SeedListChanges {
             may_return: false,
             awaits_invitation: false,
             waits_since: IgnoredInEq(None),
-            waits_for_peers_until: IgnoredInEq::default(),
-            paxos: Paxos::new(rng_seed),
-            goals: Goals::default(),
+            agreement: Agreement::new(rng_seed),
             adoption: Adoption::default(),
             applicants: BTreeSet::new(),
-            proposed: None,
             alone_since: IgnoredInEq(None),
             unshared_since: IgnoredInEq(None),
         }
@@ -115,7 +91,7 @@ impl SeedListChanges {
 
     /// Sets the state that was on disk.
     pub(crate) fn recover(&mut self, kept: &KeptLists) {
-        self.paxos.recover(kept.vow.clone());
+        self.agreement.paxos.recover(kept.vow.clone());
 
         // A seed that retires deletes its lists, and stores the time of its CONFIG with a flag.
         let removed = kept.config.filter(|written| written & REMOVED != 0 && kept.lists.is_empty());
@@ -126,9 +102,7 @@ impl SeedListChanges {
 
     /// Handles the start of the process.
     pub(crate) fn start(&mut self, cx: &mut SeedContext<'_>) {
-        if cx.registry.size() > 0 {
-            *self.waits_for_peers_until = cx.turn.now + WAIT_FOR_PEERS;
-        }
+        self.agreement.start(cx);
 
         // A removed seed has missed the lists that renewed the identities of other seeds.
         if self.was_removed || self.may_return {
@@ -142,7 +116,7 @@ impl SeedListChanges {
     /// Begins again with an empty disk and the seeds of CONFIG.
     pub(crate) fn restart(&mut self, electorate: &mut Electorate) {
         electorate.assume_config();
-        self.paxos.restart();
+        self.agreement.paxos.restart();
         *self.alone_since = None;
     }
 
@@ -261,9 +235,7 @@ impl SeedListChanges {
 
         // Dial the seeds that CONFIG adds. Then finish a change that has begun, or begin the next.
         self.connect(cx);
-        if self.is_under_way(cx.electorate) || self.goals.next(cx, course).is_some() {
-            self.paxos.retry_soon(cx.turn.now);
-        }
+        self.agreement.schedule(cx);
     }
 
     /// Warns of a CONFIG that cannot be reached without the operator.
@@ -271,15 +243,15 @@ impl SeedListChanges {
         let now = cx.turn.now;
         let course = course_of(cx);
 
-        // A change of more than one seed needs the same CONFIG at a quorum.
-        let is_unshared =
-            course == Course::Far && !self.goals.is_config_shared(cx) && !lacks_quorum(cx);
+        // A change needs the same CONFIG at a quorum.
+        let is_shared = self.agreement.goals.is_config_shared(cx);
+        let is_unshared = course.is_reachable() && !is_shared && !lacks_quorum(cx);
         track_since(&mut self.unshared_since, is_unshared, now);
 
         let advice = if course.is_request() && self.has_long_lacked_quorum(now) {
             advice::OLD_SEEDS_SILENT.words(cx.electorate.reader())
         } else if self.unshared_since.is_some_and(|since| now.since(since) >= ALONE) {
-            advice::ONE_SEED_AT_A_TIME.words(cx.electorate.reader())
+            advice::LIST_NOT_SHARED.words(cx.electorate.reader())
         } else {
             return;
         };
@@ -298,7 +270,7 @@ impl SeedListChanges {
 
         if self.awaits_invitation {
             // This seed was removed while it was stopped. Its file may only look new because it is
-            // from a backup, so it leaves the proposal of its return to the others.
+            // from a backup, so it does not wait for ever.
             //
             // The time runs only while they could add it but have not begun to: a quorum is
             // connected, this seed has their registry, and it has accepted no list that names it.
@@ -310,8 +282,7 @@ impl SeedListChanges {
             }
         } else if self.may_return && course_of(cx) == Course::Behind {
             // The file is new, but its seeds are those of a list that is no longer in force. So
-            // this seed proposes nothing, and only `may_return` keeps `check_config` from retiring
-            // it.
+            // only `may_return` keeps `check_config` from retiring this seed.
             let since = *self.waits_since.get_or_insert(cx.turn.now);
             if cx.turn.now.since(since) >= RETURN_TIME {
                 self.may_return = false;
@@ -340,16 +311,10 @@ impl SeedListChanges {
         self.was_removed && electorate.network().is_assumed()
     }
 
-    /// Whether this seed has accepted a list that is not in force here yet.
-    fn is_under_way(&self, electorate: &Electorate) -> bool {
-        self.paxos.is_under_way(electorate.list().number)
-    }
-
     /// Whether this process is a seed, or has accepted a list that makes it one. Such a list may be
     /// in force already, and then the other seeds rely on this one.
     pub(crate) fn may_be_seed(&self, electorate: &Electorate) -> bool {
-        let accepted =
-            if self.is_under_way(electorate) { self.paxos.accepted_list() } else { None };
+        let accepted = self.agreement.list_under_way(electorate);
         electorate.is_listed() || accepted.is_some_and(|list| list.contains(&electorate.me()))
     }
 
@@ -392,8 +357,9 @@ impl SeedListChanges {
     /// CONFIG, those in a list that may come next, and the applicants. After a long absence a seed
     /// may reach only those in its CONFIG.
     fn connect(&self, cx: &mut SeedContext<'_>) {
-        let accepted = self.paxos.accepted_list().into_iter().flat_map(|list| &list.seeds);
-        let coming = accepted.chain(self.adoption.awaited_seeds()).chain(&self.proposed);
+        let accepted =
+            self.agreement.paxos.accepted_list().into_iter().flat_map(|list| &list.seeds);
+        let coming = accepted.chain(self.adoption.awaited_seeds());
         let configured = cx.electorate.network().configured().iter();
         let candidates = configured.chain(coming).chain(&self.applicants).copied().collect();
 
@@ -405,8 +371,7 @@ impl SeedListChanges {
     ///
     /// A seed with an outdated list is admitted, so that it can receive the newer lists. An
     /// *applicant* is admitted and also dialled, because only then do its messages count. That is a
-    /// process with a newer list or, over plain links, one that wants to become a seed. Over
-    /// encrypted links the CONFIG of the seeds has to name a new seed.
+    /// process with a newer list. A new seed is not admitted here: CONFIG has to name it.
     pub(crate) fn admits(&mut self, cx: &mut SeedContext<'_>, hello: &Hello) -> bool {
         // `hello.list` and `told_number` are the numbers of the lists in force there and here. They
         // are 0 at a process that has no list yet, and only assumes the seeds of its CONFIG.
@@ -421,12 +386,8 @@ impl SeedListChanges {
         let was_seed =
             hello.list == 0 && hello.config != network.seeds() && network.has_had(&hello.config);
 
-        // Only over plain (unencrypted) links, where nothing is signed, may any process apply. Even
-        // then one of the two needs a list that it can send the other.
-        let knows_list = !network.is_assumed() || hello.list > 0;
-        let may_apply = !cx.electorate.is_signing() && knows_list;
         let has_newer_list = hello.list > network.told_number();
-        let is_applicant = (may_apply || has_newer_list) && self.add_applicant(hello.from);
+        let is_applicant = has_newer_list && self.add_applicant(hello.from);
         if is_applicant {
             self.connect(cx);
         }
@@ -528,7 +489,7 @@ impl SeedListChanges {
         // A new seed on plain links has neither a list nor signatures by which to judge a sender.
         let trusts_any_sender = network.is_assumed() && !cx.electorate.is_signing();
         // This seed has voted for the newest list itself, so any process may report it as chosen.
-        let confirms_accepted = match (self.paxos.accepted_list(), lists.last()) {
+        let confirms_accepted = match (self.agreement.paxos.accepted_list(), lists.last()) {
             (Some(ours), Some(theirs)) => ours.is_same(theirs),
             _ => false,
         };
@@ -583,17 +544,7 @@ impl SeedListChanges {
                 }
             }
 
-            // The seeds and identities that the sender wants in the next list. With them a quorum
-            // may now want the same change (a goal). Then this seed schedules a proposal, unless
-            // one is scheduled already.
-            ListNews::Intent(intent) => {
-                let had_goal = self.goals.next(cx, course_of(cx)).is_some();
-                self.goals.received(cx, seed, intent);
-                let is_scheduled = had_goal && self.paxos.wake_at().is_some();
-                if !is_scheduled && self.goals.next(cx, course_of(cx)).is_some() {
-                    self.paxos.retry_soon(cx.turn.now);
-                }
-            }
+            ListNews::Intent(intent) => self.agreement.intent_received(cx, seed, intent),
         }
     }
 
@@ -636,8 +587,7 @@ impl SeedListChanges {
 
         // The Paxos round for this list is over, and the applicants in it have become seeds.
         self.applicants.retain(|applicant| !list.contains(applicant));
-        self.proposed = None;
-        self.paxos.decided(cx.turn.now);
+        self.agreement.paxos.decided(cx.turn.now);
 
         let new = cx.electorate.network().lists_after(known);
         cx.broadcast(Reconfiguration::InForce(cx.electorate.network().lists_for_seed(known)));
@@ -663,66 +613,16 @@ impl SeedListChanges {
 
     /// Time of the next attempt, or of the next check of CONFIG.
     pub(crate) fn wake_at(&self) -> Option<Time> {
-        self.paxos.wake_at()
+        self.agreement.wake_at()
     }
 
-    /// Handles the timer of Paxos. It repeats an open request, or proposes the next seed list if
-    /// there is something to change.
     pub(crate) fn wake(&mut self, cx: &mut SeedContext<'_>) {
-        let is_due = self.paxos.due(cx.turn.now);
-        if !is_due {
-            return;
-        }
-        if let Some(question) = self.paxos.repeat(cx.turn.now) {
-            self.ask(cx, question);
-            return;
-        }
-
-        // The seeds in force may propose. Over plain links a process that wants to become a seed
-        // may do so too, unless it was removed and has to wait for the others to add it. Either
-        // needs to have received the list in force.
-        let network = cx.electorate.network();
-        let may_add_itself = !cx.electorate.is_signing() && !self.awaits_invitation;
-        let may_propose = cx.electorate.is_listed() || may_add_itself;
-        if network.is_assumed() || !may_propose {
-            return;
-        }
-
-        // A list that this seed has accepted may have been chosen, so Paxos has to finish it first.
-        // Otherwise propose the next step towards CONFIG, or new identities.
-        let accepted = self.paxos.accepted_list().filter(|list| succeeds(list, network.list()));
-        let accepted = accepted.map(|list| list.seeds.clone());
-        let Some(seeds) = accepted.or_else(|| self.goals.next(cx, course_of(cx))) else { return };
-        let next = cx.electorate.next_list(cx.turn.wall().millis(), seeds);
-
-        // This seed proposes only a list that it would accept itself.
-        let me = cx.electorate.me();
-        if let Some(reason) = self.objection(cx, &next) {
-            note_delay(cx, &next, me, &reason);
-            self.paxos.retry_soon(cx.turn.now);
-            return;
-        }
-
-        let prepare = self.paxos.propose(cx.turn.now, cx.turn.wall(), me, next);
-        self.ask(cx, PaxosQuestion::new(prepare));
+        self.agreement.wake(cx);
     }
 
-    /// Sends a request to all seeds that have not answered it, this one included. The other seeds
-    /// get it only once the round is on this seed's disk.
-    fn ask(&mut self, cx: &mut SeedContext<'_>, question: PaxosQuestion) {
-        let PaxosQuestion { request, answered } = question;
-        if self.paxos.is_round_durable() {
-            let others = cx.connections.seeds_and_candidates();
-            let others: Vec<Addr> = others.filter(|seed| !answered.contains(seed)).collect();
-            for seed in others {
-                cx.send(&seed, request.clone());
-            }
-        }
-
-        let me = cx.electorate.me();
-        if !answered.contains(&me) {
-            self.question_received(cx, me, request);
-        }
+    /// Sends the proposer an answer that has become durable.
+    pub(crate) fn answer(&mut self, cx: &mut SeedContext<'_>, to: Addr, answer: Reconfiguration) {
+        self.agreement.answer(cx, to, answer);
     }
 
     /// Handles a message of another seed about seed lists.
@@ -736,338 +636,18 @@ impl SeedListChanges {
         match message {
             Reconfiguration::InForce(lists) => self.lists_received(cx, bootstrap, seed, lists),
             Reconfiguration::Prepare { .. } | Reconfiguration::Accept { .. } => {
-                self.question_received(cx, seed, message);
+                self.agreement.question_received(cx, seed, message);
             }
             Reconfiguration::Promise { .. }
             | Reconfiguration::Accepted { .. }
-            | Reconfiguration::Declined { .. } => self.answer_received(cx, seed, message),
+            | Reconfiguration::Declined { .. } => self.agreement.answer_received(cx, seed, message),
         }
     }
-
-    /// Handles a `Prepare` or an `Accept` for the next seed list, as an acceptor of Paxos. The
-    /// proposer `seed` may be this seed. A promise or an accept is sent only once it is on disk.
-    fn question_received(
-        &mut self,
-        cx: &mut SeedContext<'_>,
-        seed: Addr,
-        question: Reconfiguration,
-    ) {
-        let (number, round) = match &question {
-            Reconfiguration::Prepare { list, round } => (*list, *round),
-            Reconfiguration::Accept { list, round } => (list.number, *round),
-            _ => return,
-        };
-
-        // Rounds are clock times. A promise for one in the far future would block all later
-        // changes.
-        if round.number > greatest_round(&cx.turn) {
-            let reason = "the two clocks are decades apart: look at them".to_owned();
-            return self.decline(cx, seed, number, round, reason);
-        }
-
-        // Over encrypted links, where votes are signed, only seeds may propose. Over unencrypted
-        // links a process that wants to become a seed may too. No sender can prove there which
-        // process it is, so none is excluded.
-        let may_propose = cx.electorate.is_seed(&seed) || !cx.electorate.is_signing();
-        let is_next_list = number == cx.electorate.list().number + 1;
-        if !is_next_list || !may_propose {
-            return;
-        }
-
-        let result = match question {
-            Reconfiguration::Accept { list, .. } => {
-                if let Some(reason) = self.objection(cx, &list) {
-                    return self.decline(cx, seed, number, round, reason);
-                }
-                self.accept(cx, seed, round, list)
-            }
-            _ => self.promise(cx, seed, round, number),
-        };
-        if let Err(promised) = result {
-            let reason = "has promised a later round".to_owned();
-            let declined =
-                Reconfiguration::Declined { list: number, round, promised: Some(promised), reason };
-            self.answer(cx, seed, declined);
-        }
-    }
-
-    /// Promises a round for the list with this number, and persists that with the answer. Fails
-    /// with the later round that was promised already.
-    fn promise(
-        &mut self,
-        cx: &mut SeedContext<'_>,
-        proposer: Addr,
-        round: Round,
-        number: u64,
-    ) -> Result<(), Round> {
-        let state = self.paxos.promise(number, round)?;
-        let answer =
-            Reconfiguration::Promise { list: number, round, accepted: state.accepted.clone() };
-        persist_and_answer(cx, state, proposer, answer);
-        Ok(())
-    }
-
-    /// Accepts a list, and persists that with the answer. Fails with the later round that was
-    /// promised already.
-    fn accept(
-        &mut self,
-        cx: &mut SeedContext<'_>,
-        proposer: Addr,
-        round: Round,
-        list: SeedList,
-    ) -> Result<(), Round> {
-        let signature = cx.electorate.sign_list(&list);
-        let answer = Reconfiguration::Accepted { list: list.number, round, signature };
-        let state = self.paxos.accept(round, list)?;
-
-        // The proposer may crash before it has sent the list to the others. Then this seed finishes
-        // the attempt.
-        self.paxos.retry_late(cx.turn.now);
-
-        persist_and_answer(cx, state, proposer, answer);
-        Ok(())
-    }
-
-    /// Declines a request for another reason than the promise of a later round.
-    fn decline(
-        &mut self,
-        cx: &mut SeedContext<'_>,
-        seed: Addr,
-        list: u64,
-        round: Round,
-        reason: String,
-    ) {
-        self.answer(cx, seed, Reconfiguration::Declined { list, round, promised: None, reason });
-    }
-
-    /// Sends an answer to the proposer, which may be this seed.
-    pub(crate) fn answer(&mut self, cx: &mut SeedContext<'_>, to: Addr, answer: Reconfiguration) {
-        if to == cx.electorate.me() {
-            self.answer_received(cx, to, answer);
-        } else {
-            cx.send(&to, answer);
-        }
-    }
-
-    /// Handles the answer of a seed to this seed's `Prepare` or `Accept`, as the proposer of the
-    /// next seed list.
-    fn answer_received(&mut self, cx: &mut SeedContext<'_>, seed: Addr, answer: Reconfiguration) {
-        match answer {
-            Reconfiguration::Promise { round, accepted, .. } => {
-                self.promised(cx, seed, round, accepted)
-            }
-            Reconfiguration::Accepted { round, signature, .. } => {
-                self.accepted(cx, seed, round, signature);
-            }
-            // Another proposer has a later round. An implausibly late one is ignored.
-            Reconfiguration::Declined { round, promised: Some(promised), .. }
-                if promised.number <= greatest_round(&cx.turn) =>
-            {
-                self.paxos.preempted(cx.turn.now, round, promised);
-            }
-            // That seed objects to the list for now. The request is repeated.
-            Reconfiguration::Declined { promised: None, reason, .. } => {
-                let list = self.paxos.proposed_list().unwrap_or(cx.electorate.list()).clone();
-                note_delay(cx, &list, seed, &reason);
-            }
-            _ => {}
-        }
-    }
-
-    /// Handles the Paxos promise of `seed` for the round in which this seed proposes the next seed
-    /// list. `accepted` is the list that `seed` had accepted before.
-    ///
-    /// After its own promise this seed sends the `Prepare` to the others. After those of a quorum
-    /// it sends the `Accept`.
-    fn promised(
-        &mut self,
-        cx: &mut SeedContext<'_>,
-        seed: Addr,
-        round: Round,
-        accepted: Option<(Round, SeedList)>,
-    ) {
-        let now = cx.turn.now;
-
-        // Paxos has to propose a list that a seed has accepted before. But the value that is agreed
-        // on is only its seeds. Its time and identities may be outdated, and then no seed would
-        // accept it again. So a new list is made with those seeds.
-        let list_with = |seeds| cx.electorate.next_list(cx.turn.wall().millis(), seeds);
-        let accept =
-            self.paxos.promised(now, seed, round, accepted, cx.electorate.list(), list_with);
-
-        // This seed's own promise shows that the round number is on its disk. The others get the
-        // `Prepare` only then, or this seed could reuse the number after a crash.
-        let has_become_durable =
-            seed == cx.electorate.me() && self.paxos.round_persisted(now, round);
-
-        if let Some(accept) = accept {
-            // A quorum has promised.
-            self.ask(cx, PaxosQuestion::new(accept));
-        } else if has_become_durable && let Some(mut question) = self.paxos.repeat(now) {
-            question.answered.insert(seed);
-            self.ask(cx, question);
-        }
-    }
-
-    /// Counts an accept of the list that this seed proposes. With enough accepts the list is
-    /// chosen, and comes into force once it is on disk.
-    fn accepted(
-        &mut self,
-        cx: &mut SeedContext<'_>,
-        seed: Addr,
-        round: Round,
-        signature: Option<Signature>,
-    ) {
-        // Other seeds could not verify an accept without its signature.
-        if let Some(list) = self.paxos.proposed_list()
-            && !cx.electorate.has_signed_list(&seed, list, signature.as_ref())
-        {
-            return;
-        }
-
-        // `OldQuorumAlone` is a defect that only tests plant.
-        let ignores_next_quorum = cx.electorate.flaw() == Flaw::OldQuorumAlone;
-        let chosen =
-            self.paxos.accepted(seed, round, signature, cx.electorate.list(), ignores_next_quorum);
-        let Some(list) = chosen else { return };
-
-        let removes_this_seed = cx.electorate.is_listed() && !list.contains(&cx.electorate.me());
-        if removes_this_seed {
-            // Storing this list would retire this seed. But if the message is lost, the others may
-            // need its vote again. So it only sends the list, and stores it when another seed has
-            // done so and sent it back.
-            cx.broadcast(Reconfiguration::InForce(vec![list]));
-        } else {
-            cx.persist(vec![PendingWrite::Lists(vec![list])]);
-        }
-    }
-
-    /// Returns the reason why this seed neither proposes nor accepts `next` as the next seed list
-    /// now. `None` if it agrees. If the list adds a seed that is not connected, this seed also
-    /// dials it.
-    fn objection(&mut self, cx: &mut SeedContext<'_>, next: &SeedList) -> Option<String> {
-        // With one change at a time, each quorum of a list shares a seed with each quorum of the
-        // next one.
-        let list = cx.electorate.list();
-        if !succeeds(next, list) {
-            return Some("it is not the list in force with one seed more or one less".to_owned());
-        }
-
-        // This seed has to be up to date.
-        if !cx.voting.may_vote {
-            return Some("has no registry yet that it can rely on".to_owned());
-        }
-        // CONFIG differs from the list in several seeds. This seed may have been restored from a
-        // backup, and peers may soon send it the later lists that have led to the seeds in CONFIG.
-        if cx.turn.now < *self.waits_for_peers_until && course_of(cx) == Course::Far {
-            return Some("has just started, and the peers may know a later list".to_owned());
-        }
-        if cx.electorate.flaw() == Flaw::EmptyVoter {
-            // A defect that only tests plant.
-            return None;
-        }
-        // A comparison of registries with a quorum makes sure that no granted change of a member is
-        // lost with the old list.
-        if !cx.connections.has_compared_with_quorum(list.number, list.quorum()) {
-            return Some("has not compared with a quorum since the last change".to_owned());
-        }
-
-        if next.since > (cx.turn.wall() + MAX_AHEAD).millis() {
-            return Some("it is from the future: look at the clocks".to_owned());
-        }
-        if let Some(seed) = seed_with_other_identity(cx, next) {
-            return Some(format!("it says that another process is at {seed}"));
-        }
-
-        // Over encrypted links a seed signs only a step towards its own CONFIG, so a change needs
-        // the operator's edit at a quorum. Over unencrypted links a new seed may propose itself,
-        // without an edit at the others.
-        let Difference { added, removed } = list.difference(&next.seeds);
-        if cx.electorate.is_signing() {
-            let configured = cx.electorate.network().configured();
-            let agrees = added.iter().all(|seed| configured.contains(seed))
-                && !removed.iter().any(|seed| configured.contains(seed));
-            if !agrees {
-                return Some(advice::OWN_LIST_DIFFERS.words(cx.electorate.reader()).to_owned());
-            }
-        }
-
-        // A new seed has to be connected, and have the registry. An unreachable seed would only
-        // make a quorum harder to form.
-        let me = cx.electorate.me();
-        let absent = added.iter().find(|seed| **seed != me && !cx.connections.is_voting(seed))?;
-        if !cx.connections.contains(absent) {
-            self.proposed = Some(*absent);
-            self.connect(cx);
-        }
-        Some(format!("does not hear {absent} yet, or that seed lacks the registry"))
-    }
-}
-
-/// Returns a seed to which `next` gives another identity than the one that this seed has pinned.
-fn seed_with_other_identity(cx: &SeedContext<'_>, next: &SeedList) -> Option<Addr> {
-    let in_force = cx.electorate.list();
-    for (seed, identity) in next.decided_identities(in_force) {
-        let differs = match cx.electorate.network().pin_of(&seed) {
-            Some(pin) => pin != identity,
-            // A seed to add has no pin before it has answered.
-            None => in_force.contains(&seed),
-        };
-        if differs {
-            return Some(seed);
-        }
-    }
-    None
-}
-
-/// Writes the state of the acceptor to disk. The proposer is sent `answer` afterwards.
-fn persist_and_answer(
-    cx: &mut SeedContext<'_>,
-    state: AcceptorState,
-    proposer: Addr,
-    answer: Reconfiguration,
-) {
-    cx.persist(vec![PendingWrite::Acceptor {
-        state: Box::new(state),
-        to: proposer,
-        answer: Box::new(answer),
-    }]);
-}
-
-/// How the seeds in this seed's CONFIG relate to the list in force.
-fn course_of(cx: &SeedContext<'_>) -> Course {
-    cx.electorate.network().course(Some(cx.electorate.me()))
-}
-
-/// Whether `next` may come after `list`: with one seed more or less, or with new identities.
-fn succeeds(next: &SeedList, list: &SeedList) -> bool {
-    next.follows(list) || next.renews(list)
-}
-
-/// The highest plausible round number, given that rounds are clock times. Without this limit, one
-/// seed could use `u64::MAX` and block all later changes.
-fn greatest_round(turn: &SeedTurn<'_>) -> u64 {
-    turn.wall().millis().saturating_add(MAX_AHEAD_MILLIS).saturating_mul(1_000)
 }
 
 /// Whether this seed is connected with less than a quorum.
 fn lacks_quorum(cx: &SeedContext<'_>) -> bool {
     cx.connections.connected() < cx.electorate.network().quorum()
-}
-
-/// Logs why the next list is not in force yet. If a seed's CONFIG lacks the change, an operator has
-/// to update it. All other reasons resolve on their own.
-fn note_delay(cx: &mut SeedContext<'_>, next: &SeedList, by: Addr, reason: &str) {
-    let keys = vec![
-        ("number", next.number.to_string()),
-        ("seeds", Addr::join(&next.seeds)),
-        ("by", by.to_string()),
-        ("reason", reason.to_owned()),
-    ];
-    // A seed that is being removed needs no new CONFIG.
-    let needs_operator = advice::OWN_LIST_DIFFERS.is(reason) && next.contains(&by);
-    let severity = if needs_operator { Severity::Warn } else { Severity::Info };
-    cx.note_change(severity, "seed list waits", by, reason, keys);
 }
 
 /// Sends a process that has just connected the seed lists that it lacks. It also gets the IP

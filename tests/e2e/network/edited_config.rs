@@ -53,6 +53,20 @@ fn the_third_seed_returns_after_a_run_with_two() {
 }
 
 #[test]
+fn one_seed_that_restarts_with_a_truncated_config_removes_no_seed() {
+    let mut network = Network::with_three_seeds();
+    let seeds = network.seeds();
+    network.kill(seeds[0]);
+    network.sandbox.write_config(&seeds[..2]);
+    network.start_seed(seeds[0]);
+
+    network
+        .wait_for("the warning", |log| log.of_node(seeds[0], "seed list refused").next().map(drop));
+    assert_eq!(network.log.events("seed list in force").count(), 0);
+    assert!(network.is_running(seeds[2]));
+}
+
+#[test]
 fn a_seed_whose_config_is_older_than_its_removal_stops_and_names_a_fresh_start() {
     let mut network = Network::with_three_seeds();
     let seeds = network.seeds();

@@ -67,13 +67,14 @@ struct Stage {
 }
 
 impl Stage {
-    /// Writes CONFIG, sends SIGHUP to one seed, and waits until all seeds have the list that is
-    /// `steps` versions later.
+    /// Writes CONFIG, sends SIGHUP to the seeds that stay, and waits until all seeds have the list
+    /// that is `steps` versions later.
     fn change(&mut self, seeds: &[SocketAddr], steps: u64) {
         self.network.sandbox.write_config(seeds);
-        let reader = *self.seeds.iter().find(|seed| seeds.contains(seed)).unwrap();
         let began = Instant::now();
-        self.network.signal(reader, "HUP");
+        for seed in self.seeds.iter().filter(|seed| seeds.contains(seed)) {
+            self.network.signal(*seed, "HUP");
+        }
         self.number += steps;
         let everybody: Vec<SocketAddr> = seeds.iter().chain(&self.peers).copied().collect();
         let number = self.number;

@@ -14,7 +14,7 @@ pub(crate) enum Course {
     Behind,
     /// CONFIG requests one seed more, one less, or one for another.
     Near,
-    /// CONFIG requests more changes, for which a quorum of the seeds needs the same CONFIG.
+    /// CONFIG requests more changes.
     Far,
     /// CONFIG has no seed of the list in force, so it names another network.
     Foreign,
@@ -23,6 +23,11 @@ pub(crate) enum Course {
 impl Course {
     pub(crate) fn is_request(self) -> bool {
         !matches!(self, Self::InForce | Self::Behind)
+    }
+
+    /// Whether CONFIG requests a list that the seeds can reach, if a quorum of them has it.
+    pub(crate) fn is_reachable(self) -> bool {
+        matches!(self, Self::Near | Self::Far)
     }
 }
 

@@ -28,10 +28,44 @@ fn three(signed: bool) -> Cluster {
     cluster
 }
 
+/// Gives the first two seeds, a quorum of three, a new CONFIG.
+fn configure_quorum(cluster: &mut Cluster, seeds: &[u16], written: u64) {
+    (0..2).for_each(|id| cluster.configure(id, seeds, written));
+}
+
+/// Starts the fourth seed, and adds it to the CONFIG of a quorum.
+fn add_fourth(cluster: &mut Cluster, written: u64) {
+    configure_quorum(cluster, &[0, 1, 2, 3], written);
+    cluster.start_with(3, network(&[0, 1, 2, 3]), written);
+}
+
+fn count_logged(cluster: &Cluster, id: usize, words: &str) -> usize {
+    cluster.events.iter().filter(|(by, event)| *by == id && event.words() == words).count()
+}
+
 #[test]
-fn a_new_seed_joins_if_its_config_adds_it_to_the_list() {
+fn one_seed_with_a_truncated_config_removes_no_seed_and_blocks_no_later_change() {
+    for signed in [false, true] {
+        let mut cluster = three(signed);
+        cluster.kill(0);
+        cluster.start_with(0, network(&[0, 1]), 5);
+        cluster.pass(10 * SECOND);
+        assert!(cluster.stopped.is_empty(), "{signed}");
+        assert_eq!(in_force(&cluster, 1), (1, vec![0, 1, 2]), "{signed}");
+        assert_eq!(count_logged(&cluster, 0, "seed list refused"), 1, "{signed}");
+
+        // Each quorum now includes the seed that had the truncated CONFIG.
+        cluster.kill(2);
+        add_fourth(&mut cluster, 6);
+        cluster.pass(3 * SECOND);
+        assert_eq!(in_force(&cluster, 1), (2, vec![0, 1, 2, 3]), "{signed}");
+    }
+}
+
+#[test]
+fn a_new_seed_catches_up_and_counts_for_the_quorum() {
     let mut cluster = three(false);
-    cluster.start_with(3, network(&[0, 1, 2, 3]), 1);
+    add_fourth(&mut cluster, 1);
     cluster.pass(SECOND);
     for id in 0..4 {
         assert_eq!(in_force(&cluster, id), (2, vec![0, 1, 2, 3]), "at {id}");
@@ -51,7 +85,7 @@ fn a_new_seed_joins_if_its_config_adds_it_to_the_list() {
 #[test]
 fn a_seed_that_is_removed_stops_and_the_others_go_on() {
     let mut cluster = three(false);
-    cluster.configure(0, &[0, 1], 5);
+    configure_quorum(&mut cluster, &[0, 1], 5);
     cluster.pass(SECOND);
     assert_eq!(cluster.stopped, [2]);
     cluster.kill(2);
@@ -64,8 +98,8 @@ fn a_seed_that_is_removed_stops_and_the_others_go_on() {
     cluster.kill(2);
     assert_eq!(cluster.stopped, [2, 2]);
     assert_eq!(in_force(&cluster, 0), (2, vec![0, 1]));
-    // An operator has written its CONFIG again, which requests that it becomes a seed. The request
-    // survives a restart, even if no other seed was running.
+    // An operator has written its CONFIG again, so it waits for the others to add it. That survives
+    // a restart, even if no other seed was running.
     (0..2).for_each(|id| cluster.kill(id));
     cluster.start_with(2, network(&[0, 1, 2]), 1);
     cluster.kill(2);
@@ -73,6 +107,9 @@ fn a_seed_that_is_removed_stops_and_the_others_go_on() {
     (0..2).for_each(|id| cluster.start(id));
     cluster.start_with(2, network(&[0, 1, 2]), 1);
     cluster.pass(SECOND);
+    assert_eq!(in_force(&cluster, 0), (2, vec![0, 1]));
+    configure_quorum(&mut cluster, &[0, 1, 2], 6);
+    cluster.pass(10 * SECOND);
     assert_eq!(in_force(&cluster, 0), (3, vec![0, 1, 2]));
 }
 
@@ -81,7 +118,7 @@ fn a_seed_that_is_removed_stops_and_the_others_go_on() {
 #[test]
 fn a_removed_seed_founds_no_network_with_one_that_has_lost_its_disk() {
     let mut cluster = three(false);
-    cluster.configure(0, &[0, 1], 5);
+    configure_quorum(&mut cluster, &[0, 1], 5);
     cluster.pass(SECOND);
     assert_eq!(cluster.stopped, [2]);
     (0..3).for_each(|id| cluster.kill(id));
@@ -99,7 +136,7 @@ fn a_removed_seed_founds_no_network_with_one_that_has_lost_its_disk() {
 #[test]
 fn a_seed_that_crashes_before_it_learns_of_its_addition_founds_no_second_network() {
     let mut cluster = three(false);
-    cluster.start_with(3, network(&[0, 1, 2, 3]), 1);
+    add_fourth(&mut cluster, 1);
     cluster.pass(SECOND);
     (0..4).for_each(|id| cluster.kill(id));
     cluster.lists[3].lists.truncate(1);
@@ -180,8 +217,8 @@ fn a_dead_seed_is_replaced_by_one_at_another_address() {
     let mut cluster = three(false);
     cluster.kill(2);
     cluster.start_with(4, network(&[0, 1, 4]), 3);
-    cluster.configure(0, &[0, 1, 4], 3);
-    cluster.pass(2 * SECOND);
+    configure_quorum(&mut cluster, &[0, 1, 4], 3);
+    cluster.pass(3 * SECOND);
     for id in [0, 1, 4] {
         assert_eq!(in_force(&cluster, id), (3, vec![0, 1, 4]), "at {id}, one step after the other");
     }
@@ -192,23 +229,16 @@ fn a_dead_seed_is_replaced_by_one_at_another_address() {
 }
 
 #[test]
-fn one_config_with_several_changes_is_refused_and_an_outdated_one_is_logged() {
+fn an_outdated_config_is_logged_and_changes_nothing_back() {
     let mut cluster = three(false);
-    let told = |cluster: &Cluster, id: usize, words: &str| {
-        let of = |(by, event): &&(usize, Event)| *by == id && event.words() == words;
-        cluster.events.iter().filter(of).count()
-    };
-    cluster.configure(0, &[0, 1, 2, 3, 4], 5);
-    cluster.pass(10 * SECOND);
-    assert_eq!((in_force(&cluster, 0).0, told(&cluster, 0, "seed list refused")), (1, 1));
-    cluster.start_with(3, network(&[0, 1, 2, 3]), 6);
+    add_fourth(&mut cluster, 6);
     cluster.pass(SECOND);
-    assert_eq!(in_force(&cluster, 1).0, 2);
-    assert_eq!(told(&cluster, 1, "CONFIG is behind"), 1, "it follows, and says so once");
-    cluster.kill(1);
-    cluster.start(1);
+    assert_eq!(in_force(&cluster, 2).0, 2);
+    assert_eq!(count_logged(&cluster, 2, "CONFIG is behind"), 1, "it follows, and says so once");
+    cluster.kill(2);
+    cluster.start(2);
     cluster.pass(3 * SECOND);
-    assert_eq!(in_force(&cluster, 1), (2, vec![0, 1, 2, 3]), "an old file changes nothing back");
+    assert_eq!(in_force(&cluster, 2), (2, vec![0, 1, 2, 3]));
 }
 
 #[test]
@@ -221,19 +251,21 @@ fn concurrent_proposals_of_the_same_list_commit_it_once() {
 }
 
 #[test]
-fn a_list_change_with_encrypted_links_needs_a_quorum_of_configs() {
-    let mut cluster = three(true);
-    cluster.start_with(3, network(&[0, 1, 2, 3]), 5);
-    cluster.pass(SECOND);
-    assert_eq!(in_force(&cluster, 0).0, 1, "nobody makes itself a seed");
-    cluster.configure(0, &[0, 1, 2, 3], 5);
-    cluster.pass(SECOND);
-    assert_eq!(in_force(&cluster, 0).0, 1, "nor does one seed alone");
-    cluster.configure(1, &[0, 1, 2, 3], 5);
-    cluster.pass(3 * SECOND);
-    for id in 0..4 {
-        assert_eq!(in_force(&cluster, id), (2, vec![0, 1, 2, 3]), "at {id}");
-        assert!(cluster.seed(id).is_voting(), "{id} votes");
+fn a_list_change_needs_a_quorum_of_configs() {
+    for signed in [false, true] {
+        let mut cluster = three(signed);
+        cluster.start_with(3, network(&[0, 1, 2, 3]), 5);
+        cluster.pass(SECOND);
+        assert_eq!(in_force(&cluster, 0).0, 1, "nobody makes itself a seed");
+        cluster.configure(0, &[0, 1, 2, 3], 5);
+        cluster.pass(SECOND);
+        assert_eq!(in_force(&cluster, 0).0, 1, "nor does one seed alone");
+        cluster.configure(1, &[0, 1, 2, 3], 5);
+        cluster.pass(3 * SECOND);
+        for id in 0..4 {
+            assert_eq!(in_force(&cluster, id), (2, vec![0, 1, 2, 3]), "at {id}");
+            assert!(cluster.seed(id).is_voting(), "{id} votes");
+        }
     }
 }
 
@@ -264,7 +296,7 @@ fn open_changes_are_decided_under_the_new_list() {
     cluster.register(0, peer_addr(5));
     cluster.start(1);
     cluster.start(2);
-    cluster.start_with(3, network(&[0, 1, 2, 3]), 5);
+    add_fourth(&mut cluster, 5);
     cluster.pass(3 * SECOND);
     let record = cluster.seed(0).registry().alive(&peer_addr(5)).cloned();
     (0..4).for_each(|id| {
