@@ -170,7 +170,7 @@ fn builder() -> Builder {
     // All pages are read and compared with their checksums. Without this, redb trusts a file that
     // was closed properly. If such a file was damaged later, redb panics at some point, and a
     // second panic during unwinding aborts the process. One case is still not detected: a seed was
-    // killed, and a page of its very last commit is damaged as well. Then redb treats that commit as
+    // killed, and a page of its very last commit is damaged too. Then redb treats that commit as
     // unfinished. A replica rules that out by commits in two phases.
     builder.set_cache_size(CACHE).set_check_integrity_on_open(true);
     builder
