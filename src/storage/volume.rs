@@ -91,6 +91,12 @@ impl Volume {
         self.spare() < self.margin() + NEARLY_FULL
     }
 
+    /// Whether the database can take `bytes` of changes only by reusing the pages of the values
+    /// that they replace, and has the room for the commits that free those pages.
+    pub(crate) fn needs_reuse(&self, bytes: u64) -> bool {
+        (NEARLY_FULL..bytes).contains(&self.spare())
+    }
+
     /// The room for further changes, if those in the journal still need `promised` bytes. The
     /// database and the journal take `used` bytes.
     pub(crate) fn room(&self, promised: u64, used: u64) -> DiskRoom {
@@ -98,6 +104,7 @@ impl Volume {
         DiskRoom {
             for_clients: spare.saturating_sub(self.margin()) / EXPANSION,
             for_replicas: spare / EXPANSION,
+            free: self.spare(),
             used: used + self.reserved,
         }
     }

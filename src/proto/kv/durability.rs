@@ -27,6 +27,9 @@ const LEAST_ROOM: u64 = 1 << 10;
 /// Bytes of room with which a disk does not count as full, whatever it has refused. The longest
 /// value fits.
 const AMPLE_ROOM: u64 = 3 << 20;
+/// Free bytes that a snapshot leaves while it replaces the stored values. The database needs them
+/// for the commits that free the pages of those values.
+const ROOM_TO_REPLACE: u64 = 16 << 20;
 
 /// The answer to a client's write, which leaves once enough replicas have the write.
 #[derive(Debug)]
@@ -285,6 +288,14 @@ impl DurableQueue {
     /// Whether the disk has room for changes of this many bytes that another replica has accepted.
     pub(crate) fn has_room_for_replica(&self, bytes: usize) -> bool {
         bytes as u64 <= self.room_for_replicas()
+    }
+
+    /// Whether the journal has room for `bytes` more of a snapshot, and the database for the
+    /// `growth` of the store. The other new values take the pages of those that they replace.
+    pub(crate) fn has_room_to_replace(&self, bytes: usize, growth: usize) -> bool {
+        // The pages of the database may be half empty.
+        let needed = (self.unwritten_bytes + bytes + 2 * growth) as u64 + ROOM_TO_REPLACE;
+        needed <= self.room.unwrap_or(DiskRoom::UNLIMITED).free
     }
 
     /// Bytes that the disk can still take for the writes of other replicas, beyond the batches on

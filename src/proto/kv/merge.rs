@@ -134,6 +134,11 @@ impl Merge {
         self.merged.get(key)
     }
 
+    /// The bytes of the store at the beginning, and of the result so far.
+    pub(crate) fn bytes_before_and_after(&self) -> (usize, usize) {
+        (self.held.bytes(), self.merged.bytes())
+    }
+
     /// Queues writes that the store has just applied, so that the result gets them too.
     pub(crate) fn note(&mut self, applied: &[Arc<Write>]) {
         self.applied_meanwhile.extend(applied.iter().cloned());

@@ -50,18 +50,21 @@ pub struct DiskRoom {
     pub(crate) for_clients: u64,
     /// For writes that other replicas have accepted. It is larger, because those cannot be refused.
     pub(crate) for_replicas: u64,
+    /// The free bytes of the volume, before the database has taken the changes in the journal. A
+    /// snapshot that replaces the stored values needs little more than its room in the journal.
+    pub(crate) free: u64,
     /// The bytes that the files of the replica take.
     pub(crate) used: u64,
 }
 
 impl DiskRoom {
     pub(crate) const UNLIMITED: Self =
-        Self { for_clients: u64::MAX, for_replicas: u64::MAX, used: 0 };
+        Self { for_clients: u64::MAX, for_replicas: u64::MAX, free: u64::MAX, used: 0 };
 
     /// The room of a simulated disk.
     #[cfg(feature = "planted")]
     pub fn new(for_clients: u64, for_replicas: u64, used: u64) -> Self {
-        Self { for_clients, for_replicas, used }
+        Self { for_clients, for_replicas, free: for_replicas, used }
     }
 }
 

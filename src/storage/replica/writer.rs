@@ -3,7 +3,7 @@
 //! Clients wait only for the journal. A [checkpoint](ReplicaWriter::checkpoint_step) is written in
 //! [slices](ReplicaWriter::write_slice) with the next changes in between, and the file is compacted
 //! by a further thread. Only the last slice is durable, so the database on disk is always the state
-//! of one checkpoint.
+//! of one checkpoint. The exception is a snapshot for which the volume has no second room.
 //!
 //! A full volume does not stop the writer. The journal keeps what the database has no room for, and
 //! the machine refuses further values until deletes or the operator have made room.
@@ -259,8 +259,12 @@ impl ReplicaWriter {
 
     /// The room for further changes. A stuck writer has none.
     pub(crate) fn room(&self) -> DiskRoom {
-        let promised = if self.stuck.is_some() { u64::MAX } else { self.pending.bytes() };
-        self.volume.room(promised, self.file_length() + self.journal.length())
+        let used = self.file_length() + self.journal.length();
+        let room = self.volume.room(self.pending.bytes(), used);
+        match self.stuck {
+            Some(_) => DiskRoom { for_clients: 0, for_replicas: 0, free: 0, ..room },
+            None => room,
+        }
     }
 
     fn file_length(&self) -> u64 {
@@ -576,8 +580,8 @@ impl ReplicaWriter {
     }
 
     /// Moves one *slice* of the journal's changes into the database: up to this many keys and
-    /// bytes. The slice that leaves nothing pending ends the checkpoint. Only that last slice is
-    /// durable, so the database on disk is always the state of one checkpoint.
+    /// bytes. The slice that leaves nothing pending ends the checkpoint. Unless room is short, only
+    /// that last slice is durable, so the database on disk is the state of one checkpoint.
     fn write_slice(&mut self, max_keys: usize, max_bytes: u64) -> Result<(), redb::Error> {
         // A snapshot of another replica is as large as the store. So its pieces are read from the
         // journal one at a time, when a slice has room.
@@ -596,7 +600,11 @@ impl ReplicaWriter {
         let is_last = self.pending.keys.is_empty() && !self.pending.has_pieces();
         if !is_last {
             if !keys.is_empty() {
-                let growth = database::commit(database, &keys, &Ending::Volatile)?;
+                // Only a durable commit frees the pages of replaced values. After a crash, the
+                // journal completes such a checkpoint.
+                let frees_pages = self.volume.needs_reuse(self.pending.bytes());
+                let ending = if frees_pages { Ending::Durable } else { Ending::Volatile };
+                let growth = database::commit(database, &keys, &ending)?;
                 self.content_changed(growth);
                 self.count_slice()?;
             }

@@ -135,10 +135,14 @@ pub struct SmallVolume {
 
 impl SmallVolume {
     pub fn at(dir: &Path) -> Self {
+        Self::of_size(dir, 32)
+    }
+
+    fn of_size(dir: &Path, mebibytes: usize) -> Self {
         fs::create_dir(dir).unwrap();
-        let mount = "mount -t tmpfs -o size=32m tmpfs \"$0\" && echo && exec cat";
+        let mount = format!("mount -t tmpfs -o size={mebibytes}m tmpfs \"$0\" && echo && exec cat");
         let mut holder =
-            Piped::console(clean_command("unshare").args(["-m", "sh", "-c", mount]).arg(dir));
+            Piped::console(clean_command("unshare").args(["-m", "sh", "-c", &mount]).arg(dir));
         holder.hear();
         let path = format!("/proc/{}/root{}", holder.process.0.id(), dir.display()).into();
         Self { _holder: holder.process, path }
@@ -182,6 +186,46 @@ fn a_full_volume_refuses_values_and_still_starts_and_deletes() {
     replicas.kill(0);
     start_ready(&mut replicas, &dir);
     assert_eq!(keys(addr), left + 1);
+}
+
+#[test]
+fn a_peer_whose_values_were_all_rewritten_catches_up_without_a_second_room_for_them() {
+    require!(Mounts);
+    const KEYS: usize = 48;
+    let mut replicas = Replicas::on_loopback(2);
+    let addrs = replicas.addrs.clone();
+
+    // The volume has room for the old values, for the new ones in the journal, and for some pages.
+    let volume = SmallVolume::of_size(&replicas.path("small"), 88);
+    let options = ["--data-dir", volume.path.to_str().unwrap()];
+    let write_all = |letter: &str| {
+        let value = json!(letter.repeat(500_000));
+        (0..KEYS).for_each(|key| drop(put(addrs[0], &format!("k{key}"), value.clone())));
+    };
+    let has_all = |letter: char| {
+        let has = |key| {
+            let (_, found) = get(addrs[1], &format!("/kvs/k{key}"))?;
+            found["value"].as_str()?.starts_with(letter).then_some(())
+        };
+        until("it has the values", || has(0).and(has(KEYS - 1)));
+    };
+
+    replicas.start(0, &addrs[..1], &["--ephemeral"]);
+    replicas.start(1, &addrs[..1], &options);
+    replicas.wait_for_view(&[0, 1]);
+    write_all("a");
+    has_all('a');
+    assert_eq!(replicas.stop(1, "TERM"), Some(0));
+
+    write_all("b");
+    replicas.start(1, &addrs[..1], &options);
+    replicas.wait_for_view(&[0, 1]);
+    has_all('b');
+
+    let dir = volume.path.join(format!("peer-{}-{}", addrs[1].ip(), addrs[1].port()));
+    until("the database has taken the journal", || {
+        (fs::metadata(dir.join("store.journal")).ok()?.len() < 500_000).then_some(())
+    });
 }
 
 #[test]

@@ -21,6 +21,10 @@ pub(super) struct Merging {
     pub attempt: Attempt,
     /// The batch with the last piece on its way to the disk. None before the first one.
     last_piece_batch: Option<u64>,
+    /// Bytes of the versions that the steps so far have stored.
+    added: usize,
+    /// Whether those fit on the disk only in place of the versions that they replace.
+    needs_replaced_room: bool,
     /// The changes so far, for a disk that takes no pieces.
     changes: Vec<StoreChange>,
     /// The changed keys, for the program that follows the store. Empty if they are too many.
@@ -44,6 +48,8 @@ impl Merging {
             merge,
             attempt,
             last_piece_batch: None,
+            added: 0,
+            needs_replaced_room: false,
             changes: Vec::new(),
             changed: Vec::new(),
             missed: 0,
@@ -69,7 +75,7 @@ impl Merging {
         let changes: Vec<StoreChange> = keys.iter().map(store).collect();
         let added: usize =
             changes.iter().filter(|change| stores_versions(change)).map(StoreChange::size).sum();
-        if added > 0 && !disk.has_room_for_replica(added) {
+        if !self.fits(disk, added, is_complete) {
             return Stepped::NoRoom;
         }
         self.note_changed(keys);
@@ -86,6 +92,22 @@ impl Merging {
         }
 
         if is_complete { Stepped::Complete } else { Stepped::Unfinished }
+    }
+
+    /// Counts a step that stores `added` bytes. Returns whether the disk has room for the merge so
+    /// far.
+    fn fits(&mut self, disk: &DurableQueue, added: usize, is_complete: bool) -> bool {
+        self.added += added;
+        self.needs_replaced_room |= added > 0 && !disk.has_room_for_replica(added);
+        if !self.needs_replaced_room {
+            return true;
+        }
+
+        // Later steps may still remove any of the old values, so only the last one knows the size
+        // of the result.
+        let (before, after) = self.merge.bytes_before_and_after();
+        let least_after = if is_complete { after } else { self.added };
+        disk.has_room_to_replace(added, least_after.saturating_sub(before))
     }
 
     /// Gives up the merge. The store stays as it was.

@@ -261,7 +261,7 @@ fn a_snapshot_with_few_of_many_keys_is_served_in_steps() {
 fn a_full_disk_refuses_values_and_snapshots_but_not_deletes() {
     let mut mesh = Mesh::of(vec![filled("127.0.0.1:0@7"), StoreState::new("".into())]);
     mesh.request(1, Request::put("own", value(json!(1))));
-    mesh.replicas[1].disk.set_room(DiskRoom { for_clients: 0, for_replicas: 0, used: 0 });
+    mesh.replicas[1].disk.set_room(DiskRoom::new(0, 0, 0));
     mesh.request(1, Request::put("refused", value(json!(1))));
     mesh.request(1, Request::delete("own"));
     mesh.turn(1, |it, turn, _, _| it.begin_sync(turn, 0));
@@ -281,7 +281,7 @@ fn a_full_disk_refuses_values_and_snapshots_but_not_deletes() {
 fn a_disk_counts_as_full_until_it_has_room_for_the_last_refused_write() {
     let mut mesh = Mesh::of(vec![StoreState::new("".into())]);
     let is_full_with = |mesh: &mut Mesh, room| {
-        mesh.replicas[0].disk.set_room(DiskRoom { for_clients: room, for_replicas: room, used: 0 });
+        mesh.replicas[0].disk.set_room(DiskRoom::new(room, room, 0));
         mesh.replicas[0].disk.is_full()
     };
     assert!(is_full_with(&mut mesh, 100) && !is_full_with(&mut mesh, 10_000));
