@@ -469,7 +469,10 @@ impl<M: Hosted> Host<M> {
 
             // After a change of the network keys, both ends of each link prove which keys they
             // have. A link without a common key is closed at a deadline.
-            Inbound::KeysChanged => self.prove_keys(self.conns.open.keys().copied().collect()),
+            Inbound::KeysChanged => {
+                self.keeper.check_all(now);
+                self.prove_keys(self.conns.open.keys().copied().collect());
+            }
             Inbound::ProofsDue(conns) => self.end_unproved(now, conns),
 
             // The handles in this process send closures, which make a command or read the machine.

@@ -5,6 +5,7 @@ use std::io;
 
 use super::StorageError;
 use super::small_file::{Directory, SmallFile};
+use crate::proto::base::address::Addr;
 use crate::proto::peer::PeerMachine;
 
 /// Name of the file.
@@ -19,8 +20,15 @@ impl LineageFile {
     /// the peer would otherwise join the first network that it reaches.
     pub(crate) fn open(dir: impl Into<Directory>) -> Result<(Self, String), StorageError> {
         let file = SmallFile::new(dir, FILE);
-        let text = file.read(|text| PeerMachine::check_lineage(text).map(|()| text.to_owned()))?;
+        let text =
+            file.read(|text| PeerMachine::members_in_lineage(text).map(|_| text.to_owned()))?;
         Ok((Self(file), text.unwrap_or_default()))
+    }
+
+    /// The present and former members that the peer of this directory has known, and its own
+    /// address.
+    pub(crate) fn members(dir: impl Into<Directory>) -> Result<Vec<Addr>, StorageError> {
+        Ok(SmallFile::new(dir, FILE).read(PeerMachine::members_in_lineage)?.unwrap_or_default())
     }
 
     /// Stores this text, and returns once it is on disk.

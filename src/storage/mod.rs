@@ -9,6 +9,7 @@ mod given_seeds;
 #[cfg(feature = "encryption")]
 mod identity;
 mod journal;
+mod last_keys;
 mod lineage;
 mod logged;
 mod memory;
@@ -32,7 +33,7 @@ use crate::proto::base::mutex::lock;
 use crate::proto::machine::{Batch, DiskRoom};
 use redb::{Builder, Database, DatabaseError, ReadableTable, TableDefinition, WriteTransaction};
 
-pub(crate) use addresses::AddressesFile;
+pub(crate) use addresses::{AddressesFile, DataDisksFile};
 pub(crate) use given_seeds::GivenSeedsFile;
 #[cfg(feature = "encryption")]
 pub(crate) use identity::open_security;
@@ -40,6 +41,7 @@ pub(crate) use identity::open_security;
 pub(crate) use identity::secret_file;
 #[cfg(feature = "encryption")]
 pub(crate) use identity::{has_secret, open_secret};
+pub(crate) use last_keys::LastKeys;
 pub(crate) use lineage::LineageFile;
 pub(crate) use logged::LoggedFile;
 pub(crate) use memory::{MemoryDisk, MemoryWriter};
@@ -47,6 +49,8 @@ pub(crate) use own_name::{keep_own_name, read_own_name};
 pub use registry::OpenStore;
 pub(crate) use registry::RegistryState;
 pub use replica::OpenReplica;
+#[cfg(feature = "programs")]
+pub(crate) use replica::has_unused_keys;
 pub(crate) use seed_notes::{SeedNotesFile, foreign_data};
 pub(crate) use small_file::Directory;
 pub(crate) use tags::{Cover, TagsFile};

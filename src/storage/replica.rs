@@ -154,6 +154,18 @@ impl OpenReplica {
     }
 }
 
+/// Whether the replica in `dir` may have keys, and no peer has it open. It changes no file.
+#[cfg(feature = "programs")]
+pub(crate) fn has_unused_keys(dir: &Path) -> bool {
+    let file = dir.join(FORMAT.name);
+    match redb::ReadOnlyDatabase::open(&file) {
+        Ok(database) => database::may_have_keys(&database).unwrap_or(true),
+        Err(redb::DatabaseError::DatabaseAlreadyOpen) => false,
+        // After a crash, only a peer that starts can read the file.
+        Err(_) => file.exists(),
+    }
+}
+
 /// A journal that was read at the start.
 struct OpenJournal {
     journal: Journal,

@@ -147,6 +147,9 @@ kinds! {
     "DataDisks::Listed" Envelope::DataDisks(DataDisks::Listed(_)),
     "DataDisks::Add" Envelope::DataDisks(DataDisks::Add),
     "DataDisks::Remove" Envelope::DataDisks(DataDisks::Remove(_)),
+    "DataDisks::Holds" Envelope::DataDisks(DataDisks::Holds { .. }),
+    "DataDisks::LocksUsed" Envelope::DataDisks(DataDisks::LocksUsed),
+    "Custody::Unheard" Envelope::Custody(Custody::Unheard(_)),
     "DeathVote" Envelope::DeathVote(_),
     "Rejection" Envelope::Rejection(_),
     "ToClaimant::Waiters" Envelope::ToClaimant(ToClaimant::Waiters { .. }),
@@ -211,6 +214,15 @@ fn of_claims() -> Vec<Envelope> {
         line(LineState::Unready),
         ToClaimant::Vote { name: name(), token, sent, vote: ClaimVote::Granted }.into(),
         ToClaimant::Released { name: name(), token }.into(),
+    ]
+}
+
+fn of_empty_replicas() -> Vec<Envelope> {
+    let time_left = Some(Duration::from_secs(5));
+    vec![
+        Envelope::DataDisks(DataDisks::Holds { time_left, has_had_data: true }),
+        Envelope::DataDisks(DataDisks::LocksUsed),
+        Custody::Unheard(vec![addr(6001)]).into(),
     ]
 }
 
@@ -455,6 +467,7 @@ pub fn examples() -> Vec<Envelope> {
         of_version_16(),
         of_version_17(),
         of_version_18(),
+        of_empty_replicas(),
     ]
     .concat()
 }

@@ -10,6 +10,7 @@ use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::machine::commands::{AboutSeeds, ConfiguredSeeds};
 use rumormill::internals::proto::machine::network::Network;
 use rumormill::internals::proto::machine::network::notes::SeedNotes;
+use rumormill::internals::proto::message::data_disks::ListedDisk;
 use sha2::{Digest, Sha256};
 
 use super::node::{Kind, Node, NodeId};
@@ -51,11 +52,12 @@ fn identity_of(node: &Node) -> Identity {
     Identity(Sha256::digest(words).into())
 }
 
-/// The files `seeds.json` and `known-seeds` of a node.
+/// The files `seeds.json`, `known-seeds` and `data-disks` of a node.
 #[derive(Clone, Debug, Default)]
 pub struct SeedFiles {
     pub notes: Option<SeedNotes>,
     pub pins: Vec<(Addr, Identity)>,
+    pub data_disks: Vec<ListedDisk>,
 }
 
 impl SeedFiles {

@@ -50,6 +50,7 @@
 //! - [`recovery`] moves, wipes and restores seeds, and edits CONFIG.
 //! - [`turnover`] replaces all peers several times. In [`writers`] every member writes.
 //! - [`copies`] has writes that wait for a second disk. In [`absent_data`] new peers lack the data.
+//! - [`sequences`] goes through all short sequences of starts, writes, stops, kills and wipes.
 //! - [`sizes`] crosses the usual bounds. In [`reverts`] nodes go back in time.
 //! - [`data_state`] has crashes and power cuts, after which peers have to be ready.
 //! - [`planted`] shows that the checkers find planted bugs.
@@ -173,6 +174,8 @@ mod regions;
 mod restarts;
 #[cfg(test)]
 mod reverts;
+#[cfg(test)]
+mod sequences;
 #[cfg(test)]
 mod services;
 #[cfg(test)]

@@ -127,6 +127,8 @@ pub struct World {
     pub replica_disks: BTreeMap<NodeId, Disk<ReplicaDisk>>,
     /// The nodes whose disks sync nothing, as bits. A write that was made meanwhile is lost.
     pub hung_disks: u64,
+    /// The peers that run with `--ephemeral`, as bits. Their disks are lost at each end.
+    pub ephemeral: u64,
     /// The nodes whose disks take longer for each write, and by how much.
     pub slow_disks: BTreeMap<NodeId, Duration>,
     /// The sizes of those disks that have one.
@@ -199,6 +201,7 @@ impl World {
             disks: BTreeMap::new(),
             replica_disks: BTreeMap::new(),
             hung_disks: 0,
+            ephemeral: 0,
             slow_disks: BTreeMap::new(),
             volumes: BTreeMap::new(),
             peer_files: BTreeMap::new(),
@@ -352,7 +355,8 @@ impl World {
             seed = seed.signing(signer, []);
         }
 
-        let SeedFiles { notes, pins } = self.seed_files.get(&id).cloned().unwrap_or_default();
+        let SeedFiles { notes, pins, data_disks } =
+            self.seed_files.get(&id).cloned().unwrap_or_default();
         let kept = &self.disks.entry(id).or_default().kept;
         let records = kept.registry.iter().map(|(peer, record)| (*peer, record.clone()));
         seed.recalling(notes, pins)
@@ -360,6 +364,7 @@ impl World {
             .with_claims(kept.claims.values().cloned())
             .with_last_holders(kept.last_holders.clone(), kept.missed_holders)
             .with_lists(kept.lists.clone())
+            .with_data_disks(data_disks)
     }
 
     /// Makes the machine of a peer from the node's files and the disk of its replica.
@@ -379,7 +384,8 @@ impl World {
 
         // The small files have what the last process knew about the seeds and the other peers.
         if has_seeds {
-            let SeedFiles { notes, pins } = self.seed_files.get(&id).cloned().unwrap_or_default();
+            let SeedFiles { notes, pins, .. } =
+                self.seed_files.get(&id).cloned().unwrap_or_default();
             peer = peer.recalling(notes, pins);
         }
         let PeerFiles { lineage, neighbours } =
@@ -389,7 +395,7 @@ impl World {
             peer = peer.linked_before(neighbours);
         }
 
-        peer.recovered(store)
+        if has_node(self.ephemeral, id) { peer.carrying(store) } else { peer.recovered(store) }
     }
 
     /// Plants a defect in all processes, also in those that run.
@@ -526,6 +532,9 @@ impl World {
         if self.nodes[id].is_seed() && !self.disks_survive {
             self.lose_disk(id);
         }
+        if has_node(self.ephemeral, id) {
+            self.lose_replica_disk(id);
+        }
     }
 
     /// Decides what the next process of a node finds, when the present one ends. The small files
@@ -534,6 +543,9 @@ impl World {
         let node = &self.nodes[id];
         if let Some(network) = node.network() {
             self.seed_files.entry(id).or_default().keep(network);
+        }
+        if let Some(seed) = node.seed() {
+            self.seed_files.entry(id).or_default().data_disks = seed.data_disks().to_vec();
         }
         if let Some(peer) = node.peer() {
             self.peer_files

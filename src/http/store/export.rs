@@ -54,9 +54,8 @@ pub(crate) async fn export(
     peer.store().settle(seen).await?;
 
     // The export of a new replica would look like a whole backup, and lack the keys of the others.
-    if !peer.look(PeerMachine::has_whole_store).await? {
+    if let Some(reason) = peer.look(PeerMachine::export_refusal).await? {
         let error = "This replica has not heard from the others yet; try again later";
-        let reason = "its export may lack their keys; GET /ready names what it waits for";
         return Err(ApiError::new(Code::ReplicaJoining, error).with("reason", reason));
     }
 
@@ -169,7 +168,7 @@ mod tests {
         let welcome =
             Welcome { role, from, incarnation: 7, leaving: false, clock: 0, identity: None };
         peer.handle(now, Input::Opened { conn, welcome, version: HIGHEST }, &mut effects);
-        assert!(peer.neighbours() == [from] && !peer.has_whole_store());
+        assert!(peer.neighbours() == [from] && peer.export_refusal().is_some());
         let replica = ReplicaState::Synced(VersionVector::new());
         let message = Custody::State(PeerState { is_stopping: false, replica }).into();
         peer.handle(now, Input::Received { conn, message }, &mut effects);
@@ -179,6 +178,6 @@ mod tests {
             Members::Peers { records: Vec::new(), context: VersionVector::new(), caught_up: true };
         let message = Envelope::members(list, vec![Founding { at: 1, by: from }]);
         peer.handle(now, Input::Received { conn, message }, &mut effects);
-        assert!(peer.has_whole_store());
+        assert_eq!(peer.export_refusal(), None);
     }
 }

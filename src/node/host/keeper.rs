@@ -49,7 +49,7 @@ impl<M: Hosted> KeptFile<M> {
     pub(crate) fn new<T: Clone + PartialEq + Send + 'static>(
         revision: fn(&M, &M::Waiters) -> u64,
         mut stored: Option<T>,
-        content: fn(&M) -> Option<T>,
+        content: impl Fn(&M) -> Option<T> + Send + 'static,
         write: impl FnMut(&T) -> io::Result<()> + Send + 'static,
     ) -> Self {
         let write = Arc::new(Mutex::new(write));
@@ -155,6 +155,13 @@ impl<M: Hosted> Keeper<M> {
                 let _ = inbox.send(Inbound::FileWritten { index, is_written }).await;
                 is_written
             }));
+        }
+    }
+
+    /// Makes each file due, after a change outside the machine. Unchanged content is not written.
+    pub(crate) fn check_all(&mut self, now: Time) {
+        for kept in &mut self.files {
+            kept.due.get_or_insert(now + kept.file.delay);
         }
     }
 

@@ -10,9 +10,9 @@ use super::keeper::KeptFile;
 use crate::net::secure::Security;
 use crate::proto::machine::network::notes::SeedNotes;
 #[cfg(feature = "durable")]
-use crate::{proto::seed::SeedMachine, storage::AddressesFile};
+use crate::{proto::seed::SeedMachine, storage::DataDisksFile};
 #[cfg(feature = "durable")]
-pub(in crate::node) use of_peer::{lineage, logged, neighbours};
+pub(in crate::node) use of_peer::{last_keys, lineage, logged, neighbours};
 
 /// Stores notes, and returns once they are on disk.
 pub(in crate::node) type KeepNotes = Box<dyn FnMut(&SeedNotes) -> io::Result<()> + Send>;
@@ -53,12 +53,12 @@ pub(in crate::node) fn seed_notes<M: Hosted>(
 
 /// A seed's list of the members that have the data on their disks.
 #[cfg(feature = "durable")]
-pub(in crate::node) fn data_disks(file: AddressesFile) -> KeptFile<SeedMachine> {
+pub(in crate::node) fn data_disks(file: DataDisksFile) -> KeptFile<SeedMachine> {
     KeptFile::<SeedMachine>::new(
         |seed, ()| seed.data_disks_revision(),
         None,
         |seed| Some(seed.data_disks().to_vec()),
-        move |members| file.write(members),
+        move |disks| file.write(disks),
     )
 }
 
@@ -66,9 +66,9 @@ pub(in crate::node) fn data_disks(file: AddressesFile) -> KeptFile<SeedMachine> 
 mod of_peer {
     use std::time::Duration;
 
-    use super::KeptFile;
+    use super::{KeptFile, Security};
     use crate::proto::peer::PeerMachine;
-    use crate::storage::{AddressesFile, LineageFile, LoggedFile};
+    use crate::storage::{AddressesFile, Directory, LastKeys, LineageFile, LoggedFile};
 
     /// Time between a delivery and the write of the logged messages. After a crash, the messages of
     /// this time may be logged again.
@@ -106,7 +106,7 @@ mod of_peer {
     /// restart. It changes when members join, and when the peer catches up.
     pub(crate) fn lineage(file: LineageFile, stored: String) -> KeptFile<PeerMachine> {
         let mut kept = KeptFile::<PeerMachine>::new(
-            |peer, waiters| peer.members_revision() + waiters.own_events,
+            |peer, waiters| peer.lineage_revision() + waiters.own_events,
             Some(stored),
             |peer| Some(peer.lineage()),
             move |text| file.write(text),
@@ -115,6 +115,24 @@ mod of_peer {
         // at once.
         kept.pause = |peer| if peer.is_ready() { pause_for_members(peer) } else { Duration::ZERO };
         kept
+    }
+
+    /// The network keys of a peer without seeds, which a reload may change. The rest of `settings`
+    /// stays. `stored` is the content of the file.
+    pub(crate) fn last_keys(
+        dir: Directory,
+        stored: LastKeys,
+        settings: LastKeys,
+        security: Option<Security>,
+    ) -> KeptFile<PeerMachine> {
+        // Without keys there is nothing to record.
+        let content = move |_: &PeerMachine| match &security {
+            Some(security) => {
+                Some(LastKeys { fingerprints: security.fingerprints(), ..settings.clone() })
+            }
+            None => Some(LastKeys::default()),
+        };
+        KeptFile::<PeerMachine>::new(|_, _| 1, Some(stored), content, move |keys| keys.write(&dir))
     }
 
     /// The neighbours of a peer without seeds. If all links are lost, the last ones stay in the

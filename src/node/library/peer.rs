@@ -31,7 +31,8 @@ use crate::proto::membership::tags::TagMap;
 use crate::proto::peer::PeerMachine;
 #[cfg(feature = "durable")]
 use crate::storage::{
-    AddressesFile, Directory, LineageFile, LoggedFile, SeedNotesFile, TagsFile, foreign_data,
+    AddressesFile, Directory, LastKeys, LineageFile, LoggedFile, SeedNotesFile, TagsFile,
+    foreign_data,
 };
 
 /// A running peer.
@@ -124,11 +125,21 @@ fn are_outdated(notes: &SeedNotes, network: &Network, dir: &Directory) -> Result
     Ok(has_lost_seeds && !LineageFile::open(dir)?.1.is_empty())
 }
 
-/// Fails if the data in `dir`, which was stored with these `notes`, is of another network. If only
-/// the seeds can show that, the peer starts and asks them.
+/// The keys and the addresses by which a later start recognises this peer's network.
+#[cfg(feature = "durable")]
+fn keys_and_addresses(config: &PeerConfig, security: Option<&Security>) -> LastKeys {
+    LastKeys {
+        fingerprints: security.map(Security::fingerprints).unwrap_or_default(),
+        addresses: [&[config.me], config.membership.contacts(), config.network.seeds()].concat(),
+    }
+}
+
+/// Fails if the data in `dir`, which was stored with these `notes`, is of another network than this
+/// one with its `settings`. If only the seeds can show that, the peer starts and asks them.
 #[cfg(feature = "durable")]
 fn check_network(
     network: &mut Network,
+    settings: &LastKeys,
     notes: &SeedNotes,
     dir: &Directory,
 ) -> Result<(), StartError> {
@@ -137,8 +148,16 @@ fn check_network(
         return Err(StartError::Setup(foreign_data(dir, &difference)));
     }
 
-    // A network without seeds may get some.
     let former_seeds = notes.all_seeds();
+    if former_seeds.is_empty()
+        && let Some(members) = settings.foreign_members(dir)?
+    {
+        let difference =
+            format!("which has another key and the peers {}", Addr::name_some(&members));
+        return Err(StartError::Setup(foreign_data(dir, &difference)));
+    }
+
+    // A network without seeds may get some.
     if former_seeds.is_empty() || network.seeds().iter().any(|seed| former_seeds.contains(seed)) {
         return Ok(());
     }
@@ -169,7 +188,7 @@ impl Peer {
         if let Some(store) = store {
             machine = machine
                 .with_logged(logged.as_deref())
-                .recovered(store)
+                .carrying(store)
                 .with_lineage(&lineage)
                 .linked_before(neighbours);
         }
@@ -196,12 +215,13 @@ impl Peer {
         config.tags = tags;
         config.check()?;
 
+        let settings = keys_and_addresses(&config, security);
         let (mut notes_file, notes) = SeedNotesFile::open(&dir)?;
         if let Some(notes) = &notes
             && !state.context().is_empty()
             && !are_outdated(notes, &config.network, &dir)?
         {
-            check_network(&mut config.network, notes, &dir)?;
+            check_network(&mut config.network, &settings, notes, &dir)?;
         }
 
         let me = config.me;
@@ -223,7 +243,9 @@ impl Peer {
             let (lineage_file, lineage) = LineageFile::open(&dir)?;
             let neighbours_file = AddressesFile::neighbours(&dir);
             machine = machine.with_lineage(&lineage).linked_before(neighbours_file.read()?);
+            let stored_keys = LastKeys::read(&dir)?;
             files.extend([
+                kept_files::last_keys(dir.clone(), stored_keys, settings, security.cloned()),
                 kept_files::lineage(lineage_file, lineage),
                 kept_files::neighbours(neighbours_file),
             ]);

@@ -34,7 +34,7 @@ use crate::proto::membership::topology::Topology;
 use crate::proto::message::Role;
 use crate::proto::seed::SeedMachine;
 #[cfg(feature = "durable")]
-use crate::storage::{AddressesFile, RegistryState, SeedNotesFile};
+use crate::storage::{DataDisksFile, RegistryState, SeedNotesFile};
 
 /// A running seed.
 ///
@@ -166,7 +166,7 @@ impl Seed {
             .with_last_holders(last_holders, missed_holders)
             .with_lists(lists);
 
-        let disks_file = AddressesFile::data_disks(&dir);
+        let disks_file = DataDisksFile::new(&dir);
         let machine = machine.with_data_disks(disks_file.read()?);
         let files = vec![kept_files::data_disks(disks_file)];
 

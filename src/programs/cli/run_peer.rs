@@ -186,7 +186,8 @@ impl<'a> PeerProcess<'a> {
     }
 
     /// Makes `me` the address of the first peer, and chooses the data directory. Fails if `me` is
-    /// the address of a seed, or if the settings are invalid.
+    /// the address of a seed, if the settings are invalid, or if the peer has left its only store
+    /// at another address.
     fn adopt_address(&mut self, me: Addr) -> Result<(), ExitReason> {
         let args = &self.options;
 
@@ -197,6 +198,7 @@ impl<'a> PeerProcess<'a> {
         self.dir = args.common.state_dir("peer", self.listen.port());
         self.startup.set_address(me, self.dir.is_some());
         if let Some(dir) = &self.dir {
+            data_dir::check_former_store(dir, self.listen, &self.config)?;
             data_dir::warn_of_former(dir, "peer", self.listen, &self.startup.log);
         }
 

@@ -144,6 +144,9 @@ advice! {
     GIVE_UP_DISKS:
         "start one of them again, or go on without their data: peer --attach ADDR give-up --all",
         "start one of them again, or go on without their data: give_up_all_lost_writes() of this peer";
+    CONTACTS_UNHEARD:
+        "this network has begun without these silent contacts, which may have data; start them, or remove each with DELETE /view",
+        "this network has begun without these silent contacts, which may have data; start them, or remove each with operate(OperatorCommand::Remove)";
     GIVE_UP_CONTACT:
         "to start without its data, remove it with DELETE /view",
         "to start without its data, remove it with operate(OperatorCommand::Remove)";

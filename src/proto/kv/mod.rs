@@ -37,6 +37,7 @@ pub(crate) mod condition;
 pub(crate) mod durability;
 mod edits;
 mod heads;
+pub(crate) mod key_life;
 mod merge;
 pub mod message;
 pub mod metadata;

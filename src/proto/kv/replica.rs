@@ -209,8 +209,8 @@ pub struct Replication {
     /// Whether client requests are blocked because other replicas may have newer writes.
     is_on_hold: bool,
     downtime: downtime::Downtime,
-    /// Whether the requests wait whose answer depends on the content of this replica.
-    are_reads_on_hold: bool,
+    /// Whether the requests wait whose answers would report a key as absent.
+    are_absences_on_hold: bool,
     is_stopping: bool,
     upkeep: upkeep::Upkeep,
     /// Whether the application has subscribed to the changes of the store.
@@ -249,7 +249,7 @@ impl Replication {
             audits: audits::Audits::default(),
             is_on_hold: false,
             downtime: downtime::Downtime::default(),
-            are_reads_on_hold: false,
+            are_absences_on_hold: false,
             is_stopping: false,
             is_followed: false,
             logs_writes: false,

@@ -50,15 +50,20 @@ impl Request {
         !matches!(self, Self::Get(_) | Self::List(_))
     }
 
-    /// Whether its outcome depends on the keys that the replica has. That includes conditions, and
-    /// deletes, which do nothing to an absent key.
-    pub(crate) fn reads(&self) -> bool {
-        let is_delete = |edit: &Edit| edit.value.is_none();
+    /// Whether its outcome would take a key for absent, at a replica that `has` only some keys.
+    /// That includes lists, conditions, and deletes, which do nothing to an absent key.
+    pub(crate) fn relies_on_absence(&self, has: impl Fn(&str) -> bool) -> bool {
+        let relies = |edit: &Edit, condition: &Condition| {
+            let reads = edit.value.is_none() || *condition != Condition::default();
+            reads && !has(&edit.key)
+        };
         match self {
-            Self::Get(_) | Self::AllIf(_) | Self::DeletePage { .. } => true,
+            Self::DeletePage { .. } => true,
+            Self::Get(key) => !has(key),
             Self::List(listing) => listing.limit != Some(0),
-            Self::Edit(edit, condition) => is_delete(edit) || *condition != Condition::default(),
-            Self::All(edits) => edits.iter().any(is_delete),
+            Self::Edit(edit, condition) => relies(edit, condition),
+            Self::All(edits) => edits.iter().any(|edit| relies(edit, &Condition::default())),
+            Self::AllIf(edits) => edits.iter().any(|(edit, condition)| relies(edit, condition)),
             Self::Relayed(..) | Self::Restore { .. } => false,
         }
     }

@@ -38,6 +38,10 @@ pub(super) struct Table {
     deadlines: BTreeMap<Replica, Deadlines>,
     /// Number of versions with a time to live but no deadline.
     undated: usize,
+    /// Number of versions without a deadline.
+    lasting: usize,
+    /// The latest deadline since `deadlines` was last empty.
+    last_deadline: IgnoredInEq<Option<Time>>,
     /// Bytes of the keys and their versions.
     bytes: usize,
     /// Number of versions.
@@ -63,6 +67,16 @@ impl Table {
 
     pub(crate) fn has_undated(&self) -> bool {
         self.undated > 0
+    }
+
+    /// Whether a value never expires.
+    pub(crate) fn has_lasting(&self) -> bool {
+        self.lasting > 0
+    }
+
+    /// A time by which all values with a deadline have expired. None if there are none.
+    pub(crate) fn last_deadline(&self) -> Option<Time> {
+        *self.last_deadline
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -144,8 +158,12 @@ impl Table {
             Some(deadline) => {
                 let deadlines = self.deadlines.entry(dot.replica.clone()).or_default();
                 deadlines.insert((deadline, dot.count), key.clone());
+                *self.last_deadline = self.last_deadline().max(Some(deadline));
             }
-            None => self.undated += usize::from(value.ttl().is_some()),
+            None => {
+                self.lasting += 1;
+                self.undated += usize::from(value.ttl().is_some());
+            }
         }
     }
 
@@ -158,7 +176,13 @@ impl Table {
 
         match value.deadline() {
             Some(deadline) => remove(&mut self.deadlines, &dot.replica, &(deadline, dot.count)),
-            None => self.undated -= usize::from(value.ttl().is_some()),
+            None => {
+                self.lasting -= 1;
+                self.undated -= usize::from(value.ttl().is_some());
+            }
+        }
+        if self.deadlines.is_empty() {
+            *self.last_deadline = None;
         }
     }
 

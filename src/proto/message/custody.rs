@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::gossip::{Runs, Tag};
-use crate::proto::base::address::Incarnation;
+use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::version_vector::{Dot, VersionVector};
 
 /// Numbers of messages, by origin.
@@ -17,6 +17,8 @@ pub(crate) type MessageNumbers = Vec<(Tag, Runs)>;
 pub(crate) type Samples = Vec<(Arc<str>, Dot)>;
 /// Maximum number of values in one [`Custody::AskTimeLeft`].
 pub(crate) const MAX_SAMPLES: usize = 32;
+/// Maximum number of addresses in one [`Custody::Unheard`]. Any one of them refuses an export.
+pub(crate) const MAX_UNHEARD: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Custody {
@@ -54,6 +56,9 @@ pub enum Custody {
     Digest(Digest),
     /// A step of the audit that follows a different digest.
     Versions(Box<VersionList>),
+    /// Comes before `State`, unless it is empty: the sender's network has begun without these
+    /// silent contacts, which may have older data. Since protocol version 18.
+    Unheard(Vec<Addr>),
 }
 
 /// A hash of a write, which tells it from another write with the same dot.

@@ -2,6 +2,7 @@
 //! connection's queue.
 
 use super::custody::Custody;
+use super::data_disks::DataDisks;
 use super::order::Ordered;
 use super::progress::Progress;
 use super::signal::{Exchange, Signal};
@@ -13,7 +14,9 @@ impl Envelope {
     /// link on receiving it.
     pub(crate) fn since(&self) -> ProtocolVersion {
         match self {
-            Self::Rejection(_) => VERSION_18,
+            Self::Rejection(_)
+            | Self::Custody(Custody::Unheard(_))
+            | Self::DataDisks(DataDisks::Holds { .. } | DataDisks::LocksUsed) => VERSION_18,
             _ => LOWEST,
         }
     }
@@ -80,6 +83,7 @@ impl Envelope {
                 | Custody::Recovered
                 | Custody::AskTimeLeft(_)
                 | Custody::TimeLeft(_)
+                | Custody::Unheard(_)
                 | Custody::Recap(_) => true,
             },
 

@@ -43,11 +43,6 @@ impl PeerMachine {
             let name = format!("{}@{incarnation}", cx.me());
             self.replica.start(&mut cx.turn(), name.into());
             self.replica.hold_requests();
-
-            // Nor may a replica report keys as absent that it has never had a chance to get.
-            if cx.seeds_decide() && !self.data.was_ever_synced() {
-                self.replica.hold_reads();
-            }
         }
 
         self.needs.start(cx, self.gossip.author.is_checking());
@@ -96,8 +91,9 @@ impl PeerMachine {
                 self.cx.turn().stored(token, Err(StoreError::NoReplica));
             }
             PeerCommand::GiveUpAllLostWrites { token } => {
-                self.data.disks.give_up(&mut self.cx);
-                self.replica.write_off(&mut self.cx.turn(), token)
+                if self.replica.write_off(&mut self.cx.turn(), token) {
+                    self.data.disks.give_up(&self.cx);
+                }
             }
             // This ends a hand-over without waiting for the neighbours.
             PeerCommand::LeaveNow => {
@@ -227,7 +223,7 @@ impl PeerMachine {
                     // wait counts as a removal too.
                     let mut was_awaited = false;
                     for address in seedless.give_up(peer) {
-                        was_awaited |= self.data.give_up(address);
+                        was_awaited |= self.data.give_up(&mut self.cx, address);
                     }
                     if was_awaited { OperatorReply::Removed } else { outcome }
                 }

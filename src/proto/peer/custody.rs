@@ -4,16 +4,16 @@
 use super::PeerMachine;
 use super::context::Context;
 use super::copy_waits::{CopyWaits, Parts};
+use super::data_state::Standing;
 use super::hand_over::{HandOver, Holdings, warn_of_loss};
 use super::leave_hand_over::{self, LeaveHandOver};
 use super::order::DeliveryOrder;
 use crate::proto::base::address::Addr;
-use crate::proto::base::replica_name;
 use crate::proto::base::version_vector::VersionVector;
+use crate::proto::base::{advice, replica_name};
 use crate::proto::flow::OpenPaths;
+use crate::proto::kv::key_life::KeyLife;
 use crate::proto::machine::commands::ToHost;
-#[cfg(feature = "http")]
-use crate::proto::machine::config::Membership;
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::Breach;
 use crate::proto::message::custody::{Custody, PeerState, ReplicaState};
@@ -29,38 +29,24 @@ impl PeerMachine {
 
     /// Whether this replica has had the data of the network, in this run or an earlier one.
     pub fn was_ever_synced(&self) -> bool {
-        self.data.was_ever_synced()
+        self.data.has_had_data()
     }
 
-    /// Whether this replica may serve an export of the store. It may not if it has started empty,
-    /// and other replicas may hold keys that it has not fetched yet.
-    #[cfg(feature = "http")]
-    pub(crate) fn has_whole_store(&self) -> bool {
-        if self.data.had_writes() {
-            return true;
+    /// Why this replica refuses an export, which would pass for a whole backup. None if it has had
+    /// the data of the network.
+    pub fn export_refusal(&self) -> Option<String> {
+        if self.data.standing(&self.cx) == Standing::Whole {
+            return None;
         }
 
-        // Other members may have data until this replica is synced with them.
-        let cx = &self.cx;
-        if cx.members.members().any(|(peer, _)| *peer != cx.me()) {
-            return self.data.is_synced();
+        let unheard: Vec<Addr> = self.cx.lineage.unheard().iter().copied().collect();
+        if unheard.is_empty() {
+            return Some(
+                "its export may lack their keys; GET /ready names what it waits for".into(),
+            );
         }
-
-        // This peer is the only member. Former members, and configured contacts that it has never
-        // met, may still have data. They block the export only while the store is empty, so that
-        // keys which were written here since can be exported.
-        let contacts = match &cx.config.membership {
-            Membership::Open(contacts) => &contacts[..],
-            _ => &[],
-        };
-        let has_former_members = cx.members.iter().any(|(peer, _)| *peer != cx.me());
-        let has_unmet_contacts =
-            contacts.iter().any(|peer| *peer != cx.me() && cx.members.get(peer).is_none());
-        let store = self.replica.store();
-        let may_be_elsewhere =
-            store.context().is_empty() && (has_former_members || has_unmet_contacts);
-
-        cx.own.is_registered() && !self.data.lacks_known_writes(store) && !may_be_elsewhere
+        let advice = advice::CONTACTS_UNHEARD.words(self.cx.config.reader);
+        Some(format!("waiting for {}; {advice}", Addr::join(&unheard)))
     }
 
     /// Checks at the end of a turn whether the replica has the data of the network.
@@ -69,11 +55,18 @@ impl PeerMachine {
             return;
         }
         let around = self.authority.surroundings(&self.cx, &self.data);
-        self.data.check(&mut self.cx, &self.replica, around);
+        self.data.check(&mut self.cx, &mut self.replica, around);
 
-        let has_keys = self.has_disk && self.replica.store().keys().len() > 0;
-        let is_data_disk = has_keys && self.data.was_ever_synced() && !self.cx.own.is_leaving();
-        self.data.disks.report(&mut self.cx, is_data_disk);
+        // A store that moves to another address is listed under that one.
+        let moves = self.keeps_store && self.cx.own.is_stopping();
+        let stays_on_disk = self.has_disk && !moves;
+        let keys = if stays_on_disk { self.replica.store().key_life() } else { KeyLife::None };
+        let is_on_disk = self.replica.disk.is_durable(self.replica.disk.last_batch());
+        self.data.report_disk(&mut self.cx, keys, is_on_disk);
+
+        if self.data.is_log_due(self.cx.now()) {
+            self.log_wait();
+        }
     }
 
     /// Sends whether this peer stops, and whether its replica has the data of the network.
@@ -85,6 +78,11 @@ impl PeerMachine {
         } else {
             ReplicaState::Fetching
         };
+
+        let unheard: Vec<Addr> = self.cx.lineage.unheard().iter().copied().collect();
+        if !unheard.is_empty() {
+            self.cx.turn().send_many(conns.clone(), Custody::Unheard(unheard));
+        }
         let state = PeerState { is_stopping: self.cx.own.is_stopping(), replica };
         self.cx.turn().send_many(conns, Custody::State(state));
     }
@@ -146,7 +144,8 @@ impl PeerMachine {
         self.copies.confirm(&mut self.cx, &mut self.replica);
 
         let has_state_changed = self.states.update(self.cx.own.is_stopping(), self.data.is_ready());
-        if has_state_changed {
+        let has_unheard_changed = self.cx.lineage.take_unheard_change();
+        if has_state_changed || has_unheard_changed {
             self.send_state(self.cx.links());
         }
 
@@ -195,6 +194,10 @@ impl PeerMachine {
                     }
                 }
                 return self.state_received(link.addr, &state);
+            }
+
+            Custody::Unheard(unheard) => {
+                return self.data.unheard_reported(&self.cx, link.addr, unheard);
             }
 
             // The neighbour has sent its leave. This peer confirms that until it has sent its own,
@@ -422,9 +425,6 @@ impl PeerMachine {
 
         self.with_copy_waits(|waits, cx, parts| waits.stop(cx, parts));
         let cx = &mut self.cx;
-        if report.may_others_stay && report.writes == 0 && !self.states.staying(cx).is_empty() {
-            self.data.disks.hand_over(cx);
-        }
         cx.turn().reply(ToHost::Left(report));
 
         self.lifecycle.begin_leave(cx);

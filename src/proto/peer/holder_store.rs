@@ -116,10 +116,15 @@ impl PeerMachine {
         for fence in &client.fences {
             let data = self.claims.holder_mut(self.cx.now(), &fence.held);
             let data = data.ok_or(StoreError::ClaimLost)?;
+
+            // Missing writes are not lost while this replica still looks for the data.
+            if !self.data.has_had_data() && data.missing(self.replica.store()).is_some() {
+                return Err(StoreError::Joining);
+            }
             data.check(&mut self.cx, &fence.held.name, self.replica.store())?;
         }
 
         // A request that waited in the replica might be served after the loss of the name.
-        self.replica.check_ready(&client.request, client.seen.as_ref())
+        self.replica.check_ready(self.cx.now(), &client.request, client.seen.as_ref())
     }
 }

@@ -324,7 +324,7 @@ impl PeerMachine {
 
         // A starting replica, and a new holder of a lock, both wait for peers that may have writes.
         // A failed dial may show that no such peer runs at this address.
-        self.data.dial_ended(&self.cx, dial, &result);
+        self.data.dial_ended(&mut self.cx, dial, &result);
         if failure == Some(OpenFailure::Closed) {
             self.data.dial_closed(self.cx.now(), dial.address());
         }
@@ -381,7 +381,7 @@ impl PeerMachine {
         let Authority::Peers(seedless) = &mut self.authority else { return };
         if welcome.role == Role::Peer && seedless.treat_as_name(&self.cx, dialled) {
             let result = Ok(welcome);
-            self.data.dial_ended(&self.cx, Dial::Name(dialled), &result);
+            self.data.dial_ended(&mut self.cx, Dial::Name(dialled), &result);
             seedless.name_answered(&mut self.cx, dialled, result);
         }
     }
@@ -412,7 +412,7 @@ impl PeerMachine {
                     self.claims.seed_connected(cx, seed);
                 }
                 if seeds.connections().conn_of(&seed) == Some(conn) {
-                    self.data.disks.connected(cx, Remote { conn, addr: seed });
+                    self.data.disks.connected(Remote { conn, addr: seed });
                 }
             }
             Dial::Link(peer) => self.overlay.dial_ended(cx, Remote { conn, addr: peer }, result),
@@ -479,7 +479,7 @@ impl PeerMachine {
             }
 
             (Session::Seed(addr), Envelope::DataDisks(list)) => {
-                self.data.disks.received(Remote { conn, addr }, list)
+                self.data.disks.received(&self.cx, Remote { conn, addr }, list)
             }
 
             // The lasting connections.
@@ -571,6 +571,9 @@ impl PeerMachine {
                 return self.inspector.answer_received(&mut self.cx, command, message);
             }
             Envelope::Custody(Custody::State(state)) => return self.state_received(member, &state),
+            Envelope::Custody(Custody::Unheard(unheard)) => {
+                return self.data.unheard_reported(&self.cx, member, unheard);
+            }
             Envelope::Custody(Custody::Blocked(is_blocked)) => {
                 self.data.set_blocked(member, is_blocked)
             }

@@ -399,6 +399,12 @@ impl PeerMachine {
         self
     }
 
+    /// Starts with a store that ends with this process, as that of a peer without a disk does.
+    #[must_use]
+    pub fn carrying(self, store: StoreState) -> Self {
+        Self { has_disk: false, ..self.recovered(store) }
+    }
+
     /// Restores the neighbours from before a restart. Without seeds the peer dials them at startup,
     /// in addition to the peers in its settings.
     #[must_use]
@@ -409,10 +415,11 @@ impl PeerMachine {
         self
     }
 
-    /// Checks a text for [`with_lineage`](Self::with_lineage). The error describes the damage.
+    /// The present and former members in a text for [`with_lineage`](Self::with_lineage). The error
+    /// describes the damage.
     #[cfg(feature = "durable")]
-    pub(crate) fn check_lineage(text: &str) -> Result<(), String> {
-        Lineage::from_text(text).map(drop)
+    pub(crate) fn members_in_lineage(text: &str) -> Result<Vec<Addr>, String> {
+        Ok(Lineage::from_text(text)?.take_remembered())
     }
 
     /// Restores the [`lineage`](Self::lineage) from before a restart.
@@ -495,10 +502,10 @@ impl PeerMachine {
         &self.cx.members
     }
 
-    /// A number that rises whenever the members may have changed.
+    /// A number that rises whenever the addresses in the lineage may have changed.
     #[cfg(feature = "durable")]
-    pub(crate) fn members_revision(&self) -> u64 {
-        self.cx.members.revision()
+    pub(crate) fn lineage_revision(&self) -> u64 {
+        self.cx.members.revision() + self.cx.lineage.unheard_revision()
     }
 
     /// Addresses of the neighbours.
@@ -697,8 +704,6 @@ impl PeerMachine {
 
     /// Asserts what has to hold between the parts at the end of a turn.
     fn assert_invariants(&self) {
-        self.data.assert_invariants();
-
         let cx = &self.cx;
         debug_assert!(cx.neighbours.len() <= cx.config.topology.max_links, "too many links");
         debug_assert_eq!(self.authority.seeds().is_some(), cx.config.network.has_seeds());

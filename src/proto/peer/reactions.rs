@@ -521,7 +521,6 @@ impl PeerMachine {
         self.order.mark_synced(self.replica.store());
         let links = cx.links();
         self.replica.end_downtime(&mut cx.turn(), &links);
-        self.replica.release_reads(&mut cx.turn());
         self.replica.update_runs(&mut cx.turn(), |runs| runs.keep_name());
         if cx.peers_decide() {
             ListExchange::announce_synced(cx, self.replica.store());

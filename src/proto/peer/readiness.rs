@@ -4,6 +4,7 @@ use super::PeerMachine;
 use super::data_state::Lack;
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
+use crate::proto::machine::event::Severity;
 use crate::proto::machine::readiness::{Obstacle, ObstacleKind, Readiness, waiting_for};
 use crate::proto::message::Refused;
 
@@ -99,6 +100,30 @@ impl PeerMachine {
             return Some(Obstacle::new(ObstacleKind::Members, words));
         }
         None
+    }
+
+    /// Logs what a starting replica waits for. A wait that may need an operator is a warning.
+    pub(super) fn log_wait(&mut self) {
+        const EVENT: &str = "waiting for the data";
+
+        // The other obstacles have lines of their own.
+        let Some(Obstacle { kind: ObstacleKind::Data | ObstacleKind::Members, words }) =
+            self.obstacle()
+        else {
+            return;
+        };
+
+        // The reason of any other wait has counts, whose changes are no news.
+        let (severity, news) = match self.data.lack(&self.cx) {
+            Some(Lack::Silent(_) | Lack::Unreached { .. } | Lack::OnDisks(_)) => {
+                (Severity::Warn, words.as_str())
+            }
+            _ => (Severity::Info, ""),
+        };
+        let me = self.cx.me();
+        if self.cx.is_new_line(EVENT, me, news) {
+            self.cx.turn().note(severity, EVENT, vec![("reason", words)]);
+        }
     }
 
     /// Describes for an operator what the replica lacks, and for which addresses it waits.

@@ -119,7 +119,7 @@ impl SeedParts {
                     last_message: cx.turn.now,
                 };
                 cx.connections.set_peer(conn, session);
-                self.disks.peer_connected(cx, conn);
+                self.disks.peer_connected(cx, conn, self.claims.has_voted());
             }
             Purpose::Council => self.seed_called(cx, conn, hello),
             // A probe ends with the welcome.

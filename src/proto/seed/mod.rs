@@ -96,6 +96,7 @@ use crate::proto::machine::slow_members::SlowMembers;
 use crate::proto::machine::turn::SeedTurn;
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::Record;
+use crate::proto::message::data_disks::ListedDisk;
 use crate::proto::message::last_holders::LastHolders;
 use crate::proto::message::{Council, Message};
 
@@ -151,6 +152,7 @@ enum Part {
     Judge,
     Sync,
     Lists,
+    Disks,
 }
 
 impl SeedMachine {
@@ -259,14 +261,14 @@ impl SeedMachine {
 
     /// Restores the result of [`SeedMachine::data_disks`] from before a restart.
     #[must_use]
-    pub(crate) fn with_data_disks(mut self, members: Vec<Addr>) -> Self {
-        self.parts.disks.members = members;
+    pub fn with_data_disks(mut self, disks: Vec<ListedDisk>) -> Self {
+        self.parts.disks.disks = disks;
         self
     }
 
     /// The members that have the data on their disks. The host keeps them across a restart.
-    pub fn data_disks(&self) -> &[Addr] {
-        &self.parts.disks.members
+    pub fn data_disks(&self) -> &[ListedDisk] {
+        &self.parts.disks.disks
     }
 
     /// A number that rises whenever those members change.
@@ -324,6 +326,7 @@ impl SeedParts {
             (self.judge.wake_at(), Part::Judge),
             (self.sync.wake_at(), Part::Sync),
             (self.lists.wake_at(), Part::Lists),
+            (self.disks.wake_at(), Part::Disks),
         ];
 
         // Of timers due at the same time, `min_by_key` returns the first in the list.
@@ -349,6 +352,7 @@ impl SeedParts {
             Part::Judge => self.judge.wake(cx, &self.deaths),
             Part::Sync => self.sync.remove_expired(cx),
             Part::Lists => self.lists.wake(cx),
+            Part::Disks => self.disks.wake(cx),
         }
     }
 

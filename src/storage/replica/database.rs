@@ -172,6 +172,14 @@ pub(super) fn read_meta(database: &Database) -> Result<Meta, redb::Error> {
     Ok(Meta { format, epoch, known, timeline })
 }
 
+/// Whether a database has keys, or needs its journal, which may have some.
+#[cfg(feature = "programs")]
+pub(super) fn may_have_keys(database: &redb::ReadOnlyDatabase) -> Result<bool, redb::Error> {
+    let transaction = database.begin_read()?;
+    let needs_journal = number(&transaction, EPOCH_KEY)?.is_some();
+    Ok(needs_journal || !transaction.open_table(VERSIONS)?.is_empty()?)
+}
+
 /// A replica as it was read from its files.
 pub(super) struct Recovered {
     pub store: StoreState,

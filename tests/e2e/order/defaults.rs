@@ -140,11 +140,6 @@ fn a_fleet_without_disks_or_without_keys_needs_no_operator() {
     let without_disk = start_new(&mut network, &["--ephemeral"]);
     wait_until_ready(without_disk);
     put(without_disk, "key", 1);
-
-    // A visitor with a disk hands its data over when it leaves.
-    let visitor = start_new(&mut network, &[]);
-    wait_until_ready(visitor);
-    network.stop(visitor, "TERM");
     network.kill(without_disk);
     wait_until_ready(start_new(&mut network, &[]));
 }

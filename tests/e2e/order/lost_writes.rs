@@ -7,7 +7,7 @@ use rumormill::StoreError;
 use serde_json::{Value, json};
 
 use super::cluster::{Cluster, claim, in_time, put, release, request, run};
-use crate::harness::output;
+use crate::harness::{output, wait_until_ready};
 use crate::support::wait::{NEVER, until_async};
 
 /// Writes under each of these names, and restores the store from an export into an empty peer.
@@ -139,4 +139,41 @@ fn the_library_tells_lost_writes_from_late_ones_and_gives_them_up() {
             assert_eq!(claim.missing_writes().await, None);
         }
     });
+}
+
+#[test]
+fn jobs_go_on_after_ephemeral_peers_have_scaled_to_zero() {
+    let mut cluster = Cluster::on_loopback();
+    for signal in ["TERM", "KILL", "TERM"] {
+        let peer = cluster.start_process_with(&[], &["--ephemeral"]);
+        let (code, _, errors) = cluster.lock(peer, &[], "$ATTACH put count 1");
+        assert!(code == 0 && !errors.contains("lost"), "{errors}");
+        cluster.network.stop(peer, signal);
+    }
+}
+
+#[test]
+fn a_wiped_peer_waits_for_the_disk_of_one_that_has_stopped_before_it() {
+    let mut cluster = Cluster::on_loopback();
+    let peers = cluster.start_processes(0..2);
+    put(peers[0], "limit", 5000);
+    for &peer in &peers {
+        assert_eq!(cluster.network.stop(peer, "TERM").0, Some(0));
+    }
+
+    let wiped = peers[1];
+    let dir = format!("data/peer-{}-{}", wiped.ip(), wiped.port());
+    fs::remove_dir_all(cluster.network.path(&dir)).unwrap();
+    cluster.network.start_peer_on(wiped, &["--http", &wiped.to_string()]);
+    cluster.network.wait_for("the reason", |log| {
+        let mut reasons = log.events("waiting for the data").map(|line| line.value("reason"));
+        reasons
+            .any(|reason| reason.contains(&format!("absent members: {}", peers[0])))
+            .then_some(())
+    });
+    assert_eq!(request(wiped, "GET /kvs/limit", &Value::Null).0, 503);
+
+    cluster.start_at(&peers[..1]);
+    wait_until_ready(wiped);
+    assert_eq!(request(wiped, "GET /kvs/limit", &Value::Null).1["value"], 5000);
 }

@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpListener};
 
 use serde_json::json;
 
-use super::replicas::{Replicas, get, put};
+use super::replicas::{Replicas, ask, get, put};
 use crate::support::process::{PEER, clean_command};
 use crate::support::wait::until;
 
@@ -34,10 +34,13 @@ fn a_new_replica_exports_nothing_before_it_has_reached_a_contact() {
     put(old, "k", json!(1));
     replicas.signal(0, "STOP");
     replicas.start(1, &[old], &[]);
-    until("it serves its clients", || get(new, "/kvs/k").filter(|(status, _)| *status == 404));
-    assert_eq!(get(new, "/kvs/export").unwrap().0, 503);
-    put(new, "own", json!(2));
-    assert_eq!(get(new, "/kvs/export").unwrap().0, 503);
+    until("it takes writes", || {
+        ask(new, "PUT", "/kvs/own", &json!({ "value": 2 })).filter(|(status, _)| *status == 201)
+    });
+    for (path, status) in [("/kvs/own", 200), ("/kvs/k", 503), ("/kvs", 503), ("/kvs/export", 503)]
+    {
+        assert_eq!(get(new, path).unwrap().0, status, "{path}");
+    }
     replicas.signal(0, "CONT");
     let (_, lines) = until("it exports", || get(new, "/kvs/export").filter(|it| it.0 == 200));
     assert_eq!(lines.as_str().unwrap().lines().count(), 2);
@@ -47,6 +50,28 @@ fn a_new_replica_exports_nothing_before_it_has_reached_a_contact() {
     until("it exports its disk", || {
         get(new, "/kvs/export").filter(|it| *it == (200, lines.clone()))
     });
+}
+
+#[test]
+fn new_peers_that_name_themselves_export_nothing_while_the_old_one_is_silent() {
+    let mut replicas = Replicas::on_loopback(3);
+    let addrs = replicas.addrs.clone();
+    replicas.start(0, &addrs, &[]);
+    until("it is ready", || get(addrs[0], "/ready").filter(|(status, _)| *status == 200));
+    put(addrs[0], "k", json!(1));
+
+    replicas.signal(0, "STOP");
+    for place in [1, 2] {
+        replicas.start(place, &addrs, &[]);
+        until("it serves", || get(addrs[place], "/ready").filter(|(status, _)| *status == 200));
+        assert_eq!(get(addrs[place], "/kvs/k").unwrap().0, 404);
+        let (status, refusal) = get(addrs[place], "/kvs/export").unwrap();
+        assert!(status == 503 && refusal.to_string().contains(&addrs[0].to_string()), "{refusal}");
+    }
+
+    replicas.signal(0, "CONT");
+    until("a backup succeeds", || run_documented(&replicas, " export > ", addrs[2]).then_some(()));
+    assert!(fs::read_to_string(replicas.path("store.jsonl")).unwrap().contains(r#""key":"k""#));
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod causal;
 mod classic;
 mod client;
 mod console;
+mod directories;
 pub mod disk;
 mod history;
 mod metadata;

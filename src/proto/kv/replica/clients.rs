@@ -11,7 +11,8 @@ use super::client_view::ClientView;
 use super::expiry;
 use super::{
     BTreeSet, DeferredAction, DurableQueue, KeyChange, Limit, OpenPaths, PeerTurn, ReplicaTimer,
-    Replication, Request, Seen, Severity, StoreConfig, StoreError, Value, VersionVector, Write,
+    Replication, Request, Seen, Severity, StoreConfig, StoreError, Time, Value, VersionVector,
+    Write,
 };
 use crate::proto::kv::durability::Uncopied;
 use crate::proto::kv::request::{ClientRequest, Copies, Done, MAX_EDITS, Reply, seen_in};
@@ -51,7 +52,7 @@ impl Replication {
         if self.disk.is_stalled() {
             return turn.stored(token, Err(StoreError::DiskStalled));
         }
-        if self.check_ready(&client.request, client.seen.as_ref()).is_err() {
+        if self.check_ready(turn.now, &client.request, client.seen.as_ref()).is_err() {
             return self.block(turn, client, paths);
         }
 
@@ -95,7 +96,7 @@ impl Replication {
         }
         for token in self.blocked.in_order() {
             let is_ready = self.blocked.get(token).is_some_and(|client| {
-                self.check_ready(&client.request, client.seen.as_ref()).is_ok()
+                self.check_ready(turn.now, &client.request, client.seen.as_ref()).is_ok()
             });
             if is_ready && let Some(ready) = self.blocked.remove(token) {
                 self.timers.cancel(&ReplicaTimer::RequestTimeout(token));
@@ -122,17 +123,20 @@ impl Replication {
     /// Fails if a request would have to wait.
     pub(crate) fn check_ready(
         &self,
+        now: Time,
         request: &Request,
         seen: Option<&Seen>,
     ) -> Result<(), StoreError> {
-        let is_held = self.is_on_hold || (self.are_reads_on_hold && request.reads());
+        let has = |key: &str| self.store.has_value(key, now);
+        let is_held =
+            self.is_on_hold || (self.are_absences_on_hold && request.relies_on_absence(has));
         let is_ready = !is_held && has_past(&self.store, request, seen);
         if is_ready { Ok(()) } else { Err(self.not_ready_error()) }
     }
 
     /// Why a request cannot be served now.
     fn not_ready_error(&self) -> StoreError {
-        if self.is_on_hold || self.are_reads_on_hold {
+        if self.is_on_hold || self.are_absences_on_hold {
             StoreError::Joining
         } else {
             StoreError::Behind
@@ -142,7 +146,7 @@ impl Replication {
     /// Whether requests fail neither with [`StoreError::Joining`] nor with
     /// [`StoreError::DiskStalled`].
     pub(crate) fn serves(&self) -> bool {
-        !self.is_on_hold && !self.are_reads_on_hold && !self.disk.is_stalled()
+        !self.is_on_hold && !self.are_absences_on_hold && !self.disk.is_stalled()
     }
 
     /// Whether client requests are blocked because other replicas may have newer writes.
@@ -156,15 +160,12 @@ impl Replication {
         self.is_on_hold = true;
     }
 
-    /// Makes reads wait until [`release_reads`](Self::release_reads), whatever the other requests
-    /// do.
-    pub(crate) fn hold_reads(&mut self) {
-        self.are_reads_on_hold = true;
-    }
-
-    pub(crate) fn release_reads(&mut self, turn: &mut PeerTurn<'_>) {
-        self.are_reads_on_hold = false;
-        self.serve_blocked(turn);
+    /// Sets whether the requests wait whose answers would report a key as absent.
+    pub(crate) fn hold_absences(&mut self, turn: &mut PeerTurn<'_>, holds: bool) {
+        let has_held = std::mem::replace(&mut self.are_absences_on_hold, holds);
+        if has_held && !holds {
+            self.serve_blocked(turn);
+        }
     }
 
     /// Serves requests from now on.
@@ -282,32 +283,39 @@ impl Replication {
         self.write(turn, edits.collect(), seen.as_ref(), knowledge)
     }
 
-    /// Gives up the lost writes of all locks (`write_off`).
-    pub(crate) fn write_off(&mut self, turn: &mut PeerTurn<'_>, token: u64) {
-        let reply = self.push_write_off(turn);
-        let reply = self.prepare_answer(turn, reply);
+    /// Gives up the lost writes of all locks at an operator's request (`write_off`), and replies
+    /// under `token`. Returns whether it has.
+    pub(crate) fn write_off(&mut self, turn: &mut PeerTurn<'_>, token: u64) -> bool {
+        let result = self.push_write_off(turn);
+        let is_made = result.is_ok();
+        if is_made {
+            turn.note(Severity::Warn, "lost writes of all locks given up", Vec::new());
+        }
+
+        let reply = self.prepare_answer(turn, result.map(|()| Done::default()));
         self.disk.when_durable(turn, DeferredAction::Answer(token, reply));
+        is_made
     }
 
-    fn push_write_off(&mut self, turn: &mut PeerTurn<'_>) -> Reply {
-        self.check_can_write_now()?;
+    /// Lets all locks go on without the writes of an earlier store, which no disk has.
+    pub(crate) fn write_off_ended_store(&mut self, turn: &mut PeerTurn<'_>) {
+        if self.push_write_off(turn).is_ok() {
+            turn.note(Severity::Info, "store begins empty", Vec::new());
+        }
+    }
+
+    /// Makes a write-off. It needs none of the other writes, so a replica on hold makes it too.
+    fn push_write_off(&mut self, turn: &mut PeerTurn<'_>) -> Result<(), StoreError> {
+        if self.disk.is_stalled() {
+            return Err(StoreError::DiskStalled);
+        }
+        if self.is_stopping {
+            return Err(StoreError::Stopped);
+        }
+
         let write = self.store.make_write_off(turn.wall()).ok_or(StoreError::TooManyReplicas)?;
         self.push_keyless(turn, write);
-        turn.note(Severity::Warn, "lost writes of all locks given up", Vec::new());
-        Ok(Done::default())
-    }
-
-    /// Fails if a write that does not wait in `blocked` cannot be made.
-    fn check_can_write_now(&self) -> Result<(), StoreError> {
-        if self.disk.is_stalled() {
-            Err(StoreError::DiskStalled)
-        } else if self.is_on_hold {
-            Err(StoreError::Joining)
-        } else if self.is_stopping {
-            Err(StoreError::Stopped)
-        } else {
-            Ok(())
-        }
+        Ok(())
     }
 
     /// Completes the answer to a client, which then has to wait until all changes so far are on

@@ -17,6 +17,12 @@ use crate::proto::peer::context::Context;
 
 /// Pause before an address is dialled again.
 const CALL_AGAIN: Duration = Duration::from_secs(1);
+/// Time for which an empty peer without seeds waits to be found by its old network. It is no longer
+/// than a request waits by default. A peer that has contacts and a link waits half as long.
+const LOOK_TIME: Duration = Duration::from_secs(1);
+/// Time for which an empty peer waits for its contacts before a network that it does not name may
+/// take it in. Two more rounds of the search fit into the rest of [`LOOK_TIME`].
+const CONTACTS_FIRST: Duration = Duration::from_millis(400);
 
 /// Why an address may still have the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,10 +50,14 @@ pub(super) struct Contacts {
     names_itself: bool,
     /// Whether a contact has closed a connection without an answer, just after this peer's start.
     has_one_closed: bool,
-    /// Whether the replica is new. No time limit then ends its wait for a silent address.
+    /// Whether a process has probed this peer. Its old network may be about to open a link.
+    was_probed: bool,
+    /// Whether the replica was never synced. No time limit then ends its wait for a silent
+    /// address.
     is_new: bool,
     /// The end of the wait for addresses that are not reached.
     patience: Time,
+    started: Time,
     next_call: Time,
 }
 
@@ -66,7 +76,9 @@ impl Contacts {
             given_up: BTreeSet::new(),
             names_itself: named(cx).contains(&cx.me()),
             has_one_closed: false,
+            was_probed: false,
             is_new,
+            started: cx.now(),
             patience: cx.now() + cx.config.detection.suspect_timeout,
             next_call: cx.now(),
         }
@@ -127,17 +139,61 @@ impl Contacts {
         self.is_new && matches!(self.doubts.get(contact), Some(Doubt::Refuses(_)))
     }
 
-    /// Takes back the silence of a contact whose peer may be about to listen.
-    pub(crate) fn mark_opening(&mut self, contact: Addr) {
-        if self.doubts.get(&contact) == Some(&Doubt::Silent) {
+    /// Takes back the silence of a contact that has closed a connection without an answer. A port
+    /// forwarder does that until the peer behind it listens. So a contact gets [`LOOK_TIME`] to
+    /// begin answering, and only a later failure makes it silent.
+    pub(crate) fn mark_opening(&mut self, now: Time, contact: Addr) {
+        if now < self.started + LOOK_TIME && self.doubts.get(&contact) == Some(&Doubt::Silent) {
             self.doubts.insert(contact, Doubt::Untried);
             self.has_one_closed = true;
         }
     }
 
-    /// Whether a contact has closed connections at first, and may still bring its report.
-    pub(crate) fn may_be_opening(&self) -> bool {
-        self.has_one_closed && self.has_untried()
+    pub(crate) fn mark_probed(&mut self) {
+        self.was_probed = true;
+    }
+
+    /// The time by which the old network of an empty peer has dialled it.
+    pub(crate) fn found_by(&self, cx: &Context, has_contacts: bool) -> Time {
+        // A link does not end the wait, because the neighbour may be just as empty.
+        let is_linked = !cx.neighbours.is_empty();
+        let time = if self.has_one_closed && self.has_untried() {
+            // The wait usually ends sooner, with the first dial of that contact after `LOOK_TIME`.
+            LOOK_TIME * 2
+        } else if is_linked && has_contacts {
+            // This peer has contacts and a link, as when a program starts several new peers
+            // together. Such a program writes to them within a second.
+            LOOK_TIME / 2
+        } else if !is_linked && self.was_probed {
+            // The process that has probed this peer may be about to open a link.
+            LOOK_TIME * 2
+        } else {
+            LOOK_TIME
+        };
+        self.started + time
+    }
+
+    /// Whether this peer has just started, and the answer of a contact is due.
+    pub(crate) fn come_first(&self, now: Time, are_names_tried: bool) -> bool {
+        let is_answer_due = self.has_untried() || !are_names_tried;
+        is_answer_due && now < self.started + CONTACTS_FIRST
+    }
+
+    /// Whether this peer names itself, and no other address is known to have a peer or writes.
+    pub(crate) fn may_be_first(&self, cx: &Context) -> bool {
+        let has_lost_member = self.lost.iter().any(|peer| self.doubts.contains_key(peer));
+        self.names_itself && !has_lost_member && !self.is_one_running(cx)
+    }
+
+    /// Whether a new replica may not begin without an answer from this address.
+    pub(crate) fn is_required(&self, contact: &Addr) -> bool {
+        self.is_new && !self.names_itself && self.doubts.contains_key(contact)
+    }
+
+    /// The addresses that do not answer.
+    pub(crate) fn silent(&self) -> Vec<Addr> {
+        let silent = self.doubts.iter().filter(|(_, doubt)| **doubt == Doubt::Silent);
+        silent.map(|(contact, _)| *contact).collect()
     }
 
     /// Lets a new replica wait for an answer from a member that had writes, and has fallen silent.
@@ -195,7 +251,7 @@ impl Contacts {
         self.refusal().is_some() || self.unreached(cx).is_some()
     }
 
-    pub(crate) fn has_untried(&self) -> bool {
+    fn has_untried(&self) -> bool {
         self.doubts.values().any(|doubt| *doubt == Doubt::Untried)
     }
 

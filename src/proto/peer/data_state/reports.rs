@@ -13,6 +13,10 @@ use crate::proto::peer::context::Context;
 /// Time without progress after which the writes of a report count as stalled. It covers the time
 /// limits of a fetch.
 pub(super) const STALL: Duration = Duration::from_secs(10);
+/// Time for which the stalled writes of the only other member count. A report also counts for this
+/// long after it was last renewed. Longer silence is a partition, in which the store stays
+/// available.
+pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A *report*: what a member has reported about its replica. It belongs to one run of that member,
 /// and ends with it. Its writes are *stalled* if none of them has arrived for a while.
@@ -70,6 +74,12 @@ fn is_cut_off(cx: &Context, store: &StoreState, report: &Report) -> bool {
     side.len() > 1 && 2 * side.len() > cx.members.size()
 }
 
+/// Warns that writes of other replicas do not arrive.
+pub(super) fn warn_of_lack(cx: &mut Context) {
+    let advice = "other replicas hold writes that do not arrive; see their logs".to_owned();
+    cx.warn_once("store is behind", vec![("advice", advice)]);
+}
+
 /// How much a report shows. A later kind replaces an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ReportKind {
@@ -106,6 +116,21 @@ impl Reports {
     /// The reports with writes that are missing here.
     pub(crate) fn lacking(&self) -> impl Iterator<Item = (&Addr, &Report)> + Clone {
         self.iter().filter(|(_, report)| report.missing > 0)
+    }
+
+    /// The reports of the members that were synced.
+    pub(crate) fn synced(&self) -> impl Iterator<Item = &Report> {
+        self.present.values().filter(|report| report.kind == ReportKind::Synced)
+    }
+
+    /// Whether a member has reported which writes it has.
+    pub(crate) fn has_answered(&self, peer: &Addr) -> bool {
+        self.get(peer).is_some_and(|report| report.kind > ReportKind::Unanswered)
+    }
+
+    /// Whether any member has reported which writes it has.
+    pub(crate) fn has_any_answer(&self) -> bool {
+        self.present.values().any(|report| report.kind > ReportKind::Unanswered)
     }
 
     pub(crate) fn remove(&mut self, peer: &Addr) {

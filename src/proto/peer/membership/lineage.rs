@@ -5,9 +5,11 @@
 //! has the rules that use this state.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::membership::registry::{Registry, Status};
+use crate::proto::message::custody::MAX_UNHEARD;
 use crate::proto::message::lineage::{Founding, Introduction};
 
 /// Maximum number of foundings of one network. Each hello has all of them. The oldest half is kept,
@@ -34,11 +36,44 @@ pub(crate) struct Lineage {
     met: BTreeMap<Addr, Incarnation>,
     /// The addresses that this peer knew before its restart, until it has started.
     remembered: Vec<Addr>,
+    /// The contacts that were silent when this network began, and may have older data
+    /// (`data_state::unheard`).
+    unheard: BTreeSet<Addr>,
+    /// Number of the changes of `unheard`.
+    unheard_revision: u64,
+    /// That number when the neighbours were last sent them.
+    sent_revision: u64,
 }
 
 impl Lineage {
     pub(crate) fn foundings(&self) -> impl Iterator<Item = Founding> {
         self.foundings.iter().copied()
+    }
+
+    pub(crate) fn unheard(&self) -> &BTreeSet<Addr> {
+        &self.unheard
+    }
+
+    pub(crate) fn set_unheard(&mut self, unheard: BTreeSet<Addr>) {
+        self.unheard_revision += u64::from(unheard != self.unheard);
+        self.unheard = unheard;
+    }
+
+    /// Returns whether the address was unheard.
+    pub(crate) fn forget_unheard(&mut self, address: &Addr) -> bool {
+        let was_unheard = self.unheard.remove(address);
+        self.unheard_revision += u64::from(was_unheard);
+        was_unheard
+    }
+
+    #[cfg(feature = "durable")]
+    pub(crate) fn unheard_revision(&self) -> u64 {
+        self.unheard_revision
+    }
+
+    /// Whether the unheard addresses have changed since the last call.
+    pub(crate) fn take_unheard_change(&mut self) -> bool {
+        std::mem::replace(&mut self.sent_revision, self.unheard_revision) != self.unheard_revision
     }
 
     /// Adds a founding. Returns whether it is new and was kept.
@@ -97,7 +132,7 @@ impl Lineage {
     }
 
     /// Takes the addresses that this peer knew before its restart.
-    pub(super) fn take_remembered(&mut self) -> Vec<Addr> {
+    pub(crate) fn take_remembered(&mut self) -> Vec<Addr> {
         std::mem::take(&mut self.remembered)
     }
 
@@ -144,7 +179,11 @@ impl Lineage {
             self.foundings().map(|founding| format!("founded {} {}\n", founding.by, founding.at));
         let met = self.met.iter().map(|(peer, incarnation)| format!("met {peer} {incarnation}\n"));
         let knew = known.iter().map(|peer| format!("knew {peer}\n"));
-        foundings.chain(met).chain(knew).collect()
+
+        // A host name is stored as the IP address that stands for it.
+        let unheard = self.unheard.iter().map(|peer| SocketAddr::new(peer.ip(), peer.port()));
+        let unheard = unheard.map(|address| format!("unheard {address}\n"));
+        foundings.chain(met).chain(knew).chain(unheard).collect()
     }
 
     /// Reads the result of [`to_text`](Self::to_text). The error names the first damaged line.
@@ -186,6 +225,7 @@ impl Lineage {
             }
             // A present or former member.
             "knew" => self.remembered.push(peer),
+            "unheard" if self.unheard.len() < MAX_UNHEARD => _ = self.unheard.insert(peer),
             // A later release may know more about an address. So an unknown kind is skipped if it
             // looks like a word.
             _ => return kind.bytes().all(|byte| byte.is_ascii_lowercase()).then_some(()),

@@ -109,6 +109,11 @@ pub(super) struct ClaimVotes {
 }
 
 impl ClaimVotes {
+    /// Whether this seed knows of any vote for a lock, now or in the past.
+    pub(crate) fn has_voted(&self) -> bool {
+        self.greatest > 0
+    }
+
     /// Restores the votes that were on disk.
     pub(crate) fn recover(&mut self, claims: impl IntoIterator<Item = StoredClaim>) {
         for claim in claims {
