@@ -28,11 +28,8 @@ fn assert_skip_is_visible(mut command: Command, tools: &[&str]) {
 fn a_script_without_its_tools_fails_in_ci_and_prints_a_notice_elsewhere() {
     require!(Program("bash"));
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join(".ci");
-    if !scripts.is_dir() {
-        return; // the published package has no scripts
-    }
     let tools = ["bash", "dirname", "grep", "mkdir", "mktemp", "realpath", "sed", "tail", "tee"];
-    for name in ["api", "browser", "contrib", "fuzz", "msrv"] {
+    for name in ["api", "browser", "contrib", "fuzz", "targets"] {
         let mut script = Command::new("bash");
         script.arg(scripts.join(name));
         assert_skip_is_visible(script, &tools);
