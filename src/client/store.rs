@@ -575,6 +575,12 @@ impl Client {
             answer_time += copies.within;
         }
 
+        // A fenced write waits for as long as a backlog before it shrinks. Only the shell sets a
+        // fence, and its probes notice a peer that has stopped answering.
+        if self.fence.is_some() && method != Method::GET {
+            answer_time = Duration::MAX;
+        }
+
         let request = ApiRequest { method: &method, path: &path, body: &body, header };
         self.servers.answer_time = answer_time;
         let guard = AnswerTimeGuard { client: self };

@@ -158,6 +158,8 @@ kinds! {
     "Custody::Recap" Envelope::Custody(Custody::Recap(_)),
     "Custody::Digest" Envelope::Custody(Custody::Digest(_)),
     "Custody::Versions" Envelope::Custody(Custody::Versions(_)),
+    "Custody::Newcomer" Envelope::Custody(Custody::Newcomer),
+    "Custody::TakingSnapshot" Envelope::Custody(Custody::TakingSnapshot),
     "Ordered::WantsNew" Envelope::Ordered(it) if matches!(*it, Ordered::WantsNew(_)),
 }
 
@@ -217,15 +219,6 @@ fn of_claims() -> Vec<Envelope> {
     ]
 }
 
-fn of_empty_replicas() -> Vec<Envelope> {
-    let time_left = Some(Duration::from_secs(5));
-    vec![
-        Envelope::DataDisks(DataDisks::Holds { time_left, has_had_data: true }),
-        Envelope::DataDisks(DataDisks::LocksUsed),
-        Custody::Unheard(vec![addr(6001)]).into(),
-    ]
-}
-
 fn of_version_17() -> Vec<Envelope> {
     let write = Dot { replica: "127.0.0.1:6000@5".into(), count: 3 };
     let vote = DeathVote { peer: addr(6001), incarnation: 5, accept: true, reason: "no".into() };
@@ -263,7 +256,17 @@ fn of_version_18() -> Vec<Envelope> {
     };
     let votes = vec![CastVote { seed: addr(5000), accept: false, reason: "no".into() }];
     let decision = Decision { change, proposer: addr(5000), decided: 9, votes, committed: false };
-    vec![Envelope::Rejection(Box::new(Rejection { decision, reason: "no".into() }))]
+    vec![
+        Envelope::Rejection(Box::new(Rejection { decision, reason: "no".into() })),
+        Envelope::DataDisks(DataDisks::Holds {
+            time_left: Some(Duration::from_secs(5)),
+            has_had_data: true,
+        }),
+        Envelope::DataDisks(DataDisks::LocksUsed),
+        Custody::Unheard(vec![addr(6001)]).into(),
+        Custody::Newcomer.into(),
+        Custody::TakingSnapshot.into(),
+    ]
 }
 
 /// A message with one write of a batch, as the first one of a link.
@@ -467,7 +470,6 @@ pub fn examples() -> Vec<Envelope> {
         of_version_16(),
         of_version_17(),
         of_version_18(),
-        of_empty_replicas(),
     ]
     .concat()
 }

@@ -435,7 +435,7 @@ fn help_and_version_go_to_stdout() {
         assert_eq!(version.status.code(), Some(0));
         let expected = format!("{name} {}\n", env!("CARGO_PKG_VERSION"));
         assert_eq!(String::from_utf8_lossy(&sandbox.run(program, &["-V"]).stdout), expected);
-        let more = "protocol versions 16 to 17\nregistry format 5 (also reads 1, 4)\nstore format 6 (also reads 2, 3, 4, 5)\n";
+        let more = "protocol versions 17 to 18\nregistry format 5 (also reads 1, 4)\nstore format 6 (also reads 2, 3, 4, 5)\n";
         assert_eq!(String::from_utf8_lossy(&version.stdout), expected + more);
 
         let help = sandbox.run(program, &["--help"]);

@@ -26,7 +26,7 @@ use super::chaos::{for_all, numbers};
 use super::node::NodeId;
 use super::order::{release, take, violations};
 use super::tally::Tally;
-use super::workload::{Job, Workload, value};
+use super::workload::{Job, Workload, drawn_copies, value};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Time for which the bystanders work, and the time in which their last deliveries may arrive after
@@ -138,6 +138,7 @@ impl Run {
     fn new(number: u64, disturbances: &[Disturbance], has_order: bool, flaws: Flaws) -> Self {
         let full = disturbances.contains(&Disturbance::Full).then_some(BYSTANDERS + 2);
         let mut load = Workload::apart(8 * number + 6 + number % 2, 3, 0, None);
+        load.copies = drawn_copies(number);
         load.configure = Box::new(move |place, mut config: PeerConfig| {
             if Some(place) == full {
                 config.store.max_bytes = 1 << 20;

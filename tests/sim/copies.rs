@@ -1,13 +1,18 @@
-//! By default a write is confirmed once a second peer has it, and the store stays available
+//! By default a write is confirmed once a second machine has it, and the store stays available
 //! (invariant 11).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use rand::rngs::SmallRng;
+use rand::seq::{IndexedRandom, SliceRandom};
+use rand::{RngExt, SeedableRng};
+use rumormill::internals::proto::base::address::Addr;
 use rumormill::internals::proto::base::time::Time;
-use rumormill::internals::proto::kv::request::{ClientRequest, Reply, Request, StoreError};
+use rumormill::internals::proto::kv::request::{ClientRequest, Copies, Reply, Request, StoreError};
 use rumormill::internals::proto::machine::claims::{Fence, HeldName};
 use rumormill::internals::proto::machine::commands::ToHost;
+use rumormill::internals::proto::machine::config::{Overlay, PeerConfig};
 
 use super::bandwidth::Rates;
 use super::chaos::{for_all, numbers};
@@ -36,12 +41,12 @@ impl Answered {
     }
 }
 
-/// Clients at one peer that write with the default copies. Each begins its next write at the answer
-/// to its last one.
+/// Clients at one peer, each of which begins its next write at the answer to its last one.
 struct Writers {
     peer: NodeId,
     count: usize,
     bytes: usize,
+    copies: Copies,
     fences: Vec<Fence>,
     /// The start of each write that has no answer yet.
     open: BTreeMap<u64, Time>,
@@ -49,7 +54,14 @@ struct Writers {
 
 impl Writers {
     fn new(peer: NodeId, count: usize, bytes: usize) -> Self {
-        Self { peer, count, bytes, fences: Vec::new(), open: BTreeMap::new() }
+        Self {
+            peer,
+            count,
+            bytes,
+            copies: Copies::Default,
+            fences: Vec::new(),
+            open: BTreeMap::new(),
+        }
     }
 
     fn under(peer: NodeId, held: &HeldName) -> Self {
@@ -58,10 +70,14 @@ impl Writers {
 
     fn begin_writes(&mut self, load: &mut Workload) {
         while self.open.len() < self.count {
-            let token = load.world.now.micros() * 100 + self.open.len() as u64;
+            // Writers with values of different sizes may work side by side.
+            let place = self.bytes % 97 * 100 + self.open.len();
+            let token = load.world.now.micros() * 10_000 + place as u64;
             let request = Request::put(token.to_string(), value(self.bytes));
             let plain = ClientRequest::plain(token, request, None);
-            load.world.command(self.peer, ClientRequest { fences: self.fences.clone(), ..plain });
+            let request =
+                ClientRequest { copies: self.copies, fences: self.fences.clone(), ..plain };
+            load.world.command(self.peer, request);
             self.open.insert(token, load.world.now);
         }
     }
@@ -69,14 +85,39 @@ impl Writers {
     fn step(&mut self, load: &mut Workload) -> Vec<Answered> {
         self.begin_writes(load);
         load.world.run_for(MS);
+        self.read_answers(&load.world.take_replies())
+    }
 
+    fn read_answers(&mut self, replies: &[Replied]) -> Vec<Answered> {
         let mut answered = Vec::new();
-        for Replied { at, reply, .. } in load.world.take_replies() {
+        for Replied { at, reply, .. } in replies {
             if let ToHost::Stored { token, reply } = reply
-                && let Some(began) = self.open.remove(&token)
+                && let Some(began) = self.open.remove(token)
             {
-                answered.push(Answered { key: token.to_string(), took: at.since(began), reply });
+                let took = at.since(began);
+                answered.push(Answered { key: token.to_string(), took, reply: reply.clone() });
             }
+        }
+        answered
+    }
+
+    /// Runs these writers beside the `bulk` ones. Returns the answers of these, and of those.
+    fn run_beside(
+        &mut self,
+        bulk: &mut Self,
+        load: &mut Workload,
+        time: Duration,
+    ) -> [Vec<Answered>; 2] {
+        let end = load.world.now + time;
+        let mut answered = [Vec::new(), Vec::new()];
+        while load.world.now < end {
+            self.begin_writes(load);
+            bulk.begin_writes(load);
+            load.world.run_for(10 * MS);
+
+            let replies = load.world.take_replies();
+            answered[0].extend(self.read_answers(&replies));
+            answered[1].extend(bulk.read_answers(&replies));
         }
         answered
     }
@@ -99,12 +140,42 @@ impl Writers {
     }
 }
 
-/// A settled network with seeds, whose nodes are all of this release. It has no checks of each step,
-/// which would be slow for thousands of writes.
-fn unchecked(number: u64, peers: usize) -> Workload {
-    let mut load = Workload::new(2 * number, 3, peers);
+/// A settled network with seeds, and with each peer on a machine of its own.
+fn unchecked(number: u64, peers: u8) -> Workload {
+    on_machines(number, 3, &Vec::from_iter(0..peers), |config| config)
+}
+
+/// A settled network with a peer on each of these `machines`, which may repeat. It has no checks of
+/// each step, which would be slow for thousands of writes. So all its nodes are of this release.
+fn on_machines(
+    number: u64,
+    seeds: u8,
+    machines: &[u8],
+    configure: impl Fn(PeerConfig) -> PeerConfig + 'static,
+) -> Workload {
+    let mut load = Workload::new(2 * number, seeds, 0);
     load.world.checks = None;
+    load.configure = Box::new(move |_, config| configure(config));
+
+    let address = |(machine, port): (&u8, u16)| Addr::from(([10, 0, 2, machine + 1], port));
+    let addresses: Vec<Addr> = machines.iter().zip(6000..).map(address).collect();
+    for me in &addresses {
+        load.add_peer_at(*me, vec![addresses[0]]);
+        load.world.run_for(20 * MS);
+    }
+    load.run_for(5 * SECOND);
     load
+}
+
+/// Takes a lock at a peer, and returns a writer that holds it.
+fn holder_at(load: &mut Workload, peer: NodeId) -> Writers {
+    load.other_replies = Some(Vec::new());
+    let (held, ..) = take(load, peer, "job");
+    Writers::under(peer, &held)
+}
+
+fn as_bits(nodes: &[NodeId]) -> u64 {
+    nodes.iter().map(|id| 1 << id).sum()
 }
 
 fn median(writes: &[Answered]) -> Duration {
@@ -318,4 +389,170 @@ fn copies_count_neither_after_a_release_nor_after_the_loss_of_the_name() {
         load.world.resume(other);
         assert_eq!(holder.next(&mut load).reply, Err(StoreError::CopiedLate));
     }
+}
+
+#[test]
+fn a_write_with_two_copies_survives_its_machine_in_each_overlay() {
+    for_all(numbers(6, 24), |number| {
+        let rng = &mut SmallRng::seed_from_u64(number);
+        let mut machines = vec![0; rng.random_range(2..=6)];
+        machines.extend([1, 1, 2].iter().take(rng.random_range(1..=3)));
+        if rng.random() {
+            machines.shuffle(rng);
+        }
+        let overlay = [Overlay::ScaleFree, Overlay::Hub, Overlay::Full][number as usize % 3];
+        let links = *[1, 3].choose(rng).unwrap();
+        let seeds = *[0, 3].choose(rng).unwrap();
+        let configure = move |config: PeerConfig| config.overlay(overlay).links(links);
+        let mut load = on_machines(number, seeds, &machines, configure);
+
+        // Each peer has found a link to another machine, and keeps it.
+        for id in load.peers.clone() {
+            assert_two_copies(&Writers::new(id, 1, 100).run_for(&mut load, SECOND / 10));
+        }
+        let closed_links = load.logged("neighbour down");
+        load.run_for(5 * SECOND);
+        assert_eq!(load.logged("neighbour down"), closed_links, "number {number}");
+
+        // The cut lasts until the members on both sides have given each other up.
+        let placed = load.peers.iter().zip(&machines);
+        let lost: Vec<NodeId> = placed.filter(|(_, at)| **at == 0).map(|(id, _)| *id).collect();
+        let writer = *lost.choose(rng).unwrap();
+        let mut confirmed = Writers::new(writer, 4, 100).run_for(&mut load, SECOND / 10);
+        load.world.cut(as_bits(&lost));
+        for _ in 0..40 {
+            let write = Writers::new(writer, 1, 10).next(&mut load);
+            assert!(write.copies() == 1 && write.took < SECOND, "number {number}: {write:?}");
+            load.run_for(SECOND);
+        }
+
+        let copies = Copies::Exactly { count: 2, within: SECOND };
+        let write = Writers { copies, ..Writers::new(writer, 1, 10) }.next(&mut load);
+        assert!(matches!(write.reply, Err(StoreError::FewCopies { copies: 1, .. })), "{write:?}");
+
+        for id in lost {
+            load.world.crash(id);
+        }
+        load.run_for(20 * SECOND);
+        confirmed.retain(|write| {
+            let has_it = |id: &NodeId| {
+                !load.world.nodes[*id].peer().unwrap().replica().store().get(&write.key).is_empty()
+            };
+            !load.world.peers_up().iter().any(has_it)
+        });
+        assert!(confirmed.is_empty(), "number {number}: {} are lost", confirmed.len());
+    });
+}
+
+#[test]
+fn copies_count_peers_once_one_of_them_is_on_another_machine() {
+    for machines in [[0, 0, 0], [0, 0, 1]] {
+        let mut load = on_machines(0, 3, &machines, |config| config);
+        let copies = Copies::Exactly { count: 3, within: SECOND };
+        let write = Writers { copies, ..Writers::new(load.peers[0], 1, 10) }.next(&mut load);
+        assert_eq!(write.copies(), 3, "{machines:?}");
+    }
+}
+
+#[test]
+fn a_fenced_write_waits_for_another_machine_and_then_does_with_a_peer_on_its_own() {
+    let mut load = on_machines(0, 3, &[0, 0, 1], |config| config);
+    let [writer, beside, elsewhere] = load.peers[..] else { unreachable!() };
+    let mut holder = holder_at(&mut load, writer);
+    assert!(holder.next(&mut load).copies() >= 2);
+
+    load.world.hang(elsewhere);
+    let write = holder.next(&mut load);
+    assert!(write.copies() == 1 && (SECOND / 2..SECOND).contains(&write.took), "{write:?}");
+
+    load.world.hang(beside);
+    let write = holder.next(&mut load);
+    assert!(matches!(write.reply, Err(StoreError::FewCopies { copies: 1, .. })), "{write:?}");
+}
+
+#[test]
+fn a_backlog_beyond_the_log_shrinks_at_the_rate_of_the_link() {
+    for_all(numbers(2, 2), |number| {
+        let mut load = unchecked(number, 2 + number as u8);
+        let writer = load.peers[0];
+        let rates = Rates::mbit(2.0);
+        load.world.set_rates(writer, rates);
+        let mut writers = Writers::new(writer, 2, 10_000);
+        writers.run_for(&mut load, SECOND);
+
+        load.world.cut(1 << writer);
+        let mut uncopied = writers.run_for(&mut load, 3 * SECOND);
+        load.world.heal();
+        uncopied.extend(writers.run_for(&mut load, 5 * SECOND));
+        let bytes = 10_000 * uncopied.len();
+        assert!(bytes > 16 << 20, "the log has all {bytes} bytes");
+
+        // Each neighbour may fetch the backlog by itself.
+        let neighbours = load.peers.len() as u32 - 1;
+        let time = (neighbours * rates.link_time(bytes)).mul_f64(1.2);
+        let paced = writers.run_for(&mut load, time);
+        assert!(paced.iter().all(|write| write.took < 9 * SECOND && write.reply.is_ok()));
+        assert_two_copies(&writers.run_for(&mut load, 5 * SECOND));
+    });
+}
+
+#[test]
+fn a_holder_does_not_wait_for_a_newcomer() {
+    let mut load = unchecked(0, 1);
+    let writer = load.peers[0];
+    load.offer(writer, &Job::Write(value(100_000)), 200, Duration::ZERO);
+    load.run_until(10 * SECOND, |load| load.unaccepted() == 0).unwrap();
+    let mut holder = holder_at(&mut load, writer);
+
+    let newcomer = load.add_peer();
+    load.world.set_rates(newcomer, Rates::mbit(8.0));
+    while !load.world.nodes[newcomer].peer().unwrap().is_ready() {
+        let write = holder.next(&mut load);
+        assert!(write.reply.is_ok() && write.took < SECOND, "{write:?}");
+        load.run_for(SECOND / 10);
+    }
+    load.run_for(SECOND);
+    assert_eq!(holder.next(&mut load).copies(), 2);
+}
+
+#[test]
+fn a_holder_outwaits_the_backlog_of_a_bulk_writer_which_is_throttled_only_meanwhile() {
+    let mut load = unchecked(0, 3);
+    let writer = load.peers[0];
+    let mut holder = holder_at(&mut load, writer);
+    load.world.set_rates(writer, Rates::mbit(8.0));
+
+    let mut bulk = Writers { copies: Copies::One, ..Writers::new(writer, 1, 500_000) };
+    let mut unthrottled = Vec::new();
+    while unthrottled.len() < 60 {
+        unthrottled.extend(bulk.step(&mut load));
+        load.world.run_for(100 * MS);
+    }
+    assert!(unthrottled.iter().all(|write| write.took < AT_ONCE));
+
+    // The bulk writer goes on, as fast as it may.
+    let [fenced, throttled] = holder.run_beside(&mut bulk, &mut load, 200 * SECOND);
+    assert_two_copies(&fenced);
+    assert!(fenced[0].took > 15 * SECOND, "{:?}", fenced[0].took);
+    assert!(throttled.iter().all(|write| write.copies() == 1 && write.took < 9 * SECOND));
+
+    holder.count = 0;
+    bulk.count = 0;
+    holder.run_beside(&mut bulk, &mut load, 150 * SECOND);
+    bulk.count = 1;
+    assert!(
+        bulk.run_for(&mut load, 20 * MS).iter().filter(|write| write.took < AT_ONCE).count() > 5
+    );
+}
+
+#[test]
+fn a_frozen_neighbour_throttles_no_writer_with_one_copy() {
+    let mut load = unchecked(0, 2);
+    let [writer, other] = load.peers[..] else { unreachable!() };
+    let mut holder = holder_at(&mut load, writer);
+    load.world.hang(other);
+
+    let mut bulk = Writers { copies: Copies::One, ..Writers::new(writer, 1, 10_000) };
+    let [fenced, single] = holder.run_beside(&mut bulk, &mut load, 5 * SECOND);
+    assert!(fenced.is_empty() && single.len() > 400, "{} writes", single.len());
 }

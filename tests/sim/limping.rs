@@ -19,6 +19,7 @@ use super::deployment::{Deployment, Listing, STEP};
 use super::node::NodeId;
 use super::processors::Processors;
 use super::services::Posting;
+use super::workload::drawn_copies;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Time by which a write, a message or a turn at a lock may take longer than without the trouble.
@@ -109,7 +110,7 @@ impl Case {
             padding: *[0, 0, 2_000, 10_000].choose(rng).unwrap(),
         };
         let seeds = *[0, 3, 3].choose(rng).unwrap();
-        Self { seeds, peers, posting, copies: Copies::Default, limp, limping }
+        Self { seeds, peers, posting, copies: drawn_copies(number), limp, limping }
     }
 
     fn is_half_limping(&self) -> bool {
@@ -387,7 +388,7 @@ fn healthy_members_link_up_although_most_lag_behind_thin_uplinks() {
     let numbers = [63, 710, 794];
     assert_unharmed(for_all(0..numbers.len() as u64, |place| {
         let number = numbers[place as usize];
-        run(number, &Case::draw(number))
+        run(number, &Case { copies: Copies::Default, ..Case::draw(number) })
     }));
 }
 
@@ -417,13 +418,15 @@ fn rare_troubles_harm_no_healthy_member() {
         3122, // All neighbours of a newcomer limp, and one of them never reports that.
         1033, // Each neighbour pushes its queue of the same messages into a thin downlink.
     ];
-    assert_unharmed(for_all(0..numbers.len() as u64, |place| {
-        // These numbers lead to their troubles only with the traffic of writes that have one copy,
-        // and if fewer than half of the peers limp.
-        let number = numbers[place as usize];
-        let case = Case::draw_with(number, |peers| peers / 2 - 1);
-        run(number, &Case { copies: Copies::One, ..case })
-    }));
+    // These numbers lead to their troubles only with the traffic of writes that have one copy, and
+    // if fewer than half of the peers limp. The default has to do as well.
+    for copies in [Copies::One, Copies::Default] {
+        assert_unharmed(for_all(0..numbers.len() as u64, |place| {
+            let number = numbers[place as usize];
+            let case = Case::draw_with(number, |peers| peers / 2 - 1);
+            run(number, &Case { copies, ..case })
+        }));
+    }
 }
 
 #[test]

@@ -454,7 +454,7 @@ fn a_claim_with_a_bound_on_its_wait_is_told_what_is_missing() {
     let [writer, reader] = load.peers[..] else { unreachable!() };
     load.set_all_rates(Rates::mbit(1.0));
     let (held, ..) = take(&mut load, writer, "job");
-    load.offer(writer, &Job::Write(value(900_000)), 2, Duration::ZERO);
+    load.import(writer, 900_000, 2);
     load.run_until(60 * SECOND, |load| load.unaccepted() == 0).unwrap();
     release(&mut load, writer, held);
     let (began, data) = (load.world.now, Some(DataWait::default().at_most(2 * SECOND)));
@@ -472,7 +472,7 @@ fn a_wait_goes_on_while_a_slow_link_brings_the_writes() {
     let [writer, reader] = load.peers[..] else { unreachable!() };
     load.set_all_rates(Rates::mbit(1.0));
     let (held, ..) = take(&mut load, writer, "job");
-    load.offer(writer, &Job::Write(value(900_000)), 4, Duration::ZERO);
+    load.import(writer, 900_000, 4);
     load.run_until(60 * SECOND, |load| load.unaccepted() == 0).unwrap();
     load.offer(writer, &Job::Publish(10), 1, Duration::ZERO);
     release(&mut load, writer, held);
@@ -494,7 +494,7 @@ fn a_wait_goes_on_while_large_values_and_messages_move_towards_a_far_peer() {
         load.set_all_rates(Rates::mbit(1.5));
         let (held, ..) = take(&mut load, writer, "job");
         let large =
-            if number % 2 == 0 { Job::Write(value(900_000)) } else { Job::Publish(900_000) };
+            if number % 2 == 0 { Job::Import(value(900_000)) } else { Job::Publish(900_000) };
         load.offer(writer, &large, 2, Duration::ZERO);
         load.offer(writer, &Job::Publish(10), 1, Duration::ZERO);
         load.run_until(120 * SECOND, |load| load.unaccepted() == 0).unwrap();
@@ -523,7 +523,7 @@ fn a_message_comes_after_the_writes_before_many_pauses_of_its_publisher() {
         }
 
         // The small writes are those of another client, which has not seen the large ones.
-        load.offer(writer, &Job::Write(value(900_000)), 4, Duration::ZERO);
+        load.import(writer, 900_000, 4);
         load.run_until(60 * SECOND, |load| load.unaccepted() == 0).unwrap();
         for pause in 0..PAUSES {
             let write = ClientRequest {
@@ -695,7 +695,7 @@ fn an_unordered_alarm_waits_for_no_full_window_of_a_burst() {
 fn a_waiting_message_is_delivered_before_the_list_drops_it() {
     let mut load = network(0, 2, None);
     let publisher = load.peers[0];
-    load.offer(publisher, &Job::Write(value(900_000)), 66, Duration::ZERO);
+    load.import(publisher, 900_000, 66);
     load.run_for(10 * SECOND);
     let newcomer = load.add_peer();
     load.world.set_rates(newcomer, Rates::mbit(20.0));
@@ -721,7 +721,7 @@ fn an_unordered_tag_and_message_pass_an_upload_and_let_no_ordered_one_pass() {
     let mut load = network(0, 2, None);
     let [sender, receiver] = load.peers[..] else { unreachable!() };
     load.set_all_rates(Rates::mbit(2.0));
-    load.offer(sender, &Job::Write(value(100_000)), 40, Duration::ZERO);
+    load.import(sender, 100_000, 40);
     load.run_until(60 * SECOND, |load| load.unaccepted() == 0).unwrap();
     let tags = |names: &[&str]| names.iter().map(|name| ((*name).into(), "".into())).collect();
     load.world.command(sender, PeerCommand::Tag(tags(&["ready"])));

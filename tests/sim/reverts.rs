@@ -40,6 +40,9 @@ fn network(number: u64, seeds: u8, peers: usize) -> Workload {
     load.world.checks = None;
     load.world.disks_survive = true;
     load.world.twins_each = 2;
+    // A write that waits beyond its first witness may count a forgotten write with its dot as a
+    // copy, which the contract allows. With a machine for each peer, the first witness is enough.
+    load.shares_machines = false;
 
     for seed in 0..usize::from(seeds) {
         load.world.crash(seed);

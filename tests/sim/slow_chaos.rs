@@ -20,7 +20,7 @@ use super::distance::Regions;
 use super::node::NodeId;
 use super::settle::unsettled_except;
 use super::tally::Tally;
-use super::workload::{Job, Workload, value};
+use super::workload::{Job, Workload, drawn_copies, value};
 
 /// Runs at the quick size and in the deep suite.
 const QUICK_RUNS: u64 = 10;
@@ -104,6 +104,7 @@ impl Run {
         let regions =
             (number % 5 % 2 == 1).then(|| draw_regions(&mut rng, usize::from(seeds) + peers));
         let mut load = Workload::apart(number, seeds, peers, regions);
+        load.copies = drawn_copies(number);
         load.world.tally.add("runs in regions", u64::from(load.world.conditions.regions.is_some()));
         load.world.tally.add("runs without seeds", u64::from(seeds == 0));
         let latency = *[2, 2, 10, 40].choose(&mut rng).unwrap();

@@ -24,7 +24,7 @@ use super::distance::Regions;
 use super::node::NodeId;
 use super::slow_chaos::draw_regions;
 use super::tally::Tally;
-use super::workload::{Job, Workload, value};
+use super::workload::{Job, Workload, drawn_copies, value};
 
 /// Runs at the quick size and in the deep suite.
 const RUNS: (u64, u64) = (12, 35);
@@ -86,6 +86,7 @@ struct Fleet {
 impl Fleet {
     fn new(number: u64, seeds: u8, size: usize, regions: Option<Regions>, rates: Rates) -> Self {
         let mut load = Workload::apart(number, seeds, size, regions);
+        load.copies = drawn_copies(number);
         // Only the first fleet may be of an earlier release.
         load.world.old_nodes &= (1 << load.world.nodes.len()) - 1;
         load.world.disks_survive = true;
@@ -404,7 +405,7 @@ fn with_and_without_seeds(rates: Rates, scenario: impl Fn(&mut Fleet) + Sync) {
 fn a_stop_goes_on_while_the_transfer_makes_progress() {
     with_and_without_seeds(Rates::mbit(20.0), |fleet| {
         let old = fleet.retire(1);
-        let took = fleet.stop(old.clone(), &Job::Write(value(100_000)), 80);
+        let took = fleet.stop(old.clone(), &Job::Import(value(100_000)), 80);
         assert!(
             took > ms(2_000) && fleet.reports[&old[0]].is_complete(),
             "{took:?} {:?}",
@@ -421,7 +422,7 @@ fn a_stop_with_many_neighbours_takes_the_time_of_one_copy() {
         let mut fleet = Fleet::new(2 * number, 3, 8, None, Rates::UNLIMITED);
         let (old, bytes) = (fleet.retire(1), [100_000, 1_000_000][number as usize % 2]);
         fleet.load.world.set_rates(old[0], rates);
-        let took = fleet.stop(old.clone(), &Job::Write(value(bytes)), (6_000_000 / bytes) as u32);
+        let took = fleet.stop(old.clone(), &Job::Import(value(bytes)), (6_000_000 / bytes) as u32);
         assert!(
             took < rates.link_time(9_000_000) && fleet.reports[&old[0]].is_complete(),
             "{took:?}"
@@ -459,7 +460,7 @@ fn without_seeds_no_silence_makes_an_empty_peer_ready() {
 fn a_stop_that_reaches_its_time_limit_counts_the_writes_that_are_left() {
     with_and_without_seeds(Rates::mbit(1.0), |fleet| {
         let old = fleet.retire(1);
-        let took = fleet.stop(old.clone(), &Job::Write(value(100_000)), 60);
+        let took = fleet.stop(old.clone(), &Job::Import(value(100_000)), 60);
         assert!((ms(25_000)..ms(27_000)).contains(&took), "{took:?}");
         fleet.load.set_all_rates(Rates::UNLIMITED);
         fleet.load.run_for(ms(20_000));
@@ -544,7 +545,7 @@ fn a_far_peer_finishes_its_leave() {
         );
         let id = fleet.serving.pop().unwrap();
         fleet.wait("not ready", |load| peer(load, id).is_ready());
-        fleet.stop(vec![id], &Job::Write(value(100)), 3);
+        fleet.stop(vec![id], &Job::Import(value(100)), 3);
         assert_eq!(
             fleet.finish("far-leave").1,
             Vec::<String>::new(),
@@ -574,7 +575,7 @@ fn five_of_seven_peers_stop_together_with_five_megabytes_each() {
         for id in fleet.load.peers.clone() {
             fleet.load.world.set_rates(id, Rates { up: Rates::mbit(5.0).up, ..Rates::UNLIMITED });
         }
-        fleet.stop(old, &Job::Write(value(50_000)), 100);
+        fleet.stop(old, &Job::Import(value(50_000)), 100);
         assert!(fleet.reports.values().all(LeaveReport::is_complete), "{:?}", fleet.reports);
         assert_eq!(fleet.load.logged("store is behind"), 0);
         fleet.settle();

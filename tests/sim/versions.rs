@@ -3,9 +3,7 @@
 //!
 //! `.ci/mixed` runs the machines and the programs of that release.
 
-use rumormill::internals::net::codec::{
-    self, EncodeError, HEADER, HIGHEST, LOWEST, ProtocolVersion,
-};
+use rumormill::internals::net::codec::{self, EncodeError, HIGHEST, LOWEST, ProtocolVersion};
 use rumormill::internals::proto::message::Envelope;
 
 use super::conditions::has_node;
@@ -49,12 +47,9 @@ impl World {
 
         self.tally.one("frames of an earlier version");
 
-        let mut bytes = Vec::new();
-        match codec::encode_envelope(&message, LOWEST, &mut bytes) {
-            Err(EncodeError::Version(_)) => return None,
-            result => result.unwrap(),
+        match codec::encode_envelope(&message, LOWEST, &mut Vec::new()) {
+            Err(EncodeError::Version(_)) => None,
+            result => result.map(|()| Some(message)).unwrap(),
         }
-
-        Some(codec::decode_envelope(&bytes[HEADER..], LOWEST).unwrap())
     }
 }

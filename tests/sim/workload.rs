@@ -40,6 +40,11 @@ pub fn value(bytes: usize) -> Value {
     Value::new(&"x".repeat(bytes).into()).unwrap()
 }
 
+/// The copies of the writes in a drawn run: one in a third of the runs, and otherwise the default.
+pub fn drawn_copies(number: u64) -> Copies {
+    if number % 3 == 1 { Copies::One } else { Copies::Default }
+}
+
 /// A request of a client.
 #[derive(Clone)]
 pub enum Job {
@@ -47,6 +52,8 @@ pub enum Job {
     Publish(usize),
     /// Write a value to a new key.
     Write(Value),
+    /// The same with one copy, whatever the other writes have.
+    Import(Value),
 }
 
 /// A request that is not accepted yet.
@@ -95,8 +102,10 @@ pub struct Workload {
     pub other_replies: Option<Vec<(NodeId, ToHost)>>,
     /// Changes the configuration of each further peer, which it gets with the peer's place.
     pub configure: Box<dyn Fn(usize, PeerConfig) -> PeerConfig>,
-    /// The copies of the clients' writes. At first they are bulk writers, which can outrun a link.
+    /// The copies of the clients' writes. With one copy they are bulk writers, which can outrun a link.
     pub copies: Copies,
+    /// Whether further peers run in pairs on a machine, and not each on its own.
+    pub shares_machines: bool,
     network: Network,
     clients: BTreeMap<NodeId, Client>,
     /// The token of the last request. A greater one belongs to another client.
@@ -137,7 +146,8 @@ impl Workload {
             written: Vec::new(),
             other_replies: None,
             configure: Box::new(|_, config| config),
-            copies: Copies::One,
+            copies: Copies::Default,
+            shares_machines: true,
             network,
             clients: BTreeMap::new(),
             tokens: 0,
@@ -162,12 +172,21 @@ impl Workload {
 
     /// Adds and starts a peer.
     pub fn add_peer(&mut self) -> NodeId {
-        self.add_peer_with(vec![peer_addr(0), peer_addr(1)])
+        self.add_peer_with(vec![self.address(0), self.address(1)])
+    }
+
+    fn address(&self, place: usize) -> Addr {
+        let step = if self.shares_machines { 1 } else { 2 };
+        peer_addr(u8::try_from(step * place).unwrap())
     }
 
     /// Adds and starts a peer, which has these contacts if there are no seeds.
     pub fn add_peer_with(&mut self, contacts: Vec<Addr>) -> NodeId {
-        let me = peer_addr(u8::try_from(self.peers.len()).unwrap());
+        self.add_peer_at(self.address(self.peers.len()), contacts)
+    }
+
+    /// As [`Workload::add_peer_with`], at this address.
+    pub fn add_peer_at(&mut self, me: Addr, contacts: Vec<Addr>) -> NodeId {
         let mut config = PeerConfig::new(me, self.network.clone()).gossip_count(0);
         if self.network.seeds().is_empty() {
             config = config.membership(Membership::Open(contacts));
@@ -193,6 +212,11 @@ impl Workload {
         let jobs =
             (0..count).map(|place| Offered { due: now + interval * place, job: job.clone() });
         self.clients.entry(id).or_default().jobs.extend(jobs);
+    }
+
+    /// Adds writes with one copy to a peer's client, all due now. They make a backlog on a slow link.
+    pub fn import(&mut self, id: NodeId, bytes: usize, count: u32) {
+        self.offer(id, &Job::Import(value(bytes)), count, Duration::ZERO);
     }
 
     /// The number of requests that are not accepted yet.
@@ -268,10 +292,12 @@ impl Workload {
                 Job::Publish(bytes) => {
                     PeerCommand::Publish { token, payload: ZEROS.slice(..*bytes) }
                 }
-                Job::Write(value) => {
+                job @ (Job::Write(value) | Job::Import(value)) => {
+                    let is_import = matches!(job, Job::Import(_));
+                    let copies = if is_import { Copies::One } else { self.copies };
                     let request = Request::put(format!("key {token}"), value.clone());
                     let plain = ClientRequest::plain(token, request, None);
-                    ClientRequest { copies: self.copies, ..plain }.into()
+                    ClientRequest { copies, ..plain }.into()
                 }
             };
             self.world.command(*id, command);

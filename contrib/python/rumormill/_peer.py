@@ -29,7 +29,7 @@ _ORDINARY_REFUSALS = (404, 409, 412, 507)
 # Bytes of a body above which it is not sent. No peer accepts that many, and one that gets far more closes the
 # connection while the client still sends.
 _LONGEST_BODY = 2 << 20
-# Seconds between two probes of a peer that deletes a prefix, and for the answer to one.
+# Seconds between two probes of a peer that works on a long request, and for the answer to one.
 _WORK_PROBE = 2.0
 
 Query = Mapping[str, Any]
@@ -268,8 +268,10 @@ class Peer:
         """
         request, answer, is_write = self._request(method, path, query, body), Answer(), method != "GET"
         pool, limit, is_reusable = self._pool.get(), limit or Silence(), False
-        if method == "DELETE" and path == "/kvs":
-            # A million keys with a prefix may take longer than a peer may be silent.
+        deletes_prefix = method == "DELETE" and path == "/kvs"
+        is_fenced_write = is_write and path.startswith("/kvs") and "claim" in query
+        if deletes_prefix or is_fenced_write:
+            # A million keys, or a copy behind a backlog, may take longer than a peer may be silent.
             limit = _WhileWorking(self, limit)
         connection = pool.reuse(limit, is_urgent) or (yield from self._connect(limit))
         try:
@@ -307,7 +309,7 @@ class Peer:
         """Logs only changes, because at a peer that is alone each write has one copy."""
         had_one, self._has_one_copy = self._has_one_copy, has_one
         if has_one and not had_one:
-            log.info("writes at %s have one copy, because no other peer takes them", self.address)
+            log.warning("writes at %s have one copy, and are lost if that machine is lost", self.address)
         elif had_one and not has_one:
             log.info("writes at %s have two copies again", self.address)
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from unittest import mock
 
 import rumormill
 import rumormill.aio
@@ -45,14 +46,16 @@ class CopiesTest(NetworkCase):
             self.assertEqual(len(log.output), 1)
             self.other.thaw()
             until("writes have two copies", lambda: client.put("key", 3) and len(log.output) > 1)
-        self.assertRegex("\n".join(log.output), "^INFO.*have one copy.*\nINFO.*have two copies again$")
+        self.assertRegex("\n".join(log.output), "^WARNING.*have one copy.*\nINFO.*have two copies again$")
 
+    # The peer's own answer has to arrive, although the request is silent for longer than this.
+    @mock.patch("rumormill._connection.TIMEOUT", 5)
     def test_a_holders_write_is_uncertain_without_a_second_copy_unless_it_requests_one(self) -> None:
         with self.peer.connect().lock("job") as held:
             held.store.put("key", 1, copies=2)
             self.other.freeze()
             self.assertTrue(held.store.put("key", 2, copies=1))
-            self.assertRaises(rumormill.Uncertain, held.store.put, "key", 3)
+            self.assertRaisesRegex(rumormill.Uncertain, "no other peer has it", held.store.put, "key", 3)
 
     def test_registrations_wait_for_no_copy(self) -> None:
         proxy = Proxy(self)

@@ -40,9 +40,10 @@ const MAX_LISTED: usize = 1_000;
 /// state than before (causal consistency). `None` treats the client as having seen all of this
 /// peer's writes.
 ///
-/// A write is answered once this peer and a second one have it on disk, so it outlasts the loss of
-/// this machine. While no neighbour takes it, it is answered with one copy, which
-/// [`Written::copies`] shows. [`Store::copies`] chooses another rule.
+/// A write is answered once this peer and a second one have it on disk. That peer is on another
+/// machine if the network has one, so the write survives the loss of this machine. While no such
+/// peer takes it, it is answered with one copy, which [`Written::copies`] shows. [`Store::copies`]
+/// chooses another rule.
 ///
 /// If the client has seen a write that has not reached this peer, the operation waits for it, at
 /// most for [`PeerConfig::causal_wait`](crate::proto::machine::config::PeerConfig::causal_wait).
@@ -116,7 +117,8 @@ pub struct Written {
     /// Identifies the version that was written. A later write can use it as a condition: it then
     /// fails if the key has changed.
     pub tag: ETag,
-    /// Number of replicas that are known to have the write on disk, this one included.
+    /// Number of replicas that are known to have the write on disk, this one included. It is 1 if
+    /// they are all on this machine, and the network has another one.
     pub copies: usize,
     /// The client's updated causal context, to pass to its next operation.
     pub seen: Seen,

@@ -67,8 +67,7 @@ pub(crate) fn about_conflicts<'a>(mut keys: impl Iterator<Item = &'a str>) -> Op
 
 /// The warning for a write with one copy. None if the user has asked for no more.
 pub(crate) fn about_one_copy(client: &Client) -> Option<String> {
-    let warning =
-        "no other peer has it yet, so it has one copy; --copies 2 fails without a second one";
+    let warning = "no other peer has it yet, or none on another machine, so it has one copy; --copies 2 fails without a second one";
     (!client.has_chosen_copies()).then(|| warning.to_owned())
 }
 

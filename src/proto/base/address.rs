@@ -240,6 +240,14 @@ impl Addr {
     pub fn port(&self) -> u16 {
         self.0.port()
     }
+
+    /// Whether two processes run on one machine. A machine is an IP address or a host name, and all
+    /// of loopback is one machine.
+    pub fn shares_machine(&self, other: &Self) -> bool {
+        let own = self.ip().to_canonical();
+        let theirs = other.ip().to_canonical();
+        own == theirs || (own.is_loopback() && theirs.is_loopback())
+    }
 }
 
 /// Checks that `name` is a valid host name, without a port or a trailing dot. The error is the

@@ -198,6 +198,8 @@ pub struct Replication {
     pub(crate) runs: continuity::Runs,
     /// Rises whenever the store gets writes, so that a waiting caller knows when to check again.
     revision: u64,
+    /// The time at which a part of a snapshot was last received or merged.
+    pub(crate) snapshot_progress_at: Time,
     /// The last writes of this peer under its earlier names.
     earlier_runs: VersionVector,
     /// Time of the last request or message.
@@ -227,6 +229,7 @@ impl Replication {
             runs: continuity::Runs::new(store.name()),
             upkeep: upkeep::Upkeep::new(config.seal_from),
             revision: 0,
+            snapshot_progress_at: Time::default(),
             earlier_runs: VersionVector::new(),
             store,
             config,

@@ -50,6 +50,25 @@ impl Request {
         !matches!(self, Self::Get(_) | Self::List(_))
     }
 
+    /// Bytes of the keys and values that it writes.
+    pub(crate) fn bytes(&self) -> usize {
+        let size = |key: &str, value: Option<&Value>| {
+            key.len() + value.map_or(0, |value| value.text().len())
+        };
+        let of_edit = |edit: &Edit| size(&edit.key, edit.value.as_ref());
+        match self {
+            Self::Get(_) | Self::List(_) => 0,
+            Self::DeletePage { prefix, .. } => prefix.len(),
+            Self::Edit(edit, _) => of_edit(edit),
+            Self::All(edits) => edits.iter().map(of_edit).sum(),
+            Self::AllIf(edits) => edits.iter().map(|(edit, _)| of_edit(edit)).sum(),
+            Self::Relayed(key, value, _) => size(key, value.as_ref()),
+            Self::Restore { values, .. } => {
+                values.iter().map(|(key, value)| size(key, Some(value))).sum()
+            }
+        }
+    }
+
     /// Whether its outcome would take a key for absent, at a replica that `has` only some keys.
     /// That includes lists, conditions, and deletes, which do nothing to an absent key.
     pub(crate) fn relies_on_absence(&self, has: impl Fn(&str) -> bool) -> bool {
@@ -72,12 +91,14 @@ impl Request {
 /// The number of replicas that need a write on their disks before it is confirmed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Copies {
-    /// Two. A plain write does with one while no neighbour takes it, and a fenced one only in a
-    /// network without a second member.
+    /// Two, or one while no neighbour takes the write. A fenced write then still needs a second
+    /// peer, if the network has a second member.
     #[default]
     Default,
     /// Only this replica.
     One,
+    /// Only this replica, but the answer is held for up to this time (`peer::copy_waits`).
+    Throttled(Duration),
     /// This many, this replica included. The write fails if they take longer than `within`.
     Exactly { count: usize, within: Duration },
 }
@@ -273,8 +294,13 @@ impl StoreError {
 fn few_copies(copies: usize, waited: Duration) -> String {
     let place = if copies == 1 { "this replica".to_owned() } else { format!("{copies} replicas") };
     let further = if copies == 1 { "other" } else { "further" };
+    let rule = if copies == 1 {
+        " (in a network of several machines, copies=2 needs two of them)"
+    } else {
+        ""
+    };
     format!(
-        "Written at {place} only: no {further} peer has it after {waited:?}; it is not taken back, and still spreads"
+        "Written at {place} only: no {further} peer has it after {waited:?}{rule}; it is not taken back, and still spreads"
     )
 }
 

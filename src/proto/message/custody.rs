@@ -59,6 +59,11 @@ pub enum Custody {
     /// Comes before `State`, unless it is empty: the sender's network has begun without these
     /// silent contacts, which may have older data. Since protocol version 18.
     Unheard(Vec<Addr>),
+    /// Comes before the first `State` of a link: the sender's replica has never had the data of the
+    /// network. That ends with the state `Synced`. Since protocol version 18.
+    Newcomer,
+    /// The sender has received or merged another part of a snapshot. Since protocol version 18.
+    TakingSnapshot,
 }
 
 /// A hash of a write, which tells it from another write with the same dot.

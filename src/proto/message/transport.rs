@@ -15,7 +15,7 @@ impl Envelope {
     pub(crate) fn since(&self) -> ProtocolVersion {
         match self {
             Self::Rejection(_)
-            | Self::Custody(Custody::Unheard(_))
+            | Self::Custody(Custody::Unheard(_) | Custody::Newcomer | Custody::TakingSnapshot)
             | Self::DataDisks(DataDisks::Holds { .. } | DataDisks::LocksUsed) => VERSION_18,
             _ => LOWEST,
         }
@@ -84,7 +84,9 @@ impl Envelope {
                 | Custody::AskTimeLeft(_)
                 | Custody::TimeLeft(_)
                 | Custody::Unheard(_)
-                | Custody::Recap(_) => true,
+                | Custody::Recap(_)
+                | Custody::Newcomer
+                | Custody::TakingSnapshot => true,
             },
 
             Self::Numbered(message) => message.goes_ahead(),

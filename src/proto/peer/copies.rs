@@ -4,6 +4,7 @@
 //! client waits for that (`copy_waits`), the neighbours are requested to confirm the write at once.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::context::Context;
 use crate::proto::base::address::Addr;
@@ -18,6 +19,9 @@ use crate::proto::message::custody::Custody;
 /// Maximum number of former neighbours whose writes are remembered. A peer that is cut off then
 /// still knows which writes are elsewhere.
 const MAX_FORMER: usize = 8;
+/// Shortest interval between two reports of the work on a snapshot. It is well below the time for
+/// which a neighbour's writes wait without progress.
+const SNAPSHOT_REPORT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The writes on the disk of another replica.
 #[derive(Debug)]
@@ -44,6 +48,8 @@ pub(super) struct KnownCopies {
     /// The writes that replicas have had when they stopped.
     stopped: VersionVector,
     requested: BTreeMap<Conn, Requested>,
+    /// The time of the last [`Custody::TakingSnapshot`].
+    snapshot_reported: Time,
 }
 
 impl KnownCopies {
@@ -115,9 +121,14 @@ impl KnownCopies {
         self.held.remove(peer);
     }
 
-    /// Number of replicas that have these writes on disk, this one included.
-    pub(crate) fn count(&self, store: &StoreState, writes: &VersionVector) -> usize {
-        1 + self.held.values().filter(|held| store.is_as_far(&held.writes, writes)).count()
+    /// The other replicas that have these writes on disk.
+    pub(crate) fn holders_of(
+        &self,
+        store: &StoreState,
+        writes: &VersionVector,
+    ) -> impl Iterator<Item = &Addr> {
+        let complete = self.held.iter().filter(|(_, held)| store.is_as_far(&held.writes, writes));
+        complete.map(|(peer, _)| peer)
     }
 
     // Neighbours that wait.
@@ -132,6 +143,15 @@ impl KnownCopies {
 
     pub(crate) fn link_down(&mut self, conn: Conn) {
         self.requested.remove(&conn);
+    }
+
+    /// Reports to the neighbours that a snapshot has made progress since the last report. The
+    /// context shows nothing of that until the whole snapshot is merged.
+    pub(crate) fn report_snapshot(&mut self, cx: &mut Context, replica: &Replication) {
+        if replica.snapshot_progress_at >= self.snapshot_reported + SNAPSHOT_REPORT_INTERVAL {
+            self.snapshot_reported = cx.now();
+            cx.flood(None, Custody::TakingSnapshot.into());
+        }
     }
 
     /// Confirms to each waiting neighbour the requested writes that have arrived. The confirmation

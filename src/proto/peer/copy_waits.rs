@@ -1,20 +1,21 @@
 //! The clients' writes that are on this peer's disk, and wait for further copies before they are
-//! confirmed (docs/design/turnover.md).
+//! confirmed (docs/design/turnover.md). `copy_rule` decides which replicas count.
 //!
 //! By default a write waits for a second copy, so that it survives the loss of this machine. But
 //! the store has to stay available, so a plain write waits only while that can succeed:
 //!
-//! 1. It waits for the [candidates](CopyWaits) among the neighbours.
-//! 2. If none of them makes progress, all plain writes are confirmed with one copy. They are the
-//!    [backlog](CopyWaits) then, and later writes join it without a wait.
-//! 3. The backlog stops growing when a candidate makes progress again. Once a candidate has it all,
-//!    writes wait again. So writers that are faster than the link get its pace back.
+//! 1. It waits while one of the [candidates](CopyRule::candidates) makes progress, up to a limit.
+//! 2. If none does, all plain writes are confirmed with one copy. Later ones skip the wait until a
+//!    candidate takes data again (`copy_backlog`).
 //!
-//! A fenced write and one with an explicit number of copies have no such fallback. They fail.
+//! A fenced write waits in the same way. Then it still needs a second peer, on any machine, and
+//! waits for that while any neighbour takes data. A write with an explicit number of copies has no
+//! fallback. A write with one copy waits only if it is *throttled*: other writes wait behind a
+//! backlog, which it would otherwise keep growing.
 //!
-//! Small writes are pushed along the tree, whose neighbours may be frozen or slow. So a write that
-//! takes long is [hurried](CopyWaits). The neighbour that has last ended a wait gets the next
-//! writes pushed, even if it is not on the tree.
+//! Small writes are pushed along the tree, whose neighbours may be frozen, slow or on this machine.
+//! So a write that takes long is *hurried*, by offering it to all neighbours. The neighbour that has
+//! last ended a wait gets the next writes pushed, even if it is not on the tree.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,6 +23,8 @@ use std::time::Duration;
 use super::claims::PeerClaims;
 use super::context::Context;
 use super::copies::KnownCopies;
+use super::copy_backlog::{CopyBacklog, throttle_time};
+use super::copy_rule::{CopyRule, Holders, has_second_member, takes_writes};
 use super::peer_states::PeerStates;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Alarm, Timers, earliest};
@@ -29,10 +32,10 @@ use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::kv::durability::Uncopied;
 use crate::proto::kv::renumbering::Renumbering;
 use crate::proto::kv::replica::Replication;
-use crate::proto::kv::request::{Copies, Done, Reply, StoreError, seen_of};
+use crate::proto::kv::request::{ClientRequest, Copies, Done, Reply, StoreError, seen_of};
 use crate::proto::kv::write::Edited;
+use crate::proto::machine::Conn;
 use crate::proto::machine::claims::Fence;
-use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::custody::Custody;
 
 /// Time without progress after which plain writes are confirmed with one copy. With the own disk
@@ -42,8 +45,8 @@ const PATIENCE: Duration = Duration::from_millis(800);
 /// Number of round trips that a distant candidate gets instead, if that is longer. A large write
 /// needs two: for its offer, and for its data.
 const PATIENCE_ROUND_TRIPS: u32 = 3;
-/// Longest wait of a write with the default copies. The project's clients give up after 15 s, and
-/// the own disk may have taken 5 s of those.
+/// Longest wait of a plain or throttled write. The project's clients give up after 15 s, and the
+/// own disk may have taken 5 s of those. A fenced write fails after this time without progress.
 const LONGEST_WAIT: Duration = Duration::from_secs(8);
 /// Time beyond the shortest round trip after which a write is hurried. A healthy neighbour needs
 /// less for a sync.
@@ -57,13 +60,24 @@ pub(super) struct Parts<'a> {
     pub claims: &'a PeerClaims,
 }
 
-/// The copies that a write needs.
+/// A sign that this peer's writes are getting to a neighbour.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// The neighbour has taken data: it reports writes, confirms bytes, or works on a snapshot.
+    Taken,
+    /// It pings, as it does while a long frame arrives. So does a neighbour that receives nothing,
+    /// so this only extends the current waits.
+    Pinged,
+}
+
+/// The copies for which a write waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Need {
-    /// Two if a candidate takes the write.
-    Plain,
-    /// Two while the network has a second member.
-    Fenced,
+    /// Two, if a candidate takes the write.
+    Candidate,
+    /// A second peer on any machine, while the network has a second member. This is the need of a
+    /// fenced write that no candidate has taken.
+    SecondPeer,
     Exactly(usize),
 }
 
@@ -79,28 +93,34 @@ struct Wait {
 }
 
 /// The writes that wait for further copies.
-///
-/// The *candidates* for a copy are the neighbours that have the data of the network, stay, and have
-/// a working disk. The *backlog* is the plain writes that were confirmed with one copy, because no
-/// candidate made progress. A write is *hurried* by offering it to all neighbours.
 #[derive(Debug, Default)]
 pub(super) struct CopyWaits {
     /// The waits by the tokens of their requests.
     waiting: BTreeMap<u64, Wait>,
+    /// The answers to the throttled writes, by the same tokens.
+    throttled: BTreeMap<u64, Reply>,
     deadlines: Timers<u64>,
-    /// The time at which the plain writes stop waiting, unless a candidate makes progress.
+    /// The time at which the waits for a candidate end, unless one makes progress.
     stall: Alarm,
     next_hurry: Alarm,
+    /// The time at which the throttling ends, unless another write begins to wait. It bridges the
+    /// gap between two writes of one client.
+    throttle_end: Alarm,
+    /// The time of the last progress of any neighbour that takes writes.
     last_progress: Time,
-    /// The last writes of the backlog. None while plain writes wait.
-    backlog: Option<VersionVector>,
+    backlog: CopyBacklog,
     /// The link whose report has last ended a wait.
     quickest: Option<Conn>,
 }
 
 impl CopyWaits {
     pub(crate) fn wake_at(&self) -> Option<Time> {
-        earliest([self.deadlines.next(), self.stall.next(), self.next_hurry.next()])
+        earliest([
+            self.deadlines.next(),
+            self.stall.next(),
+            self.next_hurry.next(),
+            self.throttle_end.next(),
+        ])
     }
 
     /// The link over which this peer's own writes are pushed besides the tree.
@@ -112,10 +132,26 @@ impl CopyWaits {
         self.quickest.take_if(|quickest| *quickest == conn);
     }
 
+    /// Throttles a new write with one copy, if other writes wait behind a backlog.
+    pub(crate) fn throttle(&self, now: Time, client: &mut ClientRequest) {
+        if client.copies == Copies::One && self.throttles(now) {
+            let time = throttle_time(client.request.bytes(), self.throttled.len() + 1);
+            client.copies = Copies::Throttled(time.min(LONGEST_WAIT));
+        }
+    }
+
+    fn throttles(&self, now: Time) -> bool {
+        let has_waiting_writer = !self.waiting.is_empty() || self.throttle_end.next().is_some();
+        has_waiting_writer && self.backlog.is_catching_up(now)
+    }
+
     /// Begins the waits of the writes that have reached the disk in this turn. Those that need no
     /// wait are answered.
     pub(crate) fn begin(&mut self, cx: &mut Context, parts: &mut Parts<'_>) {
         let now = cx.now();
+        let rule = CopyRule::of(cx);
+        let awaits_candidate =
+            !self.backlog.skips_waits(now) && rule.candidates(cx, parts.states).next().is_some();
         let mut awaited = VersionVector::new();
         let mut needs_all = false;
 
@@ -127,16 +163,19 @@ impl CopyWaits {
             };
 
             let (need, within) = match copies {
+                Copies::Default => (Need::Candidate, LONGEST_WAIT),
                 Copies::Exactly { count, within } => (Need::Exactly(count), within),
-                Copies::One => (Need::Exactly(1), Duration::ZERO),
-                Copies::Default if fences.is_empty() => (Need::Plain, LONGEST_WAIT),
-                Copies::Default => (Need::Fenced, LONGEST_WAIT),
+                Copies::Throttled(time) if self.throttles(now) => {
+                    self.deadlines.set(token, now + time);
+                    self.throttled.insert(token, reply);
+                    continue;
+                }
+                Copies::Throttled(_) | Copies::One => (Need::Exactly(1), Duration::ZERO),
             };
-            let wait = Wait { reply, writes, need, fences, since: now, is_hurried: false };
-            let is_over = wait.has_copies(cx, parts)
-                || (need == Need::Plain && self.joins_backlog(cx, parts, &wait.writes));
-            if is_over {
-                wait.answer(cx, parts, token);
+            let mut wait = Wait { reply, writes, need, fences, since: now, is_hurried: false };
+            let skips_candidate = need == Need::Candidate && !awaits_candidate;
+            if (skips_candidate && wait.give_up_candidate()) || wait.is_met(cx, parts, rule) {
+                wait.answer(cx, parts, rule, token);
                 continue;
             }
 
@@ -147,10 +186,11 @@ impl CopyWaits {
                 || wait.writes.iter().any(|(replica, _)| replica != store.name());
             awaited.merge(&wait.writes);
 
-            if need == Need::Plain && self.stall.next().is_none() {
+            if wait.need == Need::Candidate && self.stall.next().is_none() {
                 self.stall.set(now + patience(cx, parts.states));
             }
             self.next_hurry.set_earlier(now + hurry_time(cx));
+            self.throttle_end.cancel();
             self.deadlines.set(token, now + within);
             self.waiting.insert(token, wait);
         }
@@ -160,38 +200,45 @@ impl CopyWaits {
         request_confirmation(cx, &links, &awaited);
     }
 
-    /// Decides whether plain writes are confirmed without a wait, and so belong to the backlog.
-    fn joins_backlog(&mut self, cx: &Context, parts: &Parts<'_>, writes: &VersionVector) -> bool {
-        let store = parts.replica.store();
-        let can_be_awaited = |candidate: Remote| match &self.backlog {
-            None => true,
-            Some(backlog) => {
-                let theirs = parts.copies.at(&candidate.addr);
-                theirs.is_some_and(|theirs| store.is_as_far(theirs, backlog))
-            }
-        };
-        if parts.states.copy_candidates(cx).any(can_be_awaited) {
-            self.backlog = None;
-            return false;
+    /// Notes a sign that this peer's writes are getting to the neighbour at `conn`.
+    pub(crate) fn mark_progress(
+        &mut self,
+        cx: &Context,
+        states: &PeerStates,
+        conn: Conn,
+        progress: Progress,
+    ) {
+        let now = cx.now();
+        if cx.neighbours.values().any(|link| link.conn == conn && takes_writes(states, link)) {
+            self.last_progress = now;
+        }
+        if !is_candidate(cx, states, conn) {
+            return;
         }
 
-        let is_catching_up = cx.now().since(self.last_progress) < patience(cx, parts.states);
-        if self.backlog.is_none() || !is_catching_up {
-            self.backlog = Some(writes.clone());
+        let patience = patience(cx, states);
+        if self.stall.next().is_some() {
+            self.stall.set(now + patience);
         }
-        true
-    }
-
-    /// Notes a sign that this peer's writes are getting to a neighbour.
-    pub(crate) fn mark_progress(&mut self, cx: &Context, states: &PeerStates, conn: Conn) {
-        if states.copy_candidates(cx).any(|candidate| candidate.conn == conn) {
-            self.last_progress = cx.now();
-            self.restart_stall(cx, states);
+        if progress == Progress::Taken {
+            let has_long_wait = self.waiting.values().any(|wait| now.since(wait.since) > patience);
+            self.backlog.mark_taken(now, has_long_wait);
         }
     }
 
-    /// Gives the candidates their whole time again, as after a pause of this process.
+    /// Handles a neighbour's report of its state, which may have made it a candidate.
+    pub(crate) fn state_reported(&mut self, cx: &mut Context, parts: &Parts<'_>, conn: Conn) {
+        if is_candidate(cx, parts.states, conn) {
+            self.backlog.mark_new_candidate();
+        }
+
+        // A neighbour that is new or has no replica may have been the only second member.
+        self.check(cx, parts, None);
+    }
+
+    /// Gives the neighbours their whole time again, as after a pause of this process.
     pub(crate) fn restart_stall(&mut self, cx: &Context, states: &PeerStates) {
+        self.last_progress = cx.now();
         if self.stall.next().is_some() {
             self.stall.set(cx.now() + patience(cx, states));
         }
@@ -200,9 +247,22 @@ impl CopyWaits {
     /// Answers the writes that have their copies now. The cause is a report over the link `from`,
     /// or else a change of the members.
     pub(crate) fn check(&mut self, cx: &mut Context, parts: &Parts<'_>, from: Option<Conn>) {
-        let copied = self.tokens_of(|wait| wait.has_copies(cx, parts));
-        if !copied.is_empty() && from.is_some() {
+        if self.waiting.is_empty() {
+            return;
+        }
+        let rule = CopyRule::of(cx);
+        let copied = self.tokens_of(|wait| wait.is_met(cx, parts, rule));
+
+        // The neighbour has kept up if even the oldest of these writes was quick.
+        let starts = copied.iter().filter_map(|token| Some(self.waiting.get(token)?.since));
+        if let Some(conn) = from
+            && let Some(oldest) = starts.min()
+        {
             self.quickest = from;
+            let is_quick = cx.now().since(oldest) <= PATIENCE;
+            if is_quick && is_candidate(cx, parts.states, conn) {
+                self.backlog.clear();
+            }
         }
         self.end(cx, parts, copied);
     }
@@ -211,7 +271,7 @@ impl CopyWaits {
     pub(crate) fn wake(&mut self, cx: &mut Context, parts: &mut Parts<'_>) {
         let now = cx.now();
         while let Some((_, token)) = self.deadlines.due(now) {
-            self.end(cx, parts, vec![token]);
+            self.time_out(cx, parts, token);
         }
         if self.stall.next().is_some_and(|at| at <= now) {
             self.fall_back(cx, parts);
@@ -219,19 +279,48 @@ impl CopyWaits {
         if self.next_hurry.next().is_some_and(|at| at <= now) {
             self.hurry(cx, parts);
         }
+        if self.throttle_end.next().is_some_and(|at| at <= now) {
+            self.throttle_end.cancel();
+            self.release_throttled(cx);
+        }
     }
 
-    /// Confirms all plain writes with one copy, because no candidate makes progress.
-    fn fall_back(&mut self, cx: &mut Context, parts: &Parts<'_>) {
-        let mut backlog = VersionVector::new();
-        for wait in self.waiting.values().filter(|wait| wait.need == Need::Plain) {
-            backlog.merge(&wait.writes);
+    /// Answers a write whose time is over, unless it is fenced and may still get a second peer.
+    fn time_out(&mut self, cx: &mut Context, parts: &Parts<'_>, token: u64) {
+        if let Some(reply) = self.throttled.remove(&token) {
+            return cx.turn().stored(token, reply);
         }
-        self.backlog = Some(backlog);
+        let Some(wait) = self.waiting.get_mut(&token) else { return };
+        wait.give_up_candidate();
 
-        let advice = "no neighbour takes them; they are confirmed at once until one has caught up";
-        cx.warn_once("writes have one copy", vec![("advice", advice.to_owned())]);
-        self.end(cx, parts, self.tokens_of(|wait| wait.need == Need::Plain));
+        let extended = self.last_progress + LONGEST_WAIT;
+        let goes_on = wait.need == Need::SecondPeer
+            && cx.now() < extended
+            && wait.is_in_time(cx, parts)
+            && !wait.is_met(cx, parts, CopyRule::of(cx));
+        if goes_on {
+            self.deadlines.set(token, extended);
+        }
+        self.end(cx, parts, if goes_on { Vec::new() } else { vec![token] });
+    }
+
+    /// Ends all waits for a candidate, because none makes progress.
+    fn fall_back(&mut self, cx: &mut Context, parts: &Parts<'_>) {
+        self.backlog.mark_stalled();
+
+        let rule = CopyRule::of(cx);
+        let mut ended = Vec::new();
+        for (token, wait) in &mut self.waiting {
+            if wait.give_up_candidate() || wait.is_met(cx, parts, rule) {
+                ended.push(*token);
+            }
+        }
+
+        if !ended.is_empty() {
+            let advice = "no peer that counts as a second copy takes them; check the other members";
+            cx.warn_once("writes have one copy", vec![("advice", advice.to_owned())]);
+        }
+        self.end(cx, parts, ended);
     }
 
     /// Offers the awaited writes to all neighbours, if one of them has waited too long.
@@ -251,9 +340,9 @@ impl CopyWaits {
         }
 
         let feeds = &mut parts.replica.feeds;
-        for candidate in parts.states.copy_candidates(cx) {
-            if feeds.needs_offers(candidate.conn) {
-                feeds.owe(candidate.conn);
+        for link in cx.neighbours.values() {
+            if takes_writes(parts.states, link) && feeds.needs_offers(link.conn) {
+                feeds.owe(link.conn);
             }
         }
         request_confirmation(cx, &cx.links(), &awaited);
@@ -261,18 +350,19 @@ impl CopyWaits {
 
     /// Answers all writes, because this peer stops.
     pub(crate) fn stop(&mut self, cx: &mut Context, parts: &Parts<'_>) {
+        self.backlog.clear();
         self.end(cx, parts, self.tokens_of(|_| true));
     }
 
     /// Makes the writes wait for copies under their new dots. All links are opened anew, so the
-    /// candidates get their whole time again.
+    /// neighbours get their whole time again.
     pub(crate) fn renumber(&mut self, cx: &Context, states: &PeerStates, change: &Renumbering) {
         for wait in self.waiting.values_mut() {
             change.change_vector(&mut wait.writes);
             change.change_reply(&mut wait.reply);
         }
-        if let Some(backlog) = &mut self.backlog {
-            change.change_vector(backlog);
+        for reply in self.throttled.values_mut() {
+            change.change_reply(reply);
         }
         self.restart_stall(cx, states);
     }
@@ -288,57 +378,102 @@ impl CopyWaits {
         wanted.map(|(token, _)| *token).collect()
     }
 
-    /// Answers these writes with the copies that they have now.
+    /// Answers these writes with the copies that they have now, and updates the timers.
     fn end(&mut self, cx: &mut Context, parts: &Parts<'_>, tokens: Vec<u64>) {
+        let rule = CopyRule::of(cx);
         for token in tokens {
             self.deadlines.cancel(&token);
             if let Some(wait) = self.waiting.remove(&token) {
-                wait.answer(cx, parts, token);
+                wait.answer(cx, parts, rule, token);
             }
         }
 
-        if !self.waiting.values().any(|wait| wait.need == Need::Plain) {
+        if !self.waiting.values().any(|wait| wait.need == Need::Candidate) {
             self.stall.cancel();
         }
         if self.waiting.is_empty() {
             self.next_hurry.cancel();
         }
+
+        if !self.backlog.is_catching_up(cx.now()) {
+            self.release_throttled(cx);
+        } else if self.waiting.is_empty() {
+            self.throttle_end.set_if_unset(cx.now() + PATIENCE);
+        }
+    }
+
+    fn release_throttled(&mut self, cx: &mut Context) {
+        for (token, reply) in std::mem::take(&mut self.throttled) {
+            self.deadlines.cancel(&token);
+            cx.turn().stored(token, reply);
+        }
     }
 }
 
 impl Wait {
-    /// Number of replicas for which this write waits, this one included.
-    fn needed(&self, cx: &Context, states: &PeerStates) -> usize {
+    fn is_fenced(&self) -> bool {
+        !self.fences.is_empty()
+    }
+
+    /// Whether all grants of a fenced write still last.
+    fn is_in_time(&self, cx: &Context, parts: &Parts<'_>) -> bool {
+        self.fences.iter().all(|fence| parts.claims.is_in_time(cx.now(), fence))
+    }
+
+    /// Ends the wait for a candidate. Returns true for a plain write, which is then to be
+    /// confirmed. A fenced write still needs a second peer.
+    fn give_up_candidate(&mut self) -> bool {
+        if self.need == Need::Candidate && self.is_fenced() {
+            self.need = Need::SecondPeer;
+        }
+        self.need == Need::Candidate
+    }
+
+    fn holders(&self, parts: &Parts<'_>, rule: CopyRule) -> Holders {
+        rule.count(parts.copies.holders_of(parts.replica.store(), &self.writes))
+    }
+
+    /// Number of peers without which this write fails, this one included.
+    fn required_peers(&self, cx: &Context) -> usize {
         match self.need {
             Need::Exactly(count) => count,
-            Need::Fenced if !states.may_have_second_replica(cx) => 1,
-            Need::Plain | Need::Fenced => 2,
+            _ if self.is_fenced() && has_second_member(cx) => 2,
+            _ => 1,
         }
     }
 
-    fn has_copies(&self, cx: &Context, parts: &Parts<'_>) -> bool {
-        parts.copies.count(parts.replica.store(), &self.writes) >= self.needed(cx, parts.states)
+    /// Whether this write has all that it waits for.
+    fn is_met(&self, cx: &Context, parts: &Parts<'_>, rule: CopyRule) -> bool {
+        let holders = self.holders(parts, rule);
+        match self.need {
+            Need::Candidate => holders.copies >= 2,
+            Need::SecondPeer => holders.peers >= self.required_peers(cx),
+            Need::Exactly(count) => holders.copies >= count,
+        }
     }
 
     /// Sends the answer. It is an error if the copies are too few or too late. The write is not
     /// taken back.
-    fn answer(self, cx: &mut Context, parts: &Parts<'_>, token: u64) {
-        let now = cx.now();
-        let copies = parts.copies.count(parts.replica.store(), &self.writes);
-        let needed = self.needed(cx, parts.states);
-        let is_in_time = self.fences.iter().all(|fence| parts.claims.is_in_time(now, fence));
+    fn answer(self, cx: &mut Context, parts: &Parts<'_>, rule: CopyRule, token: u64) {
+        let Holders { peers, copies } = self.holders(parts, rule);
+        let required = self.required_peers(cx);
+        let counted = if matches!(self.need, Need::Exactly(_)) { copies } else { peers };
 
-        let reply = if copies < needed && self.need != Need::Plain {
-            let waited = Duration::from_millis(now.since(self.since).as_millis() as u64);
+        let reply = if counted < required {
+            let waited = Duration::from_millis(cx.now().since(self.since).as_millis() as u64);
             let seen = seen_of(&self.reply).cloned().unwrap_or_default();
             Err(StoreError::FewCopies { copies, waited, seen })
-        } else if needed > 1 && !is_in_time {
+        } else if required > 1 && !self.is_in_time(cx, parts) {
             Err(StoreError::CopiedLate)
         } else {
             self.reply.map(|done| Done { copies, ..done })
         };
         cx.turn().stored(token, reply);
     }
+}
+
+fn is_candidate(cx: &Context, states: &PeerStates, conn: Conn) -> bool {
+    CopyRule::of(cx).candidates(cx, states).any(|candidate| candidate.conn == conn)
 }
 
 /// The writes that another replica needs before this answer may leave. None if there are none, as
@@ -371,7 +506,7 @@ fn request_confirmation(cx: &mut Context, links: &[Conn], writes: &VersionVector
 
 /// The time for which plain writes wait without progress.
 fn patience(cx: &Context, states: &PeerStates) -> Duration {
-    let candidates = states.copy_candidates(cx);
+    let candidates = CopyRule::of(cx).candidates(cx, states);
     let round_trips = candidates.filter_map(|link| cx.neighbours.get(&link.addr)?.round_trip());
     PATIENCE.max(round_trips.max().unwrap_or_default() * PATIENCE_ROUND_TRIPS)
 }

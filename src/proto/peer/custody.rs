@@ -3,11 +3,12 @@
 
 use super::PeerMachine;
 use super::context::Context;
-use super::copy_waits::{CopyWaits, Parts};
+use super::copy_waits::{CopyWaits, Parts, Progress};
 use super::data_state::Standing;
 use super::hand_over::{HandOver, Holdings, warn_of_loss};
 use super::leave_hand_over::{self, LeaveHandOver};
 use super::order::DeliveryOrder;
+use super::overlay::neighbours::NeighbourReplica;
 use crate::proto::base::address::Addr;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::base::{advice, replica_name};
@@ -15,14 +16,18 @@ use crate::proto::flow::OpenPaths;
 use crate::proto::kv::key_life::KeyLife;
 use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::{Conn, Remote};
-use crate::proto::message::Breach;
 use crate::proto::message::custody::{Custody, PeerState, ReplicaState};
+use crate::proto::message::{Breach, Envelope};
 
 impl PeerMachine {
     /// Number of writes at this peer's address that no other replica is known to have on disk.
     pub fn writes_only_here(&self) -> u64 {
-        let store = self.replica.store();
-        store.count_unseen(store.context(), &self.copies.anywhere(), |name| {
+        self.count_own_unseen(self.replica.store().context(), &self.copies.anywhere())
+    }
+
+    /// Number of `writes` that were made at this peer's address, and that `theirs` lacks.
+    fn count_own_unseen(&self, writes: &VersionVector, theirs: &VersionVector) -> u64 {
+        self.replica.store().count_unseen(writes, theirs, |name| {
             replica_name::parse(name).is_some_and(|(at, _)| self.cx.me() == at.into())
         })
     }
@@ -87,6 +92,15 @@ impl PeerMachine {
         self.cx.turn().send_many(conns, Custody::State(state));
     }
 
+    /// Reports over a new link that this replica has never had the data. The state has to follow.
+    pub(super) fn send_if_newcomer(&mut self, conn: Conn) {
+        let message = Envelope::from(Custody::Newcomer);
+        let is_newcomer = self.cx.config.store.replicates && !self.data.has_had_data();
+        if is_newcomer && self.cx.connections.version(conn) >= message.since() {
+            self.cx.turn().send(conn, message);
+        }
+    }
+
     /// Sends the state over a new link, or before the answer to a question.
     pub(super) fn send_first_state(&mut self, conn: Conn) {
         self.send_state(vec![conn]);
@@ -126,12 +140,12 @@ impl PeerMachine {
     /// on their way: the link is slow, or the neighbour gets earlier writes first. A neighbour
     /// pings while a long frame arrives. Otherwise only a copy counts, because receipts also come
     /// from a neighbour whose disk hangs.
-    pub(super) fn note_transfer_progress(&mut self, conn: Conn) {
+    pub(super) fn note_transfer_progress(&mut self, conn: Conn, progress: Progress) {
         let uplink = &self.flow.uplink;
         let gets_earlier_writes =
             self.replica.feeds.needs_offers(conn) && uplink.awaits_receipt(conn);
         if gets_earlier_writes || uplink.is_receipt_late(self.cx.now(), conn) {
-            self.copy_waits.mark_progress(&self.cx, &self.states, conn);
+            self.copy_waits.mark_progress(&self.cx, &self.states, conn, progress);
         }
     }
 
@@ -142,6 +156,9 @@ impl PeerMachine {
             self.with_copy_waits(CopyWaits::begin);
         }
         self.copies.confirm(&mut self.cx, &mut self.replica);
+        if self.data.has_had_data() {
+            self.copies.report_snapshot(&mut self.cx, &self.replica);
+        }
 
         let has_state_changed = self.states.update(self.cx.own.is_stopping(), self.data.is_ready());
         let has_unheard_changed = self.cx.lineage.take_unheard_change();
@@ -180,8 +197,6 @@ impl PeerMachine {
         let conn = link.conn;
         match message {
             Custody::State(state) => {
-                self.states.set_replica(conn, &state.replica);
-
                 // Once `neighbour_stops` has marked the neighbour, `writes_reported` no longer
                 // counts its writes as copies. It records them separately: if the whole network
                 // stops, they are still safe on that neighbour's disk.
@@ -193,7 +208,15 @@ impl PeerMachine {
                         self.writes_reported(link, writes);
                     }
                 }
+                self.replica_reported(link, &state.replica);
+                self.with_copy_waits(|waits, cx, parts| waits.state_reported(cx, parts, conn));
                 return self.state_received(link.addr, &state);
+            }
+            Custody::Newcomer => {
+                self.overlay.set_replica(&mut self.cx, &link.addr, NeighbourReplica::New)
+            }
+            Custody::TakingSnapshot => {
+                self.copy_waits.mark_progress(&self.cx, &self.states, conn, Progress::Taken)
             }
 
             Custody::Unheard(unheard) => {
@@ -266,6 +289,20 @@ impl PeerMachine {
         Ok(())
     }
 
+    /// Notes the state of a neighbour's replica, which decides whether it counts as a copy.
+    fn replica_reported(&mut self, link: Remote, state: &ReplicaState) {
+        let before = self.cx.neighbours.get(&link.addr).map(|neighbour| neighbour.replica);
+        let replica = match state {
+            ReplicaState::Absent => NeighbourReplica::Absent,
+            ReplicaState::Fetching if before == Some(NeighbourReplica::New) => return,
+            ReplicaState::Fetching | ReplicaState::Synced(_) => NeighbourReplica::Established,
+        };
+        self.overlay.set_replica(&mut self.cx, &link.addr, replica);
+        if replica == NeighbourReplica::Absent {
+            self.fill_links();
+        }
+    }
+
     /// Handles a neighbour's announcement of the writes on its disk. If it `is_whole`, it is that
     /// replica's context, and otherwise only the entries that have changed.
     pub(super) fn writes_announced(
@@ -304,9 +341,12 @@ impl PeerMachine {
             return self.copies.add_stopped(store, writes);
         }
 
-        let had = self.copies.at(&link.addr).map_or(0, |theirs| theirs.get(store.name()));
-        if writes.get(store.name()) > had {
-            self.copy_waits.mark_progress(&self.cx, &self.states, link.conn);
+        // A backlog may be from before a restart, and so have another name.
+        let nothing = VersionVector::new();
+        let had = self.copies.at(&link.addr).unwrap_or(&nothing);
+        let has_current_writes = writes.get(store.name()) > had.get(store.name());
+        if has_current_writes || self.count_own_unseen(writes, had) > 0 {
+            self.copy_waits.mark_progress(&self.cx, &self.states, link.conn, Progress::Taken);
         }
 
         self.copies.reported(&self.cx, store, link, writes);

@@ -173,7 +173,8 @@ impl PeerMachine {
 
     /// Passes a client's request to the replica, unless this peer has none, or stops and would have
     /// to write.
-    pub(super) fn store_request(&mut self, client: ClientRequest) {
+    pub(super) fn store_request(&mut self, mut client: ClientRequest) {
+        self.copy_waits.throttle(self.cx.now(), &mut client);
         let token = client.token;
         if !self.cx.config.store.replicates {
             self.cx.turn().stored(token, Err(StoreError::NoReplica));

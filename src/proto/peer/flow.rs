@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::PeerMachine;
 use super::connections::Session;
+use super::copy_waits;
 use super::pings::ping;
 use crate::proto::base::address::Addr;
 use crate::proto::base::round_trip::RoundTrip;
@@ -113,7 +114,7 @@ impl PeerMachine {
                 // A quicker answer to this ping corrects the value.
                 ping(&mut self.cx, vec![conn]);
             }
-            Signal::Receipt(..) => self.note_transfer_progress(conn),
+            Signal::Receipt(..) => self.note_transfer_progress(conn, copy_waits::Progress::Taken),
             Signal::Stream(false) => self.replica.feeds.end_stream(conn),
             _ => {}
         }

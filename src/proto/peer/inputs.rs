@@ -1,6 +1,7 @@
 //! Passes each input of a peer to its part: connections that open and close, and their messages.
 
 use super::connections::{Dial, Handshake, Session};
+use super::copy_waits;
 use super::failure_detector::inquiries;
 use super::lag;
 use super::membership::authority::Authority;
@@ -791,7 +792,7 @@ impl PeerMachine {
 
     /// Answers a neighbour's ping. Its `number` is the time of the neighbour's wall clock.
     fn ping_received(&mut self, Remote { conn, addr: peer }: Remote, number: u64) {
-        self.note_transfer_progress(conn);
+        self.note_transfer_progress(conn, copy_waits::Progress::Pinged);
 
         // The ping shows the queue in the direction from the neighbour, in which receipts wait too.
         let cx = &mut self.cx;

@@ -13,7 +13,7 @@
 //! | `own_messages` | the messages that a peer generates itself |
 //! | `data_state` | whether the replica has the data of the others: when it serves, and when it is ready |
 //! | `peer_states`, `copies`, `hand_over` | which neighbours stay, and which writes they have; what a stop passes on |
-//! | `copy_waits` | when a client's write has enough copies to be confirmed |
+//! | `copy_rule`, `copy_waits`, `copy_backlog` | which replicas count as copies; when a write is confirmed; the pace of writers |
 //! | `leave_hand_over` | without seeds: which members that stay have this peer's leave |
 //! | `inspect`, `poll_relay` | requests for the data of other peers, over new connections or over the links |
 //! | `tag_table` | the tags of all members |
@@ -40,6 +40,8 @@ mod commands;
 mod connections;
 mod context;
 mod copies;
+mod copy_backlog;
+mod copy_rule;
 mod copy_waits;
 mod custody;
 mod data_state;

@@ -245,6 +245,7 @@ impl PeerMachine {
         self.needs.link_up(&mut self.cx, conn);
         self.meet_needs();
         self.replica.send_anchors(&mut self.cx.turn(), conn);
+        self.send_if_newcomer(conn);
         self.send_first_state(conn);
         self.lag.link_up(&mut self.cx, conn);
 

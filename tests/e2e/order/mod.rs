@@ -7,6 +7,7 @@ mod defaults;
 mod fences;
 mod last_holders;
 mod lost_writes;
+mod machines;
 mod notices;
 mod one_server;
 mod python;

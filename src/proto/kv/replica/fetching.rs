@@ -81,6 +81,7 @@ impl Replication {
             value.import(turn.now);
         }
         self.expiries.transfer_progress_at = turn.now;
+        self.snapshot_progress_at = turn.now;
         if !part.is_sane() {
             return Err(Breach);
         }

@@ -84,6 +84,7 @@ impl Replication {
         let due = self.merging.take_if(|merging| merging.is_due(&self.disk));
         let Some(mut merging) = due else { return Ok(()) };
         self.expiries.transfer_progress_at = turn.now;
+        self.snapshot_progress_at = turn.now;
 
         match merging.step(turn, &mut self.disk) {
             Stepped::Unfinished => self.merging = Some(merging),

@@ -11,12 +11,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::RngExt;
+use rand::seq::IndexedRandom;
 
 use self::choice::{draw_neighbour, missing_links};
 use self::near::NearSearch;
-use self::neighbours::Neighbour;
+use self::neighbours::{Neighbour, NeighbourReplica};
 use super::connections::{Dial, Session};
 use super::context::{Context, sample};
+use super::copy_rule::{lacks_link_to_other_machine, leads_to_other_machine};
 use super::event::PeerEvent;
 use super::failure_detector::FailureDetector;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
@@ -207,6 +209,7 @@ impl Overlay {
             opened_here,
             is_hanging: false,
             is_blocked: false,
+            replica: NeighbourReplica::Unknown,
             is_near_link: false,
             measured: RoundTrip::default(),
         };
@@ -404,6 +407,13 @@ impl Overlay {
         }
     }
 
+    /// Notes the replica that a neighbour has reported.
+    pub(crate) fn set_replica(&mut self, cx: &mut Context, peer: &Addr, replica: NeighbourReplica) {
+        if let Some(neighbour) = cx.neighbours.edit().get_mut(peer) {
+            neighbour.replica = replica;
+        }
+    }
+
     // Distances.
 
     /// Stores the measurements of a link. Reports `DistanceChanged` if its distance has become
@@ -542,11 +552,41 @@ impl Overlay {
         self.forget_avoided(cx.now());
 
         // Hub and full overlays choose their neighbours by age, without chance.
-        if !cx.is_scale_free() {
+        if cx.is_scale_free() {
+            self.fill_by_draw(cx, detector);
+        } else {
             self.fill_in_order(cx, detector);
+        }
+        self.link_to_other_machine(cx, detector);
+    }
+
+    /// Opens an extra link if the second copy of a write needs one. The links that are being opened
+    /// usually make that needless.
+    fn link_to_other_machine(&mut self, cx: &mut Context, detector: &FailureDetector) {
+        if cx.connections.dialled_links() > 0 || !lacks_link_to_other_machine(cx) {
             return;
         }
 
+        // The neighbours on other machines are all broken, for example by full disks. If they are
+        // many, the next one is likely to be broken too.
+        let is_elsewhere = |peer: &Addr| !peer.shares_machine(&cx.me());
+        let broken = cx.neighbours.keys().filter(|peer| is_elsewhere(peer)).count();
+        if broken >= cx.config.topology.links {
+            return;
+        }
+
+        let members = cx.members.members().map(|(peer, _)| *peer);
+        let fitting: Vec<Addr> = members
+            .filter(|peer| is_elsewhere(peer) && self.has_room_for(cx, detector, peer))
+            .collect();
+        match fitting.choose(&mut cx.rng) {
+            Some(&peer) => cx.link_to(peer),
+            None => self.fill_again_later(cx),
+        }
+    }
+
+    /// Maintains the links of a scale-free overlay.
+    fn fill_by_draw(&mut self, cx: &mut Context, detector: &FailureDetector) {
         // A link to a near member comes in addition to those that are drawn.
         self.keep_near_link(cx, detector);
         let missing = missing_links(cx);
@@ -618,12 +658,17 @@ impl Overlay {
     }
 
     /// Closes the links that this peer has opened, except the one to its oldest neighbour, which is
-    /// its hub.
+    /// its hub. Links to other machines stay too, unless the hub is on another machine.
     fn unlink_all_but_hub(&mut self, cx: &mut Context) {
         let Some(hub) = cx.oldest_neighbour() else { return };
         let spare =
             cx.neighbours.iter().filter(|(peer, link)| link.opened_here && **peer != hub.addr);
-        let spare: Vec<Addr> = spare.map(|(peer, _)| *peer).collect();
+        let mut spare: Vec<Addr> = spare.map(|(peer, _)| *peer).collect();
+
+        let hub_link = cx.neighbours.get(&hub.addr);
+        if !hub_link.is_some_and(|link| leads_to_other_machine(cx, &hub.addr, link)) {
+            spare.retain(|peer| peer.shares_machine(&cx.me()));
+        }
         for peer in spare {
             self.unlink(cx, peer);
         }
@@ -798,6 +843,7 @@ mod tests {
                 opened_here: *opened_here,
                 is_hanging: false,
                 is_blocked: false,
+                replica: NeighbourReplica::Unknown,
                 is_near_link: false,
                 measured: RoundTrip::default(),
             };

@@ -14,6 +14,18 @@ pub(crate) fn is_far(round_trip: Duration, nearest: Duration) -> bool {
     round_trip > 2 * nearest + LOCAL
 }
 
+/// The replica of a neighbour, as far as it has reported that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NeighbourReplica {
+    Unknown,
+    /// The neighbour holds no replica.
+    Absent,
+    /// The neighbour is a *newcomer*: its replica has never had the data of the network.
+    New,
+    /// The replica has had the data, and may be behind now.
+    Established,
+}
+
 /// A peer with which this one is linked.
 #[derive(Clone, Debug)]
 pub(crate) struct Neighbour {
@@ -33,6 +45,7 @@ pub(crate) struct Neighbour {
     /// Whether the neighbour has reported that it is *blocked*: its disk takes no writes, so that
     /// none arrive through it.
     pub is_blocked: bool,
+    pub replica: NeighbourReplica,
     /// Whether this peer opened the link because the neighbour is near. It is none of the
     /// `--links`.
     pub is_near_link: bool,
