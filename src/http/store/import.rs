@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::copies::Writer;
 use super::export::END;
-use super::import_batch::{Batches, Line};
+use super::import_batch::{Batches, Growth, Line, UNFIT_RESULT};
 use super::import_lines::{ImportLine, KeyLine, Lines, Unreadable};
 use super::import_report::{Changes, Refusal, Report};
 use super::metadata::{METADATA, RequestMetadata};
@@ -124,19 +124,27 @@ impl<'a> Import<'a> {
         self.write_lines(lines).await?;
         let (postponed, growth) = self.batches.take_postponed().await?;
 
-        let verdict = self.check_file(growth).await;
-        if verdict.is_ok() && self.report.refused.is_empty() {
+        let is_suitable = self.check_file().is_ok();
+        let room = if is_suitable { self.check_room(growth).await } else { Ok(()) };
+        if is_suitable && room.is_ok() && self.report.refused.is_empty() {
             self.prune().await?;
         }
 
+        let has_invalid_line =
+            self.report.refused.iter().any(|refusal| refusal.code != Code::StoreFull);
         self.batches.write_postponed(postponed, &mut self.report).await?;
-        self.report.check_refusals()?;
-        verdict
+
+        // Lines may lack room only because nothing was pruned, so the reason for that comes first.
+        // The file is checked again, because its error counts the written keys.
+        if !has_invalid_line {
+            self.check_file()?;
+            room?;
+        }
+        self.report.check_refusals()
     }
 
-    /// Fails if the file, which has been read to its end, does not suit the options. `growth` is
-    /// the bytes that its unwritten lines would add to the store.
-    async fn check_file(&self, growth: i64) -> Result<(), ApiError> {
+    /// Fails if the file, which has been read to its end, does not suit the options.
+    fn check_file(&self) -> Result<(), ApiError> {
         if self.report.skipped > 0 && !self.has_selected_key {
             return Err(ApiError::new(
                 Code::PrefixUnmatched,
@@ -151,30 +159,40 @@ impl<'a> Import<'a> {
         let Some(pruning) = &self.pruning else { return Ok(()) };
         pruning.check_content()?;
         if self.frame.has_lines {
+            let state = if self.report.refused.is_empty() {
+                self.report.state("file's")
+            } else {
+                format!("some lines are refused, and {}", self.report.state("other"))
+            };
             return Err(ApiError::new(
                 Code::IncompleteImport,
                 format!(
                     "the file may be cut, because it lacks the closing line of an export, so nothing is \
-                 pruned; {}; if no key is missing, end the file with this line: {}",
-                    self.report.state("file's"),
+                 pruned; {state}; if no key is missing, end the file with this line: {}",
                     json!({ END: { "keys": self.frame.keys } })
                 ),
             ));
         }
+        Ok(())
+    }
 
-        // A rollback that cannot be completed must not delete anything.
-        if growth <= 0 {
+    /// Fails if the unwritten lines would not fit even after the pruning. A rollback that cannot be
+    /// completed must not delete anything.
+    async fn check_room(&self, growth: Growth) -> Result<(), ApiError> {
+        let Some(pruning) = &self.pruning else { return Ok(()) };
+        if !growth.needs_room {
             return Ok(());
         }
+
         let freed = pruning.freed_bytes(self.routes).await?;
         let bytes =
             self.routes.peer.look(|peer: &PeerMachine| peer.replica().store().bytes()).await?;
-        let result = bytes.saturating_sub(freed).saturating_add_signed(growth as isize);
-        if result > self.max_bytes.max(bytes) {
+        let result = bytes.saturating_sub(freed).saturating_add_signed(growth.bytes as isize);
+        if result > self.max_bytes {
             return Err(ApiError::new(
                 Code::StoreFull,
                 format!(
-                    "the result does not fit the store, so nothing is pruned: {result} bytes, at most {} (--max-store-bytes)",
+                    "{UNFIT_RESULT}: {result} bytes, at most {} (--max-store-bytes)",
                     self.max_bytes
                 ),
             ));

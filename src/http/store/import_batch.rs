@@ -23,6 +23,7 @@ use crate::proto::peer::PeerMachine;
 const BATCH_VALUES: usize = 500;
 /// Bytes of values at which a batch is written although it has fewer values.
 const BATCH_BYTES: usize = 1 << 20;
+pub(super) const UNFIT_RESULT: &str = "the result does not fit the store, so nothing is pruned";
 
 /// A valid line with at least one value.
 pub(super) struct Line {
@@ -61,6 +62,25 @@ struct Compared {
     growth: i64,
 }
 
+/// The effect of the unwritten lines on the size of the store.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Growth {
+    /// The bytes that they add together.
+    pub bytes: i64,
+    /// Whether one of their writes adds bytes. A store above its limit refuses such a write, even
+    /// if other lines have freed more.
+    pub needs_room: bool,
+}
+
+impl Growth {
+    /// Counts a line that adds `bytes`, and has this number of values.
+    fn add_line(&mut self, bytes: i64, values: usize) {
+        self.bytes += bytes;
+        // Each further sibling is added by a later write.
+        self.needs_room |= bytes > 0 || values > 1;
+    }
+}
+
 /// A value of the import, with the number of its line.
 struct LineValue {
     line: u64,
@@ -87,11 +107,12 @@ pub(super) struct Batches<'a> {
     may_postpone: bool,
     /// The postponed values, as one line for each key.
     postponed: BTreeMap<Arc<str>, Line>,
+    /// The bytes that those lines would take in an empty store.
     postponed_bytes: usize,
     /// See [`StoreRoutes::postponing`].
     permit: Option<SemaphorePermit<'a>>,
-    /// The bytes that the lines of a dry run would add to the store.
-    unwritten_growth: i64,
+    /// The effect that the lines of a dry run would have.
+    unwritten_growth: Growth,
 }
 
 impl<'a> Batches<'a> {
@@ -114,7 +135,7 @@ impl<'a> Batches<'a> {
             postponed: BTreeMap::new(),
             postponed_bytes: 0,
             permit: None,
-            unwritten_growth: 0,
+            unwritten_growth: Growth::default(),
         }
     }
 
@@ -128,7 +149,13 @@ impl<'a> Batches<'a> {
 
         // More values than fit into an empty store would only fill the memory.
         if self.may_postpone && self.postponed_bytes > self.max_bytes {
-            return Err(report.ended_by(&full(line.number, self.max_bytes)));
+            let why =
+                format!("{UNFIT_RESULT}: more than {} bytes (--max-store-bytes)", self.max_bytes);
+            return Err(report.ended_by(&Refusal {
+                line: line.number,
+                code: Code::StoreFull,
+                why,
+            }));
         }
 
         self.values += line.values.len();
@@ -148,8 +175,8 @@ impl<'a> Batches<'a> {
     }
 
     /// Orders the postponed lines so that those which free the most room come first. Returns them,
-    /// and the bytes that all lines which are not written yet would add to the store.
-    pub(super) async fn take_postponed(&mut self) -> Result<(Vec<Line>, i64), ApiError> {
+    /// and the effect of all lines that are not written yet.
+    pub(super) async fn take_postponed(&mut self) -> Result<(Vec<Line>, Growth), ApiError> {
         self.may_postpone = false;
         let mut lines = std::mem::take(&mut self.postponed).into_values();
         let mut compared = Vec::new();
@@ -158,9 +185,13 @@ impl<'a> Batches<'a> {
         }
 
         compared.sort_by_key(|compared| compared.growth);
-        let growth: i64 = compared.iter().map(|compared| compared.growth).sum();
+        let mut total = self.unwritten_growth;
+        for Compared { line, growth, .. } in &compared {
+            total.add_line(*growth, line.values.len());
+        }
+
         let lines = compared.into_iter().map(|compared| compared.line).collect();
-        Ok((lines, growth + self.unwritten_growth))
+        Ok((lines, total))
     }
 
     /// Writes the lines of [`take_postponed`](Self::take_postponed), or refuses them.
@@ -198,7 +229,7 @@ impl<'a> Batches<'a> {
             };
             if let Some(changes) = &mut report.changes {
                 report.written += usize::from(!adds);
-                self.unwritten_growth += growth;
+                self.unwritten_growth.add_line(growth, values.len());
                 changes.add(key, change).await?;
                 continue;
             }
@@ -272,12 +303,18 @@ impl<'a> Batches<'a> {
 
     fn postpone(&mut self, values: &[LineValue], adds: bool) {
         for LineValue { line, key, value } in values {
-            let new = Line { number: *line, key: key.clone(), adds, values: Vec::new() };
-            if !adds {
-                self.postponed.remove(key);
+            if !adds && let Some(replaced) = self.postponed.remove(key) {
+                self.postponed_bytes -= stored_size(key, &replaced.values);
             }
-            self.postponed.entry(key.clone()).or_insert(new).values.push(value.clone());
-            self.postponed_bytes += key.len() + value.text().len() + size_of::<Value>();
+
+            // Siblings share their key, so the store counts it once.
+            let key_bytes = stored_size(key, &[]);
+            let postponed = self.postponed.entry(key.clone()).or_insert_with(|| {
+                self.postponed_bytes += key_bytes;
+                Line { number: *line, key: key.clone(), adds, values: Vec::with_capacity(1) }
+            });
+            postponed.values.push(value.clone());
+            self.postponed_bytes += stored_size(key, std::slice::from_ref(value)) - key_bytes;
         }
     }
 
@@ -321,6 +358,11 @@ impl<'a> Batches<'a> {
             Err(error) => Err(report.ended_by(&Refusal::of(line, error))),
         }
     }
+}
+
+/// The bytes that the store's limit counts for a key with these imported values.
+fn stored_size(key: &str, values: &[Value]) -> usize {
+    growth_by_restore(key, &[], values, false) as usize
 }
 
 /// The refusal of a line that does not fit into a store of `max_bytes`.

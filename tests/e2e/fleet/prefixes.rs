@@ -203,7 +203,8 @@ fn a_rollback_works_in_a_full_store_if_its_result_fits() {
     let too_much = closed(&["1", "2", "3", "4", "5"].map(large).concat());
     for (file, options, says) in [
         (&too_much[..], "--dry-run", "does not fit"),
-        (&too_much, "", "Store is full"),
+        (&too_much, "", "nothing is pruned"),
+        (&too_much[..too_much.rfind("{\"end").unwrap()], "", "closing line"),
         (&backup[..backup.rfind("{\"end").unwrap()], "", "cut off"),
         (&backup.replace("\"key\":\"d\"", "\"kee\":\"d\""), "", "line"),
     ] {
@@ -218,6 +219,38 @@ fn a_rollback_works_in_a_full_store_if_its_result_fits() {
     }
     assert!(values(&peer) == before);
     assert_eq!(peer.get("/kvs/s")["siblings"][1], "z");
+}
+
+#[test]
+fn a_store_above_its_limit_is_pruned_only_if_all_lines_can_be_written() {
+    let fleet = Fleet::new();
+    let (roomy, peer) = (fleet.start(""), fleet.start("--max-store-bytes 60000"));
+    let large = |key: &str| format!("{}\n", json!({ "key": key, "value": "x".repeat(25_000) }));
+    let kept = ["a", "b", "c"].map(large).concat();
+
+    // A peer stores all that another one has accepted, even beyond its limit.
+    assert_eq!(import(&fleet, &roomy, &(kept.clone() + &large("bad")), "").0, 0);
+    let all_keys = json!(["a", "b", "bad", "c"]);
+    until("the peer has all keys", || {
+        (peer.ask("GET /kvs", &Value::Null).1["keys"] == all_keys).then_some(())
+    });
+
+    // The first file would shrink the store, but not to its limit. One batch of the second file is
+    // more than the limit, because each value counts with its metadata.
+    let one_more = closed(&(kept.clone() + &lines(["d"], 1)));
+    let many = closed(&lines((0..600).map(|number| format!("n/{number}")), 1));
+    for (file, options, says) in [
+        (&one_more, "--dry-run", "the result does not fit"),
+        (&one_more, "", "the result does not fit"),
+        (&many, "", "line 501: the result does not fit"),
+    ] {
+        let (code, _, error) = import(&fleet, &peer, file, &format!("--prune {options}"));
+        assert!(code == 1 && error.contains(says), "{says}: {error}");
+        assert_eq!(peer.get("/kvs")["keys"], all_keys);
+    }
+
+    assert_eq!(import(&fleet, &peer, &closed(&kept), "--prune").0, 0);
+    assert_eq!(peer.get("/kvs")["keys"], json!(["a", "b", "c"]));
 }
 
 #[test]
