@@ -120,10 +120,10 @@ impl<'a> Fields<'a> {
     /// Fails if the line has a `value` other than its first sibling, as after an edit of only one
     /// of the two.
     fn check_value_is(&self, first_sibling: &[u8]) -> Result<(), String> {
-        let value = self.text("value");
-        let is_same = value == b"null"
-            || value == first_sibling
-            || json::value_of_text(value, None)? == json::value_of_text(first_sibling, None)?;
+        let Some(&value) = self.0.get("value") else { return Ok(()) };
+        let is_same = value == first_sibling
+            || (value != b"null"
+                && json::value_of_text(value, None)? == json::value_of_text(first_sibling, None)?);
         if is_same {
             return Ok(());
         }

@@ -260,6 +260,7 @@ fn an_import_refuses_what_cannot_be_meant() {
     for (line, options, says) in [
         (r#"{"key": "k", "siblings": [2, 1], "value": 3}"#, "", "remove siblings"),
         (r#"{"key": "k", "siblings": [2, 1], "value": 1}"#, "", "remove siblings"),
+        (r#"{"key": "k", "siblings": [2, 1], "value": null}"#, "", "remove siblings"),
         (r#"{"key": "k", "value": 1, "ttl": "5M"}"#, "", "minutes or months"),
         (r#"{"key": "k", "value": 1}"#, "--prefix staging/", "is not put in front"),
     ] {
