@@ -39,6 +39,8 @@ pub(crate) fn last_use_counts(command: Command) -> Command {
 pub(crate) struct Words<'a> {
     /// The command, or its subcommand if the words name one.
     command: &'a Command,
+    /// The names that lead to it, such as `tag` and `set`.
+    path: Vec<&'a str>,
     /// The names of the command and the subcommand, and the options with their values.
     head: Vec<OsString>,
     arguments: Vec<OsString>,
@@ -53,6 +55,7 @@ impl<'a> Words<'a> {
     pub(crate) fn of(root: &'a Command, words: &[OsString]) -> Self {
         let mut sorted = Self {
             command: root,
+            path: Vec::new(),
             head: Vec::new(),
             arguments: Vec::new(),
             has_own_option: false,
@@ -75,6 +78,7 @@ impl<'a> Words<'a> {
                 }
             } else if let Some(subcommand) = sorted.command.find_subcommand(&word) {
                 sorted.command = subcommand;
+                sorted.path.push(subcommand.get_name());
                 sorted.head.push(word);
             } else {
                 sorted.has_negative_number |= has_hyphen;
@@ -128,7 +132,11 @@ impl<'a> Words<'a> {
             return Ok(());
         }
 
-        let name = self.command.get_name();
+        let name = if self.path.is_empty() {
+            self.command.get_name().to_owned()
+        } else {
+            self.path.join(" ")
+        };
         let advice = if self.can_escape() { format!("; {ESCAPE}") } else { String::new() };
         Err(format!(
             "nothing was done, because -h or --help is among the arguments of {name}{advice}; use {name} --help alone for the help"

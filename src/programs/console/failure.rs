@@ -51,7 +51,7 @@ pub(crate) fn failure_of(error: &ClientError) -> Failure {
             if body.get("causal-metadata").is_none() =>
         {
             format!(
-                "{error}; the answer has no error code, so that node is of 0.2.0 or earlier, and may be the wrong kind for this command"
+                "{error}; that node sends no error code (0.2.0 or earlier), so if this is unexpected, check whether it serves this command"
             )
         }
         _ => match fence::advice(error) {

@@ -24,6 +24,11 @@ fn a_value_with_a_hyphen_is_stored_or_the_error_names_the_way() {
         assert!(code == 2 && printed.is_empty() && error.contains("write -- "), "{words}: {error}");
     }
 
+    for (words, path) in [("tag set a=1 -h", "tag set"), ("on key -h -- true", "on key")] {
+        let (code, _, error) = fleet.attach(&peer, words);
+        assert!(code == 2 && error.contains(&format!("use {path} --help")), "{words}: {error}");
+    }
+
     for (words, value) in [
         ("put k -1e-7", json!(-1e-7)),
         ("put k -1.5E+3 --ttl 1h", json!(-1500.0)),
