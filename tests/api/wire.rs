@@ -474,7 +474,7 @@ fn an_encrypted_opening_keeps_its_frames() {
     let refused = Answer::Refused(Refusal { reason: Refused::WrongKey, others: Vec::new() });
     let mut encoded = Vec::new();
     codec::encode_response(&refused.into(), HIGHEST, &mut encoded).unwrap();
-    assert_eq!(hex(&encoded), plain("00000005_11_00010b00"));
+    assert_eq!(hex(&encoded), plain("00000005_12_00010b00"));
     assert_eq!(codec::sealed_reply(&encoded[4..]), None);
     // Inside the encrypted part the identity comes before the hello.
     let identity = Identity([9; 32]);

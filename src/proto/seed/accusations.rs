@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::death_detection::CASE_LIFETIME;
-use super::status::{Outcome, shorten_reason};
+use super::status::{MAX_REPORTERS, Outcome, shorten_reason};
 use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::time::Time;
 use crate::proto::membership::change::{CastVote, ChangeKind};
@@ -19,8 +19,6 @@ use crate::proto::message::seed::DeathVote;
 
 /// Maximum number of accused members that are remembered. An operator looks at the latest ones.
 const MAX_ACCUSED: usize = 1_024;
-/// Maximum number of reporters that are kept for one member: its neighbours and a few witnesses.
-pub(super) const MAX_REPORTERS: usize = 64;
 /// Maximum number of votes that are kept for one member: those of its last few ballots.
 const MAX_VOTES: usize = 32;
 /// Time before a proposal from which a vote belongs to it. Several seeds propose a death at about

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::accusations::MAX_REPORTERS;
 use super::context::SeedContext;
 use crate::proto::base::address::Addr;
 use crate::proto::base::frames::frames;
@@ -16,6 +15,8 @@ use crate::proto::message::seed::Rejection;
 
 /// Maximum number of decisions kept per member: enough to see why it comes and goes.
 const MAX_OF_MEMBER: usize = 16;
+/// Maximum number of reporters that are kept for one member: its neighbours and a few witnesses.
+pub(super) const MAX_REPORTERS: usize = 64;
 /// Maximum number of decisions kept in total, at about 300 bytes each.
 const MAX_DECISIONS: usize = 65_536;
 /// Number of recent decisions kept in `History::latest`, across all members.

@@ -61,6 +61,7 @@ fn methods() -> Vec<Method> {
         peer.store().put("k", value(1.into()), None).await.unwrap(),
         peer.store().copies(2, TIMEOUT).put_as("k", &1).await.unwrap(),
         peer.store().put_if(Condition::default(), "k", value(1.into()), None).await.unwrap(),
+        peer.store().put_for("k", &1, TIMEOUT).await.unwrap(),
         peer.store().get("k", None).await.unwrap(),
         peer.store().find("k", None).await.unwrap(),
         peer.store().get_as::<u8>("k").await.unwrap(),
