@@ -240,6 +240,50 @@ fn giving_up_works_in_the_first_moment_of_a_new_peer() {
     });
 }
 
+#[test]
+fn restarts_of_a_wiped_peer_do_not_abandon_its_lost_writes() {
+    let mut load = Workload::new(0, 3, 1);
+    load.other_replies = Some(Vec::new());
+    load.world.disks_survive = true;
+    let id = load.peers[0];
+    let (held, ..) = take(&mut load, id, "job");
+    as_holder(&mut load, id, &held, Request::put("k", value(1))).unwrap();
+    release(&mut load, id, held);
+    load.run_for(SECOND);
+    load.crash(id);
+    load.world.lose_replica_disk(id);
+
+    for start in 1..=2 {
+        load.world.start(id);
+        assert!(is_ready_within(&mut load, id, 10 * SECOND));
+        let (held, ..) = take(&mut load, id, "job");
+        assert_eq!(as_holder(&mut load, id, &held, read()), Err(StoreError::Behind), "{start}");
+        release(&mut load, id, held);
+        load.run_for(5 * SECOND);
+        load.crash(id);
+    }
+}
+
+#[test]
+fn a_disk_from_before_the_first_write_waits_for_a_silent_contact() {
+    let mut load = Workload::new(0, 0, 1);
+    load.world.disks_survive = true;
+    let writer = load.peers[0];
+    let early = load.add_peer_with(vec![peer_addr(0)]);
+    load.run_for(5 * SECOND);
+    load.crash(early);
+    request(&mut load, writer, Request::put(KEY, value(1))).unwrap();
+
+    load.world.hang(writer);
+    load.world.start(early);
+    load.run_for(30 * SECOND);
+    assert_eq!(request(&mut load, early, Request::Get(KEY.into())), Err(StoreError::Joining));
+
+    load.world.resume(writer);
+    assert!(is_ready_within(&mut load, early, 30 * SECOND));
+    assert_eq!(request(&mut load, early, Request::Get(KEY.into())), Ok(1));
+}
+
 /// A network without seeds whose only peer has the key, and has lost power.
 fn after_power_cut() -> (Workload, NodeId) {
     let mut load = Workload::new(0, 0, 1);

@@ -424,7 +424,8 @@ impl DataState {
             unheard.begin(cx, store, silent);
 
             // No holder of a lock may wait for the writes of a store that has ended.
-            if begins_store && disks.have_locks_outlasted_store(cx) {
+            // A disk that was synced before has had this decision, which an operator has to change.
+            if begins_store && !starting.disk.was_synced && disks.have_locks_outlasted_store(cx) {
                 replica.write_off_ended_store(&mut cx.turn());
             }
         }

@@ -47,10 +47,11 @@ impl Starting {
     pub(crate) fn new(cx: &Context, store: &StoreState) -> Self {
         // A replica stores its name only once it is synced.
         let was_synced = !store.name().is_empty();
-        let is_new = cx.config.store.replicates && !was_synced;
+        let disk = OwnDisk { was_synced, had_writes: !store.context().is_empty() };
+        let is_new = cx.config.store.replicates && !disk.has_data();
 
         Self {
-            disk: OwnDisk { was_synced, had_writes: !store.context().is_empty() },
+            disk,
             clients: Clients::new(cx.now()),
             contacts: Contacts::new(cx, is_new),
             questions: Questions::default(),
