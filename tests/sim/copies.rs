@@ -445,6 +445,18 @@ fn a_write_with_two_copies_survives_its_machine_in_each_overlay() {
 }
 
 #[test]
+fn a_network_that_has_shrunk_to_one_machine_counts_its_peers() {
+    for seeds in [0, 3] {
+        let mut load = on_machines(0, seeds, &[0, 0, 1], |config| config);
+        load.world.crash(load.peers[2]);
+        load.run_for(10 * SECOND);
+        for id in [load.peers[0], load.peers[1]] {
+            assert_eq!(Writers::new(id, 1, 10).next(&mut load).copies(), 2, "{seeds} seeds");
+        }
+    }
+}
+
+#[test]
 fn copies_count_peers_once_one_of_them_is_on_another_machine() {
     for machines in [[0, 0, 0], [0, 0, 1]] {
         let mut load = on_machines(0, 3, &machines, |config| config);

@@ -5,6 +5,7 @@
 //! owns the settings, this peer's own state, its lineage and the members. `overlay` owns the
 //! neighbours.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -33,7 +34,7 @@ use crate::proto::machine::time_limits::TimeLimits;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, OpenError, Remote};
 use crate::proto::membership::registry::{
-    MAX_AHEAD_MILLIS, MAX_RISE_MILLIS, Registry, Seniority, Status,
+    MAX_AHEAD_MILLIS, MAX_RISE_MILLIS, Record, Registry, Seniority, Status,
 };
 use crate::proto::message::{Envelope, Hello, Purpose, Refusal, Refused, Role};
 
@@ -65,6 +66,9 @@ pub(super) struct Context {
     pub is_starting: bool,
     /// Whether this peer's own disk takes no writes, as it has last reported to its neighbours.
     pub is_blocked: bool,
+    /// Without seeds: the incarnations that have certainly ended, because their addresses have
+    /// refused a connection.
+    ended: BTreeMap<Addr, Incarnation>,
     pub rng: SmallRng,
     /// The time of the present turn.
     now: Time,
@@ -91,6 +95,7 @@ impl Context {
             slow_members: SlowMembers::default(),
             is_starting: true,
             is_blocked: false,
+            ended: BTreeMap::new(),
             config: Settings::new(config),
             own: OwnState::default(),
             members: MemberList::default(),
@@ -336,6 +341,27 @@ impl Context {
     /// that holds data up.
     pub(crate) fn lags_alone(&self) -> bool {
         self.lags(&self.me()) && !self.slow_members.do_most_lag(self.now, self.members.size())
+    }
+
+    /// Notes that no process listens at the address of a member.
+    pub(crate) fn mark_ended(&mut self, peer: Addr) {
+        let Some(record) = self.members.get(&peer) else { return };
+        if self.ended.insert(peer, record.incarnation).is_none() {
+            self.ended.retain(|peer, _| self.members.get(peer).is_some());
+        }
+    }
+
+    /// Whether a peer with this record may still run, for example beyond a partition. With seeds,
+    /// their vote decides. Without seeds, two peers that are cut off together declare all others
+    /// dead, so only a refused connection proves a death.
+    pub(crate) fn may_run(&self, peer: &Addr, record: &Record) -> bool {
+        match record.status {
+            Status::Alive => true,
+            Status::Left => false,
+            Status::Dead => {
+                self.peers_decide() && self.ended.get(peer) != Some(&record.incarnation)
+            }
+        }
     }
 
     /// Whether a member has reported that it is behind the others.

@@ -12,7 +12,6 @@ use super::overlay::neighbours::{Neighbour, NeighbourReplica};
 use super::peer_states::PeerStates;
 use crate::proto::base::address::Addr;
 use crate::proto::machine::Remote;
-use crate::proto::membership::registry::Status;
 
 /// The rule for the current members. It is made anew for each decision.
 #[derive(Clone, Copy, Debug)]
@@ -114,10 +113,7 @@ fn has_other_machine(cx: &Context) -> bool {
         return false;
     }
 
-    // Without seeds, two peers on a machine that is cut off declare all other members dead. They
-    // cannot tell that from real deaths, so a dead member counts until its record expires.
-    let counts = |status| status == Status::Alive || (status == Status::Dead && cx.peers_decide());
-    cx.members.iter().any(|(peer, record)| counts(record.status) && is_elsewhere(peer))
+    cx.members.iter().any(|(peer, record)| is_elsewhere(peer) && cx.may_run(peer, record))
 }
 
 /// The replica of a member, which only a neighbour reports.

@@ -323,6 +323,10 @@ impl PeerMachine {
             }),
         };
 
+        if self.cx.peers_decide() && error == Some(OpenError::Unreachable) {
+            self.cx.mark_ended(dial.address());
+        }
+
         // A starting replica, and a new holder of a lock, both wait for peers that may have writes.
         // A failed dial may show that no such peer runs at this address.
         self.data.dial_ended(&mut self.cx, dial, &result);

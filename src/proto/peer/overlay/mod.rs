@@ -658,7 +658,7 @@ impl Overlay {
     }
 
     /// Closes the links that this peer has opened, except the one to its oldest neighbour, which is
-    /// its hub. Links to other machines stay too, unless the hub is on another machine.
+    /// its hub. Links to other machines stay too, if the hub cannot be the second copy of a write.
     fn unlink_all_but_hub(&mut self, cx: &mut Context) {
         let Some(hub) = cx.oldest_neighbour() else { return };
         let spare =
@@ -666,7 +666,9 @@ impl Overlay {
         let mut spare: Vec<Addr> = spare.map(|(peer, _)| *peer).collect();
 
         let hub_link = cx.neighbours.get(&hub.addr);
-        if !hub_link.is_some_and(|link| leads_to_other_machine(cx, &hub.addr, link)) {
+        let is_hub_enough =
+            hub_link.is_some_and(|link| leads_to_other_machine(cx, &hub.addr, link));
+        if cx.config.store.replicates && !is_hub_enough {
             spare.retain(|peer| peer.shares_machine(&cx.me()));
         }
         for peer in spare {
