@@ -105,11 +105,11 @@ fn a_seed_that_is_removed_stops_and_the_others_go_on() {
     cluster.kill(2);
     cluster.network = network(&[0, 1]);
     (0..2).for_each(|id| cluster.start(id));
-    cluster.start_with(2, network(&[0, 1, 2]), 1);
+    configure_quorum(&mut cluster, &[0, 1, 2], 6);
     cluster.pass(SECOND);
     assert_eq!(in_force(&cluster, 0), (2, vec![0, 1]));
-    configure_quorum(&mut cluster, &[0, 1, 2], 6);
-    cluster.pass(10 * SECOND);
+    cluster.start_with(2, network(&[0, 1, 2]), 1);
+    cluster.pass(3 * SECOND);
     assert_eq!(in_force(&cluster, 0), (3, vec![0, 1, 2]));
 }
 
