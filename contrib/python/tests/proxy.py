@@ -21,6 +21,8 @@ class Proxy:
         self.requests: list[str] = []
         #: The status and the error with which each new connection is answered, unless it is None.
         self.refusal: tuple[int, str] | None = None
+        #: The error code of that refusal.
+        self.code: str | None = None
         #: The pause before each 100 bytes of an answer, in seconds.
         self.pause = 0.0
         #: Lines that are added to the head of each answer, as a proxy for HTTP does.
@@ -58,7 +60,7 @@ class Proxy:
             while data := client.recv(1 << 16):
                 self.requests.append(data.partition(b"\r\n")[0].decode(errors="replace"))
                 if refusal := self.refusal:
-                    body = json.dumps({"error": refusal[1]})
+                    body = json.dumps({"error": refusal[1], "code": self.code})
                     head = f"HTTP/1.1 {refusal[0]} No\r\nContent-Type: application/json\r\nContent-Length: {len(body)}"
                     client.sendall(f"{head}\r\n\r\n{body}".encode())
                 else:

@@ -114,6 +114,7 @@ class StreamTest(PeerCase):
     def test_a_peer_that_is_too_old_is_named(self) -> None:
         proxy = Proxy(self)
         proxy.refusal = (400, 'unknown query parameter "changed"')
+        proxy.code = "unknown_parameter"
         client = rumormill.Client(proxy.address, retry_for=0)
         self.assertRaisesRegex(rumormill.Refused, "upgrade the peer", client.watch, "")
 

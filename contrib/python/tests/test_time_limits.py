@@ -44,7 +44,7 @@ class RequestTest(PeerCase):
     def test_a_watch_ends_at_a_peer_without_the_data_whether_or_not_its_keys_change(self) -> None:
         # With seeds, such a peer refuses a watch at once.
         self.peer.freeze()
-        client = Node(self, "peer", contact=self.peer.address).start(route="/kvs").connect(retry_for=0)
+        client = Node(self, "peer", contact=self.peer.address).start(route="/health").connect(retry_for=0)
         quiet, busy = in_thread(lambda: client.watch("quiet/")), in_thread(lambda: client.watch("busy/"))
         keys = (f"busy/{number:09}" for number in itertools.count())
         until("both watches have ended", lambda: client.put(next(keys), 1) and quiet.done() and busy.done())
@@ -62,7 +62,8 @@ class RequestTest(PeerCase):
         proxy.pause = 0.003
         # A peer refuses new requests while it fetches, so the watch has to begin before.
         self.peer.freeze()
-        client = Node(self, "peer", contact=proxy.address).start(route="/kvs").connect(retry_for=0)
+        client = Node(self, "peer", contact=proxy.address).start(route="/health").connect(retry_for=0)
+        client.put("served", 1)
         opening = in_thread(lambda: client.watch("key/"))
         wait([opening], 1)
         self.peer.thaw()
