@@ -564,11 +564,11 @@ impl World {
 
     /// The seed list with this number, if it is or was in force anywhere.
     pub fn list(&self, number: u64) -> Option<&SeedList> {
-        let mut known = self.processes.iter().flat_map(|process| {
-            let in_force = process.machine.as_ref().map(SeedMachine::seed_list);
-            process.disk.lists.lists.iter().chain(in_force)
-        });
-        known.find(|list| list.number == number)
+        // The disks come first. A retired seed has no list on its disk, and after a restart it
+        // assumes the seeds of its CONFIG, which may be those of a later list.
+        let stored = self.processes.iter().flat_map(|process| &process.disk.lists.lists);
+        let machines = self.processes.iter().filter_map(|process| process.machine.as_ref());
+        stored.chain(machines.map(SeedMachine::seed_list)).find(|list| list.number == number)
     }
 
     /// The latest seed list in force anywhere. None before the first seed of a new network has
