@@ -40,13 +40,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     // The first peer subscribes before the second one starts, so it misses nothing of that peer.
     let mut events = peer.member_events().await?;
-    let mut messages = peer.messages().await?;
+    let mut messages = peer.subscribe("greetings").await?;
     let other = Setup::at("127.0.0.1:0").seeds(seeds).peer().await?;
     other.ready().await?;
 
-    other.publish("hello from another peer").await?;
+    other.publish("greetings", "hello from another peer").await?;
     if let Some(Received::Message(message)) = messages.next().await {
-        println!("message  {}", message.gossip.payload.escape_ascii());
+        println!("message  {}", message.payload.escape_ascii());
     }
 
     // Events show which members join, leave and die.

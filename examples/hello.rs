@@ -13,5 +13,9 @@ pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut limits = first.store().watch_prefix_as::<u32>("limit/").await?;
     second.store().put_as("limit/web", &100).await?;
     println!("changed: {:?}", limits.next().await);
+
+    let mut news = first.subscribe("news").await?;
+    second.publish("news", "hello").await?;
+    println!("received: {:?}", news.next().await);
     Ok(())
 }

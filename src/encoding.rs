@@ -19,6 +19,37 @@ pub(crate) fn decoded<R: Read>(input: R) -> BufReader<Decoded<R>> {
     BufReader::with_capacity(BUFFER, decoded)
 }
 
+/// An input that may be text or any other bytes.
+#[cfg(feature = "programs")]
+pub(crate) struct Input {
+    pub reader: Box<dyn BufRead>,
+    /// Whether it began with a byte order mark, and is therefore [`decoded`].
+    pub is_text: bool,
+}
+
+/// Reads an input with a byte order mark as [`decoded`] does, and any other one unchanged. Waits for
+/// its first bytes.
+#[cfg(feature = "programs")]
+pub(crate) fn decoded_if_marked(input: impl Read + 'static) -> io::Result<Input> {
+    const LONGEST_MARK: u64 = 3;
+
+    // No mark has a line feed, so a short first line does not wait for further bytes.
+    let mut input = BufReader::with_capacity(BUFFER, input);
+    let mut start = Vec::new();
+    input.by_ref().take(LONGEST_MARK).read_until(b'\n', &mut start)?;
+    let is_text = encoding_rs::Encoding::for_bom(&start).is_some();
+
+    // Bytes that have arrived together are also returned together.
+    start.extend_from_slice(input.buffer());
+    let whole = io::Cursor::new(start).chain(input.into_inner());
+    let reader: Box<dyn BufRead> = if is_text {
+        Box::new(decoded(whole))
+    } else {
+        Box::new(BufReader::with_capacity(BUFFER, whole))
+    };
+    Ok(Input { reader, is_text })
+}
+
 /// The reader behind [`decoded`], whose buffer always has room for a character. The reader of
 /// `encoding_rs_io` would hold a short first line of a pipe back, until three bytes have arrived.
 pub(crate) struct Decoded<R> {

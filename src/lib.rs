@@ -38,6 +38,8 @@ mod os;
 #[cfg(feature = "programs")]
 mod programs;
 mod proto;
+#[cfg(feature = "programs")]
+mod secret_files;
 #[warn(missing_docs)]
 mod setup;
 #[cfg(feature = "durable")]
@@ -62,9 +64,9 @@ pub use self::setup::Setup;
 #[doc(inline)]
 pub use self::{
     node::{
-        Claim, Found, Handle, Member, Members, Messages, Metric, MetricKind, Node, Peer,
-        PeerHandle, Publisher, Received, Request, RequestError, Requests, Seed, SeedHandle,
-        StartError, Stopped, Store, TopicMessages, Values, Written,
+        Claim, Filter, Found, Handle, Member, Members, Messages, Metric, MetricKind, Node, Peer,
+        PeerHandle, Received, Request, RequestError, Requests, Seed, SeedHandle, StartError,
+        Stopped, Store, Values, Written,
     },
     proto::base::address::Addr,
     proto::kv::request::StoreError,

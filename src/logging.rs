@@ -19,7 +19,7 @@ pub(crate) const AT: &str = "at";
 
 /// Receives the log lines of nodes.
 pub trait Sink: fmt::Debug + Send + Sync {
-    /// Writes events of the node `me` in order, with the wall-clock time `at`. The write must
+    /// Writes the events of node `me` in order, with the wall-clock time `at`. The write must
     /// finish before this returns, because other processes may see the events' effects right
     /// afterwards.
     fn write(&self, role: Role, me: Addr, at: Time, events: &[Event]);

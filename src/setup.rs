@@ -25,11 +25,10 @@ use crate::proto::message::Role;
 #[cfg(feature = "durable")]
 use crate::storage::{Directory, GivenSeedsFile, MemoryDisk};
 
-/// Starts a peer or a seed as the programs do.
+/// A builder that starts a peer or a seed, the same way the programs do.
 ///
-/// The node keeps its identity in its data directory. It generates no gossip, and passes no payload
-/// to the logger of the process.
-/// A key of its store may have 1,024 characters.
+/// The node keeps its identity in its data directory. It generates no sample gossip, and passes no
+/// payloads to the global logger. Store keys can be up to 1,024 characters long.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -81,7 +80,7 @@ fn refused<T>(why: impl Into<String>) -> Result<T, StartError> {
 }
 
 impl Setup {
-    /// A node that listens at `HOST:PORT`. A peer may take port 0.
+    /// Sets up a node that listens on `HOST:PORT`. A peer can use port 0.
     pub fn at(address: impl ToString) -> Self {
         Self {
             listen: address.to_string(),
@@ -106,8 +105,8 @@ impl Setup {
         }
     }
 
-    /// A node on a port that is bound already: a listener, or a [`Port`] with a sink of its own or
-    /// shared with HTTP. So a seed can take any free port.
+    /// Sets up a node on a port that is already bound: a listener, or a [`Port`] that has its own
+    /// sink or is shared with HTTP. This lets a seed use any free port.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -124,115 +123,115 @@ impl Setup {
     ///
     /// # Errors
     ///
-    /// If the system does not report the address of the port.
+    /// Fails if the system does not report the port's address.
     pub fn on(port: impl Into<Port>) -> std::io::Result<Self> {
         let port = port.into();
         let setup = Self::at(port.local_addr()?);
         Ok(Self { given_port: Some(Arc::new(Mutex::new(Some(port)))), ..setup })
     }
 
-    /// The `HOST:PORT` to which others connect, if the node listens on `0.0.0.0` or its port is
-    /// forwarded.
+    /// Sets the advertised address: the `HOST:PORT` that other nodes connect to. Use it if the node
+    /// listens on `0.0.0.0`, or its port is forwarded.
     pub fn advertise(self, address: impl ToString) -> Self {
         Self { advertise: Some(address.to_string()), ..self }
     }
 
-    /// The name of the network. The default is that of the programs.
+    /// Sets the name of the network. The default is the same as in the programs.
     pub fn network(self, name: impl Into<String>) -> Self {
         Self { network: name.into(), ..self }
     }
 
-    /// All seeds, each as `IP:PORT` or `NAME:PORT`. With keys, a space and the seed's
-    /// [identity](crate::Node::identity) may follow. A running node takes a new list with
-    /// [`set_seeds`](crate::Node::set_seeds).
+    /// Sets the full list of seeds, each as `IP:PORT` or `NAME:PORT`. With keys, an address can be
+    /// followed by a space and the seed's [identity](crate::Node::identity). To change the list on
+    /// a running node, use [`set_seeds`](crate::Node::set_seeds).
     pub fn seeds(self, seeds: impl IntoIterator<Item = impl ToString>) -> Self {
         Self { seeds: Some(texts(seeds)), ..self }
     }
 
-    /// Peers through which this one joins a network without seeds, by IP or by name. Without seeds
-    /// and contacts, a peer begins a network.
+    /// Sets the peers, by IP or host name, through which this peer joins a network without seeds. A
+    /// peer with neither seeds nor contacts creates a new network.
     pub fn contacts(self, contacts: impl IntoIterator<Item = impl ToString>) -> Self {
         Self { contacts: texts(contacts), ..self }
     }
 
-    /// Encrypts the links with these keys. Without them a node listens only on loopback. A running
-    /// node takes new ones with [`set_keys`](crate::Node::set_keys). Needs the feature
-    /// `encryption`.
+    /// Encrypts links with these keys. Without keys, a node listens only on loopback. To change the
+    /// keys on a running node, use [`set_keys`](crate::Node::set_keys). Requires the `encryption`
+    /// feature.
     #[cfg(feature = "encryption")]
     pub fn keys(self, keys: NetworkKeys) -> Self {
         Self { keys: Some(Ok(keys)), ..self }
     }
 
-    /// As [`Setup::keys`], from a file as `--key-file` takes it. Needs the feature `programs`.
+    /// Like [`Setup::keys`], but reads the keys from a file in the format of `--key-file`. Requires
+    /// the `programs` feature.
     #[cfg(feature = "programs")]
     pub fn key_file(self, path: impl AsRef<Path>) -> Self {
         Self {
             keys: Some(
-                crate::programs::config::read_keys(path.as_ref())
-                    .map_err(|error| error.to_string()),
+                crate::secret_files::read_keys(path.as_ref()).map_err(|error| error.to_string()),
             ),
             ..self
         }
     }
 
-    /// Allows any address without keys, as `--insecure` does. Everybody who can connect is then
-    /// trusted.
+    /// Allows listening on any address without keys, like `--insecure`. Anyone who can connect is
+    /// then trusted.
     pub fn insecure(self) -> Self {
         Self { is_insecure: true, ..self }
     }
 
-    /// Also adds the node's log to this one, which `GET /events` can show. That includes payloads.
+    /// Also writes the node's log to `log`, which `GET /events` can serve. This includes payloads.
     pub fn with_log(self, log: EventLog) -> Self {
         Self { log: Some(log), ..self }
     }
 
-    /// The directory for this node's identity and data. Each node needs its own. Without one, a
-    /// peer keeps nothing, and a seed has to be [ephemeral](Setup::ephemeral). Needs the feature
-    /// `durable`.
+    /// Sets the directory for this node's identity and data. Each node needs its own. Without one,
+    /// a peer persists nothing, and a seed must be [ephemeral](Setup::ephemeral). Requires the
+    /// `durable` feature.
     ///
-    /// A node of a [`TestNetwork`](crate::testing::TestNetwork) keeps its disk in memory, whatever
-    /// the path is.
+    /// A node in a [`TestNetwork`](crate::testing::TestNetwork) keeps its disk in memory,
+    /// regardless of the path.
     #[cfg(feature = "durable")]
     pub fn data_dir(self, path: impl AsRef<Path>) -> Self {
         let dir = self.test_disk.clone().map_or_else(|| path.as_ref().into(), Directory::Memory);
         Self { data_dir: Some(dir), ..self }
     }
 
-    /// Lets a seed run without a data directory, as `--ephemeral` does. It then forgets its votes
-    /// when it stops. If most seeds do that at once, a lock that is still held can be granted
-    /// again.
+    /// Lets a seed run without a data directory, like `--ephemeral`. The seed then forgets its
+    /// votes when it stops. If a majority of the seeds do that at once, a lock that is still held
+    /// can be granted again.
     pub fn ephemeral(self) -> Self {
         Self { is_ephemeral: true, ..self }
     }
 
-    /// Adds a tag of the peer.
+    /// Adds a tag to the peer.
     pub fn tag(mut self, name: impl Into<Arc<str>>, value: impl Into<Arc<str>>) -> Self {
         self.tags.push((name.into(), value.into()));
         self
     }
 
-    /// Limits the time for which the peer keeps messages, and how far back it fetches them when it
-    /// starts or was cut off. The default of an hour is also the most. A short history saves memory
-    /// and traffic, and the peer reports older messages that it has not got as
+    /// Limits how long the peer keeps messages, and how far back it fetches them at startup or
+    /// after being cut off. The default, one hour, is also the maximum. A shorter history saves
+    /// memory and traffic. The peer reports older messages that it never received as
     /// [missed](crate::Received::Missed).
     pub fn history(self, history: Duration) -> Self {
         Self { history, ..self }
     }
 
-    /// Starts a peer. [`Peer::ready`] waits until it has joined.
+    /// Starts a peer. Call [`Peer::ready`] to wait until it has joined.
     ///
     /// # Errors
     ///
-    /// If a setting, the port or the data directory cannot be used.
+    /// Fails if a setting, the port or the data directory cannot be used.
     pub async fn peer(self) -> Result<Peer, StartError> {
         self.peer_with(|config| config).await
     }
 
-    /// As [`Setup::peer`], with further settings.
+    /// Like [`Setup::peer`], but with additional settings.
     ///
     /// # Errors
     ///
-    /// As [`Setup::peer`].
+    /// Same as [`Setup::peer`].
     pub async fn peer_with(
         mut self,
         change: impl FnOnce(PeerConfig) -> PeerConfig,
@@ -267,24 +266,24 @@ impl Setup {
         self.launch(guard)?.peer(port, change(config), CarriedState::default()).await?.run()
     }
 
-    /// Starts a seed. It has to be one of the [`seeds`](Setup::seeds). If it is listed by a name,
-    /// this waits until DNS leads that name here, and the log warns meanwhile.
+    /// Starts a seed, which must be one of the [`seeds`](Setup::seeds). If it is listed by host
+    /// name, this waits until that name resolves to this node, and logs a warning in the meantime.
     ///
     /// # Errors
     ///
-    /// As [`Setup::peer`]. A seed needs a data directory, unless it is
-    /// [ephemeral](Setup::ephemeral). With keys it always needs one, because the others refuse a
-    /// new identity.
+    /// Same as [`Setup::peer`]. A seed needs a data directory unless it is
+    /// [ephemeral](Setup::ephemeral). With keys it always needs one, because the other nodes reject
+    /// a new identity.
     pub async fn seed(self) -> Result<Seed, StartError> {
         self.seed_with(|config| config).await
     }
 
-    /// As [`Setup::seed`], with further settings. The address and the seeds are those of this
-    /// `Setup`, so leave `me` and `network` as they are.
+    /// Like [`Setup::seed`], but with additional settings. The address and the seeds come from this
+    /// `Setup`, so leave `me` and `network` unchanged.
     ///
     /// # Errors
     ///
-    /// As [`Setup::seed`].
+    /// Same as [`Setup::seed`].
     pub async fn seed_with(
         mut self,
         change: impl FnOnce(SeedConfig) -> SeedConfig,

@@ -1,11 +1,11 @@
-//! A network for the tests of an application, in memory and in tokio's paused time.
+//! An in-memory network for testing your application, on tokio's paused clock.
 //!
-//! It runs the real nodes. Only their connections, clock and disk are replaced, so it needs no
-//! socket, file or right. A minute of waiting takes a fraction of a second. The
-//! [guide](crate#testing) has an example.
+//! It runs real nodes. Only their connections, clock and disk are replaced, so it needs no sockets,
+//! files or privileges. A minute of waiting takes a fraction of a second. See the
+//! [guide](crate#testing) for an example.
 //!
-//! A test needs tokio's feature `test-util`, and `#[tokio::test(start_paused = true)]`. Without the
-//! pause it works too, in real time.
+//! Tests need tokio's `test-util` feature and `#[tokio::test(start_paused = true)]`. The network
+//! also works without pausing, but then runs in real time.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -30,16 +30,16 @@ const FIRST_SEED: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 1), 5
 /// The same for peers.
 const FIRST_PEER: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 1, 0, 1), 6000);
 
-/// The machines of a test, and the faults between them. Cheap to clone.
+/// The machines in a test, and the faults between them. Cheap to clone.
 ///
-/// Each node has a machine of its own, with a disk that outlasts a [crash](Self::crash). Begin with
-/// [`strict`](Self::strict), which finds more mistakes than [`new`](Self::new). Faults name a
-/// machine by the address of its node.
+/// Each node has its own machine, with a disk that survives a [crash](Self::crash). Start with
+/// [`strict`](Self::strict), which finds more bugs than [`new`](Self::new). To inject a fault,
+/// identify a machine by its node's address.
 ///
-/// The same number gives the same run, on a runtime with one thread and paused time. That needs a
-/// test that is repeatable itself: no random numbers of its own, no order from a `HashMap`, and
-/// `biased` in each `select!`. Only keys and identities are drawn from the system. They do not
-/// change what happens.
+/// On a single-threaded runtime with paused time, the same random seed (`number`) gives the same
+/// run. The test itself must be deterministic too: use no random numbers of your own, do not depend
+/// on `HashMap` order, and put `biased` in every `select!`. Only keys and identities use the
+/// system's randomness, and they do not affect the run.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
@@ -88,10 +88,10 @@ fn socket_of(node: Addr) -> SocketAddr {
 }
 
 impl TestNetwork {
-    /// A network without seeds, whose peers join through peer 0. All random choices of its nodes
-    /// follow from `number`. Call this within the test's runtime.
+    /// Creates a network without seeds, whose peers join through peer 0. `number` is the random
+    /// seed for all of its nodes' choices. Call this inside the test's runtime.
     ///
-    /// A message takes 1 ms to another machine, and each node uses its machine's disk.
+    /// A message takes 1 ms to reach another machine, and each node uses its machine's disk.
     pub fn new(number: u64) -> Self {
         Self {
             number,
@@ -104,39 +104,39 @@ impl TestNetwork {
         }
     }
 
-    /// As [`new`](Self::new), but closer to a real network.
+    /// Like [`new`](Self::new), but closer to a real network.
     ///
-    /// - A node uses its machine's disk only if its settings have a `data_dir`. Otherwise a crash
-    ///   loses its data.
-    /// - A message takes 1 to 25 ms. That time follows from `number`, and differs between routes
-    ///   and between messages. So run a test with many numbers to find a race.
-    /// - A peer with keys fails to start beside the seeds of [`start_seeds`](Self::start_seeds),
-    ///   which it could never join.
+    /// - A node uses its machine's disk only if its settings have a `data_dir`. Otherwise it loses
+    ///   its data in a crash.
+    /// - A message takes 1 to 25 ms. The delay depends on `number`, and varies by route and by
+    ///   message. So to find races, run a test with many numbers.
+    /// - A peer with keys fails to start alongside seeds from [`start_seeds`](Self::start_seeds),
+    ///   because it could never join them.
     pub fn strict(number: u64) -> Self {
         let network = Self { is_strict: true, ..Self::new(number) };
         network.switch.draw_delays(number);
         network
     }
 
-    /// The same network with the seeds 0 to `count - 1`. Locks need seeds.
+    /// Returns the same network with seeds 0 to `count - 1`. Locks require seeds.
     #[must_use]
     pub fn with_seeds(self, count: u16) -> Self {
         Self { seeds: count, ..self }
     }
 
-    /// The settings of a peer, for the start code of the application. They have its address, its
-    /// disk, and the seeds or the contact. The same index gives the same machine, so this also
-    /// serves for a restart.
+    /// Returns the settings for a peer, to pass to your application's startup code. They include
+    /// its address, its disk, and the seeds or the contact. The same index always gives the same
+    /// machine, so use this for restarts too.
     pub fn peer(&self, index: u16) -> Setup {
         self.setup_of(self.peer_address(index))
     }
 
-    /// As [`peer`](Self::peer), for a seed.
+    /// Like [`peer`](Self::peer), but for a seed.
     pub fn seed(&self, index: u16) -> Setup {
         self.setup_of(self.seed_address(index))
     }
 
-    /// As [`peer`](Self::peer), for the machine with this address.
+    /// Like [`peer`](Self::peer), but for the machine with this address.
     pub fn setup_of(&self, node: Addr) -> Setup {
         let mut setup = Setup::at(node).insecure().ephemeral();
 
@@ -164,23 +164,23 @@ impl TestNetwork {
         }
     }
 
-    /// Starts all seeds with a disk and without keys. They go on if the result is dropped.
+    /// Starts all seeds, with disks and without keys. They keep running if you drop the result.
     ///
     /// # Errors
     ///
-    /// If one of them runs already.
+    /// Fails if one of them is already running.
     pub async fn start_seeds(&self) -> Result<Vec<Seed>, StartError> {
         let seeds = self.start_seeds_with(|setup| setup).await?;
         self.has_plain_seeds.store(!seeds.is_empty(), Ordering::Relaxed);
         Ok(seeds)
     }
 
-    /// As [`start_seeds`](Self::start_seeds), with further settings. Give the seeds the keys and
-    /// the network name that the peers have.
+    /// Like [`start_seeds`](Self::start_seeds), but with additional settings. Give the seeds the
+    /// same keys and network name as the peers.
     ///
     /// # Errors
     ///
-    /// If one of them runs already, or a setting cannot be used.
+    /// Fails if one of them is already running, or a setting is invalid.
     pub async fn start_seeds_with(
         &self,
         change: impl Fn(Setup) -> Setup,
@@ -198,28 +198,29 @@ impl TestNetwork {
         Ok(seeds)
     }
 
-    /// The address of a peer, also before it has started.
+    /// Returns a peer's address, even before it has started.
     pub fn peer_address(&self, index: u16) -> Addr {
         nth(FIRST_PEER, index)
     }
 
-    /// The address of a seed, also before it has started.
+    /// Returns a seed's address, even before it has started.
     pub fn seed_address(&self, index: u16) -> Addr {
         nth(FIRST_SEED, index)
     }
 
-    /// The addresses of all seeds.
+    /// Returns the addresses of all seeds.
     pub fn seed_addresses(&self) -> Vec<Addr> {
         (0..self.seeds).map(|index| self.seed_address(index)).collect()
     }
 
-    /// Cuts a machine off from all others. As with a pulled cable, nothing is closed or refused:
-    /// all bytes wait.
+    /// Cuts a machine off from all others. As with an unplugged cable, no connection is closed or
+    /// refused, and all traffic stalls.
     pub fn isolate(&self, node: Addr) {
         self.switch.change_routes(|routes| _ = routes.isolated.insert(node.ip()));
     }
 
-    /// Cuts each machine of one side off from each of the other, in both directions.
+    /// Partitions the network: cuts every machine on one side off from every machine on the other,
+    /// in both directions.
     pub fn cut(
         &self,
         one_side: impl IntoIterator<Item = Addr>,
@@ -235,7 +236,7 @@ impl TestNetwork {
         self.switch.change_routes(|routes| routes.cuts.extend(cuts));
     }
 
-    /// Ends all cuts and isolations. Delays stay.
+    /// Heals all partitions and isolations. Delays remain.
     pub fn heal(&self) {
         self.switch.change_routes(|routes| {
             routes.isolated.clear();
@@ -243,7 +244,7 @@ impl TestNetwork {
         });
     }
 
-    /// Ends the isolation and all cuts of one machine.
+    /// Heals the isolation and all partitions of one machine.
     pub fn heal_node(&self, node: Addr) {
         self.switch.change_routes(|routes| {
             routes.isolated.remove(&node.ip());
@@ -251,18 +252,18 @@ impl TestNetwork {
         });
     }
 
-    /// Sets the time that bytes take between two machines, in each direction.
+    /// Sets the one-way latency between two machines, in both directions.
     pub fn delay(&self, one: Addr, other: Addr, one_way: Duration) {
         let both = Route::both_ways(one.ip(), other.ip());
         self.switch
             .change_routes(|routes| routes.delays.extend(both.map(|route| (route, one_way))));
     }
 
-    /// Kills a node. Its connections close, its port refuses callers, and its disk keeps all
-    /// confirmed writes. What it has sent is lost unless it has arrived. Its handles fail from now
-    /// on. The tasks of the application go on, so the test has to end those itself.
+    /// Kills a node. Its connections close, its port refuses new ones, and its disk keeps all
+    /// acknowledged writes. Anything it sent that has not yet arrived is lost. Its handles fail
+    /// from then on. Your application's tasks keep running, so the test must stop them itself.
     ///
-    /// For a machine that loses power, [`isolate`](Self::isolate) it first.
+    /// To simulate a power loss, [`isolate`](Self::isolate) the machine first.
     pub fn crash(&self, node: Addr) {
         if let Some(machine) = self.machines().get(&node) {
             machine.platform.crash();
@@ -270,8 +271,8 @@ impl TestNetwork {
         self.switch.crash(socket_of(node));
     }
 
-    /// As [`crash`](Self::crash), and the next settings for that machine have an empty disk.
-    /// Without the feature `durable` there are no disks, so each crash does that.
+    /// Like [`crash`](Self::crash), but the next settings for that machine have an empty disk.
+    /// Without the `durable` feature there are no disks, so every crash erases the data.
     pub fn crash_and_erase(&self, node: Addr) {
         self.crash(node);
         #[cfg(feature = "durable")]
@@ -280,8 +281,8 @@ impl TestNetwork {
         }
     }
 
-    /// Leads a host name, without a port, to the machine of a node. No other name exists in this
-    /// network.
+    /// Makes a host name, given without a port, resolve to a node's machine. No other names resolve
+    /// in this network.
     pub fn set_name(&self, name: &str, node: Addr) {
         self.switch.set_name(name, node.ip());
     }

@@ -1,7 +1,7 @@
-//! The types that an application seldom names: parts of results and settings, further errors, and
-//! the pieces from which [`Setup`](crate::Setup) starts a node.
+//! Less commonly used types: parts of results and settings, additional errors, and the pieces that
+//! [`Setup`](crate::Setup) uses to start a node.
 //!
-//! Each can also be named at the root, such as `rumormill::MemberEvent`.
+//! Each is also available at the crate root, for example as `rumormill::MemberEvent`.
 
 #[cfg(feature = "encryption")]
 #[doc(inline)]
@@ -14,7 +14,7 @@ pub use crate::{
     logging::Sink,
     node::{
         ChangeError, EventLog, Follower, Logged, MemberEvents, Missed, News, PeerStatus, Port,
-        Reply, SeedStatus, TagChanges, bind,
+        PublishManyError, Reply, SeedStatus, TagChanges, bind,
     },
     proto::base::address::{BadAddr, Incarnation},
     proto::base::identity::{Identity, NoIdentity},
@@ -29,9 +29,7 @@ pub use crate::{
     proto::kv::store::{Entry, Listing},
     proto::kv::value::{Cid, ValueError},
     proto::kv::write::{Edited, Version},
-    proto::machine::commands::{
-        ConfiguredSeeds, LeaveReport, MemberEvent, PublishError, TopicError,
-    },
+    proto::machine::commands::{ConfiguredSeeds, LeaveReport, MemberEvent, PublishError},
     proto::machine::config::{
         BroadcastConfig, DetectionConfig, InvalidConfig, Membership, Overlay, SeedConfig,
         StoreConfig, SyncConfig, TopologyConfig,
@@ -44,7 +42,6 @@ pub use crate::{
     proto::membership::registry::{Facts, Record, SeedIndices, Status},
     proto::membership::topology::{Topology, TopologyNode},
     proto::message::claims::NamedClaim,
-    proto::message::gossip::Gossip,
     proto::message::id::MessageId,
     proto::message::{Records, Role},
 };

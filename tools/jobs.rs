@@ -116,20 +116,22 @@ async fn with_peer(peer: &Peer, work: &Work) -> Result<Vec<String>> {
                 values.extend(value);
             }
         }
-        "publish" | "publish_many" => {
-            let publisher = peer.publisher();
+        "publish" => {
             for payload in items.values() {
-                publisher.publish_to_waiting(prefix, payload).await?;
+                peer.publish(prefix, payload).await?;
             }
         }
+        "publish_many" => {
+            peer.publish_many(items.values().map(|payload| (prefix, payload))).await?;
+        }
         "receive" => {
-            let mut messages = peer.new_messages_of(prefix.as_str()).await?;
+            let mut messages = peer.subscribe(prefix.as_str()).await?;
             let mut publisher = work.start_publisher()?;
             while values.len() < items.len() {
                 let Some(Received::Message(message)) = messages.next().await else {
                     return Err("messages were missed".into());
                 };
-                values.push(String::from_utf8(message.gossip.payload.to_vec())?);
+                values.push(String::from_utf8(message.payload.to_vec())?);
             }
             publisher.wait()?;
         }

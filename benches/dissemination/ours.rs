@@ -8,7 +8,7 @@ use harness::host::Host;
 use rumormill::internals::net::secure::{KnownSeeds, NetworkKey, NetworkKeys, Secret, Security};
 use rumormill::internals::proto::machine::config::{PeerConfig, SeedConfig};
 use rumormill::internals::proto::machine::network::Network;
-use rumormill::{Peer, Port, Received, Seed, bind};
+use rumormill::{Filter, Peer, Port, Received, Seed, bind};
 use tokio::net::TcpListener;
 use tokio::sync::RwLock;
 
@@ -77,7 +77,7 @@ pub async fn run(
         let port = port(listener, &network, key);
         let peer = host.run(async { Peer::start(port, config).unwrap() }).await;
         hosts.push(host);
-        let mut messages = peer.messages().await.unwrap();
+        let mut messages = peer.subscribe(Filter::topic("").with_history()).await.unwrap();
         let ledger = ledger.clone();
         tokio::spawn(async move {
             let mut batch = Vec::new();
@@ -85,7 +85,7 @@ pub async fn run(
                 for received in batch.drain(..) {
                     match received {
                         Received::Message(delivery) if delivery.from.is_some() => {
-                            ledger.received(node, &delivery.gossip.payload);
+                            ledger.received(node, &delivery.payload);
                         }
                         Received::Message(_) => {}
                         Received::Missed(missed) => eprintln!("missed {missed}"),
@@ -130,8 +130,7 @@ pub async fn run(
         mode,
         &ledger,
         async |node, payload: Vec<u8>| {
-            let publisher = peers.read().await[node].as_ref().unwrap().publisher();
-            publisher.post(payload).unwrap();
+            peers.read().await[node].as_ref().unwrap().try_publish("", payload).unwrap();
         },
         async || {
             // Copies are counted at their receivers, like deliveries. A hub that has failed cannot

@@ -102,7 +102,7 @@ GOALS = {
     "shell.put.small": 0.7,
     "shell.import_all.large": 1,
     "shell.export_all.large": 0.7,
-    "shell.publish_many.large": 3,
+    "shell.publish_many.large": 1,
     "shell.lock.small": 0.7,
     "python.get.small": 1.3,
     "python.put.large": 1,

@@ -15,8 +15,8 @@ use rumormill::internals::proto::machine::claims::{ClaimRequest, DEFAULT_LEASE};
 use rumormill::internals::proto::message::Role;
 use rumormill::internals::proto::peer::PeerMachine;
 use rumormill::{
-    Addr, Event, Network, NetworkKey, NetworkKeys, Peer, PeerConfig, PeerHandle, Port,
-    PublishError, Received, Seed, SeedConfig, Severity, Value, bind,
+    Addr, Event, Filter, Network, NetworkKey, NetworkKeys, Peer, PeerConfig, PeerHandle, Port,
+    Received, Seed, SeedConfig, Severity, Value, bind,
 };
 
 use super::ledger::{DIGITS, Inbox};
@@ -150,11 +150,11 @@ impl Library for Rumormill {
         if self.uses_store {
             tokio::spawn(count_keys(peer.handle(), inbox));
         } else {
-            let mut messages = peer.messages().await.unwrap();
+            let mut messages = peer.subscribe(Filter::topic("").with_history()).await.unwrap();
             tokio::spawn(async move {
                 while let Some(received) = messages.next().await {
                     if let Received::Message(message) = received {
-                        inbox.received(&message.gossip.payload);
+                        inbox.received(&message.payload);
                     }
                 }
             });
@@ -205,11 +205,8 @@ impl Node for Peer {
     }
 
     async fn publish(&self, payload: Vec<u8>) -> bool {
-        match self.publish(payload).await {
-            Ok(_) => true,
-            Err(PublishError::Busy) => false,
-            Err(error) => panic!("{error}"),
-        }
+        self.publish("", payload).await.unwrap();
+        true
     }
 
     async fn claim(&self, name: String) -> bool {

@@ -134,9 +134,7 @@ async fn start(load: &Load) -> (Cluster, Vec<Space>) {
         Err(_) => harness::this_build!(),
     };
     let (of_seeds, mut spaces) = (Space::new(100).await, Vec::new());
-    let seeds = [5000, 5001, 5002].map(|port| SocketAddr::new(of_seeds.ip, port));
-    let mut cluster = Cluster::prepare(&launch.with_key(), &seeds);
-    of_seeds.enter(|| cluster.start_seeds());
+    let mut cluster = Cluster::of_seeds_in(&launch.with_key(), &of_seeds);
     for peer in 0..load.peers() {
         let space = Space::new(1 + peer as u8).await;
         let history = load.history_of(peer).map(|time| format!("--history={}s", time.as_secs()));

@@ -67,19 +67,19 @@ pub fn named() -> Vec<(&'static str, Load, Vec<Program>)> {
     let slow = Manner::Slow(Duration::from_micros(100));
     let slow = Program { peer: 0, publisher: None, manner: slow };
 
-    let mut alerts = Load::flood(3, 1, 45_000, 100);
+    let mut alerts = Load::flood(3, 1, 45_000, 1_000);
     alerts.publishers[0].rate = Some(3_000.0);
     alerts.publishers.push(Publisher { peer: 1, count: 60, sizes: vec![100], rate: Some(4.0) });
     let away = Manner::Resumes(Duration::from_secs(10));
     let away = Program { peer: 0, publisher: Some(1), manner: away };
 
     // The message list no longer has the first messages when the program goes back.
-    let jobs = Load::flood(4, 4, 20_000, 500).with_rate(2_000.0);
+    let jobs = Load::flood(4, 3, 20_000, 900).with_rate(2_000.0);
     let back = Manner::GoesBack(Duration::from_secs(15));
     let back = Program { peer: 0, publisher: Some(1), manner: back };
 
     vec![
-        ("slow-program", Load::flood(2, 1, 100_000, 100), vec![slow]),
+        ("slow-program", Load::flood(2, 1, 100_000, 200), vec![slow]),
         ("away-beside-a-busy-topic", alerts, vec![away]),
         ("back-beside-other-topics", jobs, vec![back]),
         ("long-floods", Load::flood(4, 3, 150_000, 128), Vec::new()),

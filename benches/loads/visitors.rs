@@ -50,7 +50,7 @@ pub fn named() -> Vec<(&'static str, Load, Visitor)> {
 
     vec![
         ("large-beside-lists", thin, single),
-        ("crowd-from-another-peer", Load::flood(4, 4, 22_000, 100), crowd),
+        ("crowd-from-another-peer", Load::flood(4, 4, 110_000, 100), crowd),
     ]
 }
 

@@ -3,16 +3,18 @@
 //! The four receivers share one core, so they lag and their lists of messages differ. The first figure is from before those
 //! lists are full. The last one is that of a record of 128 bytes, if 62 of them share a payload.
 
-use std::net::SocketAddr;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use harness::client::{Client, try_get};
+use harness::client::Client;
 use harness::figures::median;
 use harness::load::PAYLOADS;
 use harness::usage::processor_time;
 use harness::{Cluster, Launch};
 use serde_json::{Value, json};
 use tokio::time::sleep;
+
+use crate::common::metric;
 
 const RECEIVERS: usize = 4;
 /// The publisher of each round: the oldest peer, the newest, and one in the middle.
@@ -28,16 +30,11 @@ const RECORDS_TIME: Duration = Duration::from_secs(10);
 /// Time without a delivery after which no more are expected.
 const SILENCE: Duration = Duration::from_secs(5);
 
-async fn metric(peer: SocketAddr, name: &str) -> u64 {
-    let text = try_get(peer, "/metrics").await.unwrap();
-    text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap()
-}
-
 /// The sum of a metric over the receivers.
 async fn total(cluster: &Cluster, name: &str) -> u64 {
     let mut sum = 0;
     for peer in &cluster.peers[1..] {
-        sum += metric(peer.addr, name).await;
+        sum += metric(peer.addr, name).await as u64;
     }
     sum
 }
@@ -73,12 +70,19 @@ async fn publish(
     ((used() - used_before) * 1e6 / delivered as f64, expected - delivered)
 }
 
+/// Lets all threads of a process run on one core only.
+fn pin(pid: u32, core: usize) {
+    let (core, pid) = (core.to_string(), pid.to_string());
+    let output = Command::new("taskset").args(["-a", "-p", "-c", &core, &pid]).output();
+    assert!(output.unwrap().status.success(), "this needs two cores");
+}
+
 async fn round(build: &Launch, publisher: usize) -> [f64; 7] {
     let launch = Launch { options: &["--log-level", "warn"], ..build.clone() }.with_key();
     let mut cluster = Cluster::start(&launch, 1 + RECEIVERS).await;
     cluster.peers.swap(0, publisher);
     for (place, peer) in cluster.peers.iter().enumerate() {
-        peer.process.pin(usize::from(place > 0));
+        pin(peer.process.pid(), usize::from(place > 0));
     }
     let messages = (PAYLOADS, RECORD);
     let (before, _) = publish(&cluster, messages, |accepted| accepted >= FITTING).await;

@@ -1,177 +1,88 @@
-//! Measures with real processes how long a user waits, and what an idle network costs.
+//! Measures seeds and peers that run as real processes: `cargo bench --bench processes [-- WORDS]`.
 //!
-//! `cargo bench --bench processes [-- ROUNDS]` measures the time from a peer's start to its
-//! registration (with three seeds, with one of them down, with twenty peers at once), the time from
-//! `kill -9` or a hang to the removal at all seeds, and memory and processor time of idle
-//! processes. The times are timestamps of the shared log.
-//!
-//! `-- starts [FOLDER...]` starts whole fleets at once instead (`processes/starts.rs`), and `-- bulk [FOLDER...]` floods
-//! four peers with messages (`processes/bulk.rs`).
+//! [`USAGE`] lists the measurements, and the module of each one describes it.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, missing_docs)]
 
 mod bulk;
+mod common;
+mod fleet;
+mod lifecycle;
+mod registry;
+mod scale;
 mod starts;
+mod store;
+#[allow(dead_code)] // the tests use the rest
+#[path = "../../tests/support/stub.rs"]
+mod stub;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::thread::sleep;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use self::common::{builds, on_one_thread};
 
-use harness::figures::{show, show_head};
-use harness::usage::{processor_time, resident};
-use harness::{Cluster, Launch, free_addresses, this_build};
+const USAGE: &str = "\
+usage: cargo bench --bench processes [-- WORDS]
 
-const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+  [ROUNDS]                     from a start to the registration, and from a death to the removal; idle costs
+  starts [FOLDER...]           100 and 800 peers that start at once
+  bulk [FOLDER...]             the processor time of a delivery in a flood
+  fleet [ROUNDS]               the handlers of 20 members, beside Serf
+  scale [SIZE...]              costs at 10, 100 and 1,000 peers
+  registry [ROUNDS]            registrations, killed seeds, and 100,000 members
+  registry claims [ROUNDS]     the time to take a lock
+  registry crowd [ROUNDS]      1,000 registrations at once
+  registry encrypted [ROUNDS]  the same, over encrypted links against plain ones
+  store                        latency, rates, bytes, memory and repair
+  store rates                  writes a second, beside Redis
+  store clients                reads beside nginx, and a long write
+  store publish                messages a second over HTTP
+  store writers SIZE...        fleets in which every member writes
 
-struct Line {
-    /// Seconds since the Unix epoch.
-    at: f64,
-    text: String,
-}
-
-fn now() -> f64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs_f64()
-}
-
-fn parse(log: &str) -> Vec<Line> {
-    let parse_line = |line: &str| {
-        let (time, text) = line.split_once(' ')?;
-        let at = chrono::DateTime::parse_from_rfc3339(time).ok()?;
-        Some(Line { at: at.timestamp_micros() as f64 / 1e6, text: text.to_owned() })
-    };
-    log.lines().filter_map(parse_line).collect()
-}
-
-fn wait(network: &Cluster, is_done: impl Fn(&[Line]) -> bool) -> Vec<Line> {
-    parse(&network.wait_for_log(|log| is_done(&parse(log))))
-}
-
-/// Starts a peer. Returns the milliseconds until it was registered, and its address.
-fn registration(network: &mut Cluster) -> (f64, String) {
-    let seen = parse(&network.log()).len();
-    let start = now();
-    network.add_peer(ANY_PORT, &["--gossip-count", "0"]);
-    let done = |l: &&Line| l.text.contains(" registered ") && l.text.contains("count=2/2");
-    let lines = wait(network, |lines| lines.iter().skip(seen).any(|l| done(&l)));
-    let line = lines.iter().skip(seen).find(done).unwrap();
-    let who = line.text.split(' ').nth(2).unwrap().to_owned();
-    ((line.at - start) * 1e3, who)
-}
-
-fn removal(network: &Cluster, victim: &str, start: f64) -> f64 {
-    let word = format!("dead-node committed peer={victim} ");
-    let lines = wait(network, |lines| {
-        lines.iter().filter(|l| l.at >= start && l.text.contains(&word)).count() == 3
-    });
-    let last = lines.iter().filter(|l| l.text.contains(&word)).map(|l| l.at).fold(0.0, f64::max);
-    last - start
-}
+A FOLDER has the seed and the peer of another build.";
 
 fn main() {
     let args: Vec<String> = std::env::args().skip(1).filter(|arg| arg != "--bench").collect();
-    if let [kind, folders @ ..] = &args[..]
-        && matches!(&**kind, "starts" | "bulk")
-    {
-        let launch = |folder| Launch::new(folder, env!("CARGO_TARGET_TMPDIR"));
-        let builds = if folders.is_empty() {
-            vec![this_build!()]
-        } else {
-            folders.iter().map(launch).collect()
-        };
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        return match &**kind {
-            "starts" => runtime.block_on(starts::measure(&builds)),
-            _ => runtime.block_on(bulk::measure(&builds)),
-        };
-    }
-    let rounds: usize = match args.first().map(|arg| arg.parse()) {
-        None => 10,
-        Some(Ok(rounds)) => rounds,
-        // `cargo test --benches` and name filters end up here. There is nothing to do.
-        Some(Err(_)) => {
-            return println!(
-                "usage: cargo bench --bench processes [-- ROUNDS | starts [FOLDER...] | bulk [FOLDER...]]"
-            );
-        }
-    };
-    show_head();
+    let words: Vec<&str> = args.iter().map(String::as_str).collect();
 
-    let mut network = Cluster::of_seeds(&this_build!());
-    let times = (0..rounds).map(|_| registration(&mut network).0).collect();
-    show("process start to registered, 3 seeds", "ms", times);
-
-    network.seeds[0].process.kill();
-    let times = (0..rounds).map(|_| registration(&mut network).0).collect();
-    show("process start to registered, one of 3 seeds down", "ms", times);
-    drop(network);
-
-    let mut everywhere = Vec::new();
-    for _ in 0..rounds.div_ceil(2) {
-        let mut network = Cluster::of_seeds(&this_build!());
-        let start = now();
-        for _ in 0..20 {
-            network.add_peer(ANY_PORT, &["--gossip-count", "1"]);
-        }
-        let of = |lines: &[Line], word: &str| -> Vec<f64> {
-            lines.iter().filter(|l| l.text.contains(word)).map(|l| l.at).collect()
-        };
-        let lines = wait(&network, |lines| {
-            of(lines, "count=2/2").len() >= 20 && of(lines, " gossip received ").len() >= 20 * 19
-        });
-        assert_eq!(of(&lines, " gossip received ").len(), 20 * 19, "each message once");
-        let last = of(&lines, " gossip received ").into_iter().fold(0.0, f64::max);
-        let last = of(&lines, "count=2/2").into_iter().fold(last, f64::max);
-        everywhere.push((last - start) * 1e3);
+    // The name filters of `cargo bench` end up here too, so other words are no failure.
+    if run(&words).is_none() {
+        println!("{USAGE}");
     }
-    show("20 peers at once: all registered, all messages", "ms", everywhere);
+}
 
-    let mut network = Cluster::of_seeds(&this_build!());
-    let mut names = Vec::new();
-    for _ in 0..8 + rounds {
-        names.push(registration(&mut network).1);
-    }
-    wait(&network, |lines| {
-        let linked = |name: &&String| {
-            let up = format!("peer {name} neighbour up");
-            lines.iter().any(|line| line.text.contains(&up))
-        };
-        names.iter().filter(linked).count() == names.len()
-    });
-    let mut removals = Vec::new();
-    for _ in 0..rounds {
-        let victim = names.pop().unwrap();
-        let mut peer = network.peers.pop().unwrap();
-        let start = now();
-        peer.process.kill();
-        removals.push(removal(&network, &victim, start) * 1e3);
-    }
-    show("kill -9 to removal at all seeds", "ms", removals);
+/// Runs the measurement that the words select. None if they select none.
+fn run(words: &[&str]) -> Option<()> {
+    match words {
+        // These two are the child processes of a measurement.
+        ["scale", "host", seeds, count] => scale::host::run(seeds, count.parse().ok()?),
+        ["store", "load", server, addr] => store::be_client(server, addr.parse().ok()?),
 
-    let idle_start = Instant::now();
-    let (peer_pid, seed_pid) = (network.peers[3].process.pid(), network.seeds[1].process.pid());
-    let before = (processor_time(peer_pid), processor_time(seed_pid));
-    // The cost of idle processes is measured over a time without any requests.
-    sleep(Duration::from_secs(20));
-    let idle = idle_start.elapsed().as_secs_f64();
-    for (name, pid, before) in [("peer", peer_pid, before.0), ("seed", seed_pid, before.1)] {
-        let (memory, millis) = (resident(pid), (processor_time(pid) - before) * 1e3);
-        show(&format!("resident memory of an idle {name}"), "MiB", vec![memory]);
-        show(&format!("processor time of an idle {name}"), "ms/s", vec![millis / idle]);
+        ["starts", folders @ ..] => on_one_thread(starts::measure(&builds(folders))),
+        ["bulk", folders @ ..] => on_one_thread(bulk::measure(&builds(folders))),
+        ["fleet", rest @ ..] => fleet::measure(rounds(rest, 5)?),
+        ["scale"] => scale::measure(&[10, 100, 1_000]),
+        ["scale", sizes @ ..] => scale::measure(&numbers(sizes)?),
+        ["registry", "claims", rest @ ..] => registry::measure_claims(rounds(rest, 500)?),
+        ["registry", "crowd", rest @ ..] => registry::measure_crowds(rounds(rest, 9)?),
+        ["registry", "encrypted", rest @ ..] => registry::measure_encryption(rounds(rest, 9)?),
+        ["registry", rest @ ..] => registry::measure(rounds(rest, 1_000)?),
+        ["store"] => store::measure(),
+        ["store", "rates"] => store::measure_rates(),
+        ["store", "clients"] => store::clients::measure(),
+        ["store", "publish"] => store::writers::measure_publishing(),
+        ["store", "writers", sizes @ ..] => store::writers::measure(&numbers(sizes)?),
+        rest => lifecycle::measure(rounds(rest, 10)?),
     }
-    let ephemeral = Launch { options: &["--ephemeral"], ..this_build!() };
-    let mut alone = Cluster::prepare(&ephemeral, &free_addresses(1));
-    alone.start_seeds();
-    alone.wait_for_log(|log| log.contains("listening quorum=1 of=1"));
-    show("resident memory of an idle seed, --ephemeral", "MiB", vec![resident(alone.pids()[0])]);
-    drop(alone);
+    Some(())
+}
 
-    let mut hung = Vec::new();
-    for _ in 0..2 {
-        let victim = names.pop().unwrap();
-        let mut peer = network.peers.pop().unwrap();
-        let start = now();
-        peer.process.hang();
-        hung.push(removal(&network, &victim, start));
+/// The number of rounds in the last word. None unless the words are one number, or nothing.
+fn rounds(words: &[&str], default: usize) -> Option<usize> {
+    match words {
+        [] => Some(default),
+        [word] => word.parse().ok(),
+        _ => None,
     }
-    show("hung process to removal, --suspect-timeout 15s", "s", hung);
+}
+
+fn numbers(words: &[&str]) -> Option<Vec<usize>> {
+    words.iter().map(|word| word.parse().ok()).collect()
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use harness::client::{Client, try_get};
 use harness::usage::processor_time;
-use harness::{Cluster, Launch, Process, SEEDS};
+use harness::{Cluster, Launch, Node, SEEDS};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
@@ -73,9 +73,9 @@ async fn restart_with_data(launch: &Launch, peers: usize) -> Start {
     }
     sleep(Duration::from_secs(5)).await;
     cluster.kill_all();
-    std::fs::remove_file(cluster.folder().join("outputfile.txt")).unwrap();
+    std::fs::remove_file(cluster.path("outputfile.txt")).unwrap();
     let began = Instant::now();
-    cluster.processes().for_each(Process::restart);
+    cluster.nodes().for_each(Node::restart);
     settle(&mut cluster, began).await
 }
 

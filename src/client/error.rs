@@ -4,7 +4,7 @@ use serde_json::Value;
 
 /// Why a request failed.
 ///
-/// Needs the feature `client`.
+/// Requires the `client` feature.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
@@ -16,11 +16,11 @@ pub enum ClientError {
         address: String,
         /// The error.
         reason: String,
-        /// Whether a time limit has run out.
+        /// Whether the attempt timed out.
         is_timeout: bool,
     },
-    /// A write was sent and not confirmed: the connection was lost, or the replica's disk has
-    /// stalled. It may have been carried out, or not.
+    /// A write was sent but not acknowledged, because the connection was lost or the replica's disk
+    /// stalled. It may or may not have taken effect.
     #[error("{address} did not answer: {reason}; it may have been done all the same")]
     #[non_exhaustive]
     Unanswered {
@@ -28,22 +28,22 @@ pub enum ClientError {
         address: String,
         /// The error.
         reason: String,
-        /// Whether a time limit has run out.
+        /// Whether the request timed out.
         is_timeout: bool,
         /// See [`ClientError::code`].
         code: Option<String>,
     },
-    /// The server refuses the request.
+    /// The server rejected the request.
     #[error("{reason}")]
     #[non_exhaustive]
     Refused {
-        /// The status of the answer.
+        /// The HTTP status of the response.
         status: u16,
-        /// The reason that the server gives.
+        /// The reason that the server gave.
         reason: String,
         /// See [`ClientError::code`].
         code: Option<String>,
-        /// The whole answer, which may have details such as the `holder` of a lock.
+        /// The full response body, which may include details such as the `holder` of a lock.
         body: Value,
     },
     /// The server is not a peer or a seed, or the request is malformed.
@@ -52,10 +52,10 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// Returns the code of the server's error, such as `store_full` (docs/reference/http.md). Decide
-    /// by the code, because the text may change.
+    /// Returns the server's error code, such as `store_full` (docs/reference/http.md). Match on the
+    /// code, because the error message may change.
     ///
-    /// `None` if no server has answered, or if the answer is from a proxy or a peer of 0.2.0.
+    /// Returns `None` if no server responded, or if the response came from a proxy or a 0.2.0 peer.
     pub fn code(&self) -> Option<&str> {
         match self {
             Self::Refused { code, .. } | Self::Unanswered { code, .. } => code.as_deref(),
@@ -63,7 +63,7 @@ impl ClientError {
         }
     }
 
-    /// Returns a field of the answer if the server refuses the request.
+    /// Returns a field of the response, if the server rejected the request.
     pub fn field(&self, name: &str) -> Option<&Value> {
         match self {
             Self::Refused { body, .. } => body.get(name),
@@ -71,7 +71,7 @@ impl ClientError {
         }
     }
 
-    /// Returns the status of the answer if the server refuses the request.
+    /// Returns the HTTP status, if the server rejected the request.
     pub fn status(&self) -> Option<u16> {
         match self {
             Self::Refused { status, .. } => Some(*status),

@@ -20,21 +20,21 @@ const SILENCE: Duration = Duration::from_secs(45);
 
 /// A server-sent event.
 ///
-/// Needs the feature `client`.
+/// Requires the `client` feature.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Event {
-    /// The id with which to resume. It also identifies the run of the replica. Empty if there is
-    /// none.
+    /// The id to resume from. It also identifies the replica's current run. Empty if the event has
+    /// no id.
     pub id: String,
-    /// The type. Empty for the default one.
+    /// The event type. Empty for the default type.
     pub kind: String,
-    /// The content. Empty if the event only has an id.
+    /// The event data. Empty if the event only has an id.
     pub data: String,
 }
 
 /// A [`Stream`] of server-sent events.
 ///
-/// Needs the feature `client`.
+/// Requires the `client` feature.
 #[derive(Debug)]
 pub struct Events {
     body: Incoming,
@@ -64,12 +64,12 @@ impl Events {
         self.last_id.as_deref().unwrap_or("0").to_owned()
     }
 
-    /// Waits for the next event. `None` if the server has ended the stream. No event is lost if the
-    /// future is dropped.
+    /// Waits for the next event. Returns `None` if the server has ended the stream. Cancel safe:
+    /// dropping the future loses no event.
     ///
     /// # Errors
     ///
-    /// The reason, if the connection was lost.
+    /// Returns the reason if the connection was lost.
     pub async fn next(&mut self) -> Result<Option<Event>, String> {
         poll_fn(|cx| self.poll_event(cx)).await
     }

@@ -1,9 +1,9 @@
-//! A client of the key-value store over HTTP, for programs without a replica
-//! (docs/reference/http.md). Needs the feature `client`.
+//! An HTTP client for the key-value store, for programs that have no replica
+//! (docs/reference/http.md). Requires the `client` feature.
 //!
-//! A [`Client`] is one session. Each request carries causal metadata: the writes that the client
-//! has seen. So no replica returns older data to it, and its writes replace only values that it has
-//! seen. A write that may have been applied is never retried.
+//! A [`Client`] is one session. Each request carries causal metadata, which records the writes that
+//! the client has seen. As a result, no replica returns older data to the client, and its writes
+//! replace only values that it has seen. A write that may have taken effect is never retried.
 
 #[cfg(feature = "programs")]
 mod bulk;
@@ -21,7 +21,7 @@ mod watch;
 pub use self::error::ClientError;
 pub use self::events::{Event, Events};
 #[cfg(feature = "programs")]
-pub(crate) use self::publish::Unpublished;
+pub(crate) use self::publish::{Payloads, Unpublished};
 pub use self::store::{Attempt, Client, Found, Written};
 #[cfg(feature = "programs")]
 pub(crate) use self::store::{encoded, path_of, with_query};

@@ -33,13 +33,13 @@ pub(super) const METADATA: &str = "causal-metadata";
 
 /// The values of a key.
 ///
-/// Needs the feature `client`.
+/// Requires the `client` feature.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Found {
     /// The key's value. If there are siblings, this is the first of them.
     pub value: Value,
-    /// All values, if there are several; otherwise empty. The next write of this client replaces
-    /// all of them.
+    /// All values if there are several, and otherwise empty. This client's next write replaces all
+    /// of them.
     pub siblings: Vec<Value>,
     /// The ETag of these versions, for [`Client::put_if`].
     pub tag: String,
@@ -47,27 +47,28 @@ pub struct Found {
 
 /// The result of a write.
 ///
-/// Needs the feature `client`.
+/// Requires the `client` feature.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Written {
     /// Whether the key is new.
     pub created: bool,
-    /// Whether the key has other values as well, because this client had not seen them. The next
+    /// Whether the key also has other values, which this client had not seen. The next
     /// [`Client::get`] returns them.
     pub siblings: bool,
     /// The ETag of this version, for [`Client::put_if`].
     pub tag: String,
-    /// Whether no second replica is known to have the write, as when the peer is cut off.
+    /// Whether only one replica is known to have the write, for example because the peer is cut
+    /// off.
     pub has_one_copy: bool,
 }
 
 /// The result of a conditional write.
 ///
-/// Needs the feature `client`.
+/// Requires the `client` feature.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Attempt {
-    /// The write was made.
+    /// The write succeeded.
     Done(Written),
     /// The condition failed. Contains the key's current values, or `None` if it does not exist.
     Holds(Option<Found>),
@@ -158,9 +159,9 @@ impl Copies {
     }
 }
 
-/// A client of the store. A clone is a separate session that starts with what this one has seen.
+/// A client for the store. A clone is a separate session that starts with this client's metadata.
 ///
-/// Needs the feature `client`.
+/// Requires the `client` feature.
 ///
 /// ```
 #[doc = include_str!("../example_setup.txt")]
@@ -241,12 +242,13 @@ impl Client {
         self.fence.as_deref()
     }
 
-    /// Sets the token to send with each request. It may be the whole text of `--http-token-file`: a
-    /// byte order mark and white space around the token are left out, as the programs do.
+    /// Sets the token to send with each request. You can pass the entire contents of
+    /// `--http-token-file`. As in the programs, a byte order mark and surrounding whitespace are
+    /// stripped.
     ///
     /// # Errors
     ///
-    /// If the token contains characters that are invalid in an HTTP header.
+    /// Fails if the token contains characters that are invalid in an HTTP header.
     pub fn token(mut self, token: &str) -> Result<Self, ClientError> {
         self.servers.set_token(token)?;
         Ok(self)
@@ -266,20 +268,20 @@ impl Client {
         self.seen = Value::Null;
     }
 
-    /// Lets each write and delete end only once `copies` replicas have it on disk: 1, 2 or 3. After
-    /// `within` it fails with the status 504, and is not taken back. By default a write waits for a
-    /// second copy, and does with one while no other peer takes it.
+    /// Makes each write and delete wait until `copies` replicas (1, 2 or 3) have it on disk. After
+    /// `within`, the write fails with status 504, but is not rolled back. By default a write waits
+    /// for a second copy, and is acknowledged with one copy if no other peer is accepting it.
     #[must_use]
     pub fn copies(mut self, copies: usize, within: Duration) -> Self {
         self.copies = Some(Copies { count: copies, within });
         self
     }
 
-    /// Reads a key. `None` if there is no such key.
+    /// Reads a key. Returns `None` if the key does not exist.
     ///
     /// # Errors
     ///
-    /// If no replica answers in time, or one refuses.
+    /// Fails if no replica responds in time, or a replica rejects the request.
     pub async fn get(&mut self, key: &str) -> Result<Option<Found>, ClientError> {
         let answer = self.store(Method::GET, &path_of(key), Map::new(), None).await?;
         if answer.status == StatusCode::NOT_FOUND {
@@ -293,8 +295,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// If no replica answers in time, if one refuses, or if it is unknown whether the value was
-    /// written.
+    /// Fails if no replica responds in time, a replica rejects the request, or the outcome of the
+    /// write is unknown.
     pub async fn put(
         &mut self,
         key: &str,
@@ -303,12 +305,12 @@ impl Client {
         Ok(self.put_with(key, value.into(), None).await?.done()?.written())
     }
 
-    /// Writes a value that expires after `ttl`. To keep it alive, as for a login session, write it
-    /// again before then.
+    /// Writes a value that expires after `ttl`, such as a login session. To keep the value, write
+    /// it again before it expires.
     ///
     /// # Errors
     ///
-    /// As [`Client::put`].
+    /// Same as [`Client::put`].
     pub async fn put_for(
         &mut self,
         key: &str,
@@ -327,7 +329,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`].
+    /// Same as [`Client::put`].
     pub async fn put_if(
         &mut self,
         key: &str,
@@ -357,12 +359,13 @@ impl Client {
         self.store(Method::PUT, &path_of(key), body, condition).await
     }
 
-    /// Deletes the values of a key that this client has seen. Returns false if there is no such
-    /// key.
+    /// Deletes the values of a key that this client has seen. Returns `false` if the key does not
+    /// exist.
     ///
     /// # Errors
     ///
-    /// As [`Client::put`]; also if the key has only values that this client has not seen.
+    /// Same as [`Client::put`]. Also fails if the key has only values that this client has not
+    /// seen.
     pub async fn delete(&mut self, key: &str) -> Result<bool, ClientError> {
         Ok(self.remove(key).await?.is_some())
     }
@@ -382,12 +385,12 @@ impl Client {
         self.copies.is_some()
     }
 
-    /// Writes and deletes several keys, all or none. `None` stands for a delete. Returns the result
-    /// of each: `created`, `replaced`, `deleted` or `absent`.
+    /// Writes and deletes several keys atomically. A value of `None` deletes its key. Returns the
+    /// result for each key: `created`, `replaced`, `deleted` or `absent`.
     ///
     /// # Errors
     ///
-    /// As [`Client::put`] and [`Client::delete`], for any of them.
+    /// Same as [`Client::put`] and [`Client::delete`], for any of the keys.
     pub async fn write_all<K: Into<String>>(
         &mut self,
         writes: impl IntoIterator<Item = (K, Option<Value>)>,
@@ -407,7 +410,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// If no replica answers in time, or one refuses.
+    /// Fails if no replica responds in time, or a replica rejects the request.
     pub async fn keys(&mut self, prefix: &str) -> Result<Vec<String>, ClientError> {
         let mut keys: Vec<String> = Vec::new();
         loop {
@@ -428,13 +431,13 @@ impl Client {
         }
     }
 
-    /// Sends any other request, such as `GET /members`. Null stands for an empty body. Returns the
-    /// answer as JSON, or as a string if it is not valid JSON.
+    /// Sends any other request, such as `GET /members`. Pass null for an empty body. Returns the
+    /// response as JSON, or as a string if it is not valid JSON.
     ///
     /// # Errors
     ///
-    /// If no replica answers in time, if the server refuses, or if it is unknown whether the
-    /// request was carried out.
+    /// Fails if no replica responds in time, the server rejects the request, or its outcome is
+    /// unknown.
     pub async fn ask(
         &mut self,
         method: &str,
@@ -462,12 +465,12 @@ impl Client {
         client
     }
 
-    /// Follows a stream of events, such as `/events`. `last` is the id of the last event that was
-    /// received, to resume after it.
+    /// Opens an event stream, such as `/events`. To resume a stream, pass the id of the last
+    /// received event as `last`.
     ///
     /// # Errors
     ///
-    /// If no replica answers in time, or the server refuses.
+    /// Fails if no replica responds in time, or the server rejects the request.
     pub async fn follow(&mut self, path: &str, last: Option<&str>) -> Result<Events, ClientError> {
         let name = HeaderName::from_static("last-event-id");
         let header = last.map(|last| ExtraHeader { name: &name, value: last });

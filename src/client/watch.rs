@@ -13,9 +13,9 @@ use super::error::ClientError;
 use super::events::{Event, Events};
 use super::store::{Client, METADATA, encoded, take_list};
 
-/// A change of a key.
+/// A change to a key.
 ///
-/// Needs the feature `client`.
+/// Requires the `client` feature.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Change {
     /// The key.
@@ -25,13 +25,13 @@ pub struct Change {
     metadata: Value,
 }
 
-/// A [`Stream`] of the changes of keys.
+/// A [`Stream`] of changes to keys.
 ///
-/// The stream reports missed changes, for example after a failover to another replica. This holds
-/// even if the caller cancels calls to `next`. A program whose keys belong together reads with
+/// The stream reports missed changes, for example after a failover to another replica, even if you
+/// cancel calls to `next`. If several keys must be consistent with each other, use
 /// [`Watch::next_step`].
 ///
-/// Needs the feature `client`.
+/// Requires the `client` feature.
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
@@ -67,11 +67,11 @@ struct Resumed {
 }
 
 impl Client {
-    /// Follows the changes of all keys with this prefix.
+    /// Watches all keys with this prefix for changes.
     ///
     /// # Errors
     ///
-    /// If no replica answers in time, or one refuses.
+    /// Fails if no replica responds in time, or a replica rejects the request.
     pub async fn watch(&self, prefix: &str) -> Result<Watch, ClientError> {
         let mut client = self.clone();
         let path = format!("/kvs?watch=true&prefix={}", encoded(prefix));
@@ -103,17 +103,18 @@ impl Watch {
     ///
     /// # Errors
     ///
-    /// If no replica can be followed any more. A later call tries again.
+    /// Fails if no replica can be watched any more. A later call tries again.
     pub async fn next(&mut self) -> Result<Option<Change>, ClientError> {
         poll_fn(|cx| self.poll_change(cx)).await
     }
 
-    /// Waits for the changes of the next step, which has all keys of a batch or none. Apply them
-    /// together. Returns `None` if changes were missed. Cancel safe, like [`Watch::next`].
+    /// Waits for the next step: a set of changes that includes either all keys of a batch or none.
+    /// Apply them together. Returns `None` if changes were missed. Cancel safe, like
+    /// [`Watch::next`].
     ///
     /// # Errors
     ///
-    /// As [`Watch::next`].
+    /// Same as [`Watch::next`].
     pub async fn next_step(&mut self) -> Result<Option<Vec<Change>>, ClientError> {
         let first = self.next().await?;
         Ok(first.map(|first| [first].into_iter().chain(self.rest.drain(..)).collect()))

@@ -5,6 +5,7 @@ mod text;
 
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Map, Value, json};
 
 use self::text::check_numbers;
@@ -117,6 +118,9 @@ pub(crate) fn message(message: &MessageView) -> Value {
         "origin": message.origin,
         "received": rfc3339(message.received.micros()),
     });
+    if str::from_utf8(&message.payload).is_err() {
+        shown["base64"] = BASE64_STANDARD.encode(&message.payload).into();
+    }
     if let Some(topic) = &message.topic {
         shown["topic"] = topic.as_str().into();
     }

@@ -1,9 +1,9 @@
-//! The HTTP API (docs/reference/http.md), for a program that serves it for its own peer or seed.
-//! Needs the feature `http`.
+//! The HTTP API (docs/reference/http.md), for programs that serve it for an embedded peer or seed.
+//! Requires the `http` feature.
 //!
-//! [`peer_routes`] and [`seed_routes`] return the routes of a node, and [`serve`] serves them
-//! behind a [`Gate`]. Routes decide nothing. Each copies data from a node or sends it a command,
-//! and formats the result.
+//! [`peer_routes`] and [`seed_routes`] return a node's routes, and [`serve`] serves them behind a
+//! [`Gate`]. Routes make no decisions. Each one reads data from the node or sends it a command, and
+//! formats the result.
 //!
 //! ```
 #![doc = include_str!("../example_setup.txt")]

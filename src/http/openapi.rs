@@ -19,10 +19,10 @@ fn document() -> Value {
     serde_json::from_str(DOCUMENT).unwrap_or_default()
 }
 
-/// Returns the description for one kind of node.
+/// Returns the OpenAPI description for one kind of node.
 ///
-/// The file describes seeds and peers together, and tags each operation with the kinds that serve
-/// it. The result has only the operations of this `role`.
+/// The OpenAPI file covers both seeds and peers, and tags each operation with the kinds of node
+/// that serve it. The result contains only the operations of this `role`.
 pub fn description(role: Role) -> Value {
     let mut document = document();
     document["info"]["version"] = env!("CARGO_PKG_VERSION").into();

@@ -63,9 +63,9 @@ const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
 /// Where connections come from.
 #[derive(Debug)]
 pub enum Source {
-    /// A port only for HTTP.
+    /// A dedicated HTTP port.
     Own(TcpListener),
-    /// The port of a node, which passes on connections that are not links.
+    /// A port shared with a node, which forwards the connections that are not links.
     Shared(mpsc::Receiver<TcpStream>),
 }
 
@@ -89,11 +89,11 @@ impl Source {
     }
 }
 
-/// Serves allowed requests until `stop` is done, and then gives those under way a moment to end.
-/// `over_limit` counts what a limit keeps out.
+/// Serves allowed requests until `stop` completes, and then gives in-flight requests a moment to
+/// finish. `over_limit` counts whatever is rejected because of a limit.
 ///
-/// The clients are served on the current runtime. If they may be many, call this on another runtime
-/// than the node's, so that their work delays no lease.
+/// Clients are served on the current runtime. If there may be many, call this on a different
+/// runtime from the node's, so that they cannot delay lease renewals.
 pub async fn serve(
     source: Source,
     routes: Router,

@@ -1,11 +1,11 @@
 //! Copies of a machine's state for HTTP and the console. A node handles no messages while its
 //! machine is read. So the state is only copied during that time, and formatted later.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::node::callers::mailbox::SelectorIndex;
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::signature::Signature;
@@ -18,8 +18,9 @@ use crate::proto::membership::change::Decision;
 use crate::proto::membership::registry::{Record, Status};
 use crate::proto::membership::tags::TagMap;
 use crate::proto::membership::topology::Topology;
-use crate::proto::message::id::MessageId;
-use crate::proto::message::topic::{TopicFilter, split_topic, topic_of};
+use crate::proto::message::Gossip;
+use crate::proto::message::id::{MessageId, MessageIds};
+use crate::proto::message::topic::split_topic;
 use crate::proto::peer::PeerMachine;
 use crate::proto::seed::{Accusation, Held, Outcome, SeedMachine};
 
@@ -83,18 +84,19 @@ pub(crate) struct MessageView {
 }
 
 impl MessageView {
-    /// Copies an entry of the message list, with its topic apart and its time by the wall clock.
-    pub(crate) fn of(machine: &PeerMachine, entry: HeldMessage<'_>) -> Self {
-        let whole = entry.payload();
-        let (topic, payload) = match topic_of(&whole) {
-            Some((topic, payload)) => (Some(topic.to_owned()), payload),
-            None => (None, whole.clone()),
-        };
-
+    /// Copies the message with this id, which has this index in an entry of the message list. Its
+    /// time is by the wall clock.
+    pub(crate) fn of(
+        machine: &PeerMachine,
+        id: MessageId,
+        entry: HeldMessage<'_>,
+        index: usize,
+    ) -> Self {
+        let (topic, payload) = split_topic(entry.messages().get(index));
         Self {
-            id: *entry.id,
-            topic,
-            payload,
+            id,
+            topic: topic.map(str::to_owned),
+            payload: Bytes::copy_from_slice(payload),
             origin: entry.origin.addr,
             received: machine.by_wall(entry.received()),
         }
@@ -121,23 +123,18 @@ pub(crate) fn member(
     Some(MemberView { suspected: state.is_suspected, tags: tags.clone(), ..view })
 }
 
-/// A message with its flag `incomplete`.
-pub(crate) struct MarkedMessage {
-    pub message: MessageView,
+/// A selected message, or the selected messages of one batch.
+pub(crate) struct SelectedMessages {
+    pub gossip: Gossip,
+    pub ids: MessageIds,
+    /// Their indices in `gossip`, in ascending order.
+    pub indices: Vec<u16>,
+    /// When they arrived, by the wall clock.
+    pub received: Time,
+    /// Set if they were delivered although earlier writes or messages may be missing.
     pub incomplete: Option<Incomplete>,
     /// Whether the payload is only the beginning of the real one.
     pub is_cut: bool,
-}
-
-impl MarkedMessage {
-    /// Keeps only the first characters of the payload.
-    pub(crate) fn cut(&mut self, characters: usize) {
-        let text = String::from_utf8_lossy(&self.message.payload);
-        if let Some((end, _)) = text.char_indices().nth(characters) {
-            self.message.payload = text[..end].to_owned().into();
-            self.is_cut = true;
-        }
-    }
 }
 
 /// A string to search for.
@@ -164,7 +161,7 @@ impl Search {
 
 /// The messages that a list has.
 pub(crate) struct MessageSelection {
-    pub topics: Option<Arc<TopicFilter>>,
+    pub topics: SelectorIndex,
     /// Only those that were delivered before this one.
     pub before: Option<MessageId>,
     /// Only those with this text in their payload, topic or origin.
@@ -174,53 +171,74 @@ pub(crate) struct MessageSelection {
 }
 
 impl MessageSelection {
-    fn matches(&self, entry: &HeldMessage<'_>) -> bool {
-        if self.topics.as_ref().is_some_and(|topics| !topics.matches(&entry.payload())) {
-            return false;
-        }
-        let Some(search) = &self.contains else { return true };
-
-        let whole = entry.payload();
-        let (topic, payload) = split_topic(&whole).unwrap_or(("", &whole));
-        search.is_in(topic)
-            || search.is_in(&String::from_utf8_lossy(payload))
-            || search.is_in(&entry.origin.addr.to_string())
+    /// `whole_payload` has the topic in front. `is_in_origin` is whether the search has found its
+    /// string in the message's origin.
+    fn matches(&self, is_in_origin: bool, whole_payload: &[u8]) -> bool {
+        let (topic, payload) = split_topic(whole_payload);
+        self.topics.matching(topic).next().is_some()
+            && self.contains.as_ref().is_none_or(|search| {
+                is_in_origin
+                    || search.is_in(topic.unwrap_or_default())
+                    || search.is_in(&String::from_utf8_lossy(payload))
+            })
     }
 }
 
-/// Copies the selected messages, in the order of their delivery. Each has its flag `incomplete`,
-/// which is set if it was delivered although earlier writes or messages may be missing.
-pub(crate) fn marked_messages(
+/// Copies the selected messages, in the order of their delivery.
+pub(crate) fn selected_messages(
     machine: &PeerMachine,
     selection: &MessageSelection,
-) -> Vec<MarkedMessage> {
+) -> Vec<SelectedMessages> {
     let list = machine.rumors().list();
-    let deliveries = machine.rumors().deliveries();
+    let mut selected = Vec::new();
+    let mut room = selection.most;
+    let mut before = selection.before;
 
     // The search begins at the newest message, so that it can stop when it has enough.
-    let mut newest_first = deliveries.with_history(list).rev();
-    if let Some(before) = selection.before {
-        // This skips all messages up to that one, or all if it is no longer held.
-        newest_first.find(|(entry, _)| *entry.id == before);
-    }
+    for (entry, incomplete) in machine.rumors().deliveries().with_history(list).rev() {
+        if room == 0 {
+            break;
+        }
 
-    let mut messages: Vec<_> = newest_first
-        .filter(|(entry, _)| selection.matches(entry))
-        .take(selection.most)
-        .map(|(entry, incomplete)| MarkedMessage {
-            message: MessageView::of(machine, entry),
+        // All messages up to `before` are skipped, or all if that one is no longer held.
+        let messages = entry.messages();
+        let end = before.map_or(Some(messages.count()), |id| entry.index_of(&id));
+        let Some(end) = end else { continue };
+        before = None;
+
+        let search = selection.contains.as_ref();
+        let is_in_origin =
+            search.is_some_and(|search| search.is_in(&entry.origin.addr.to_string()));
+        let is_wanted =
+            |index: &u16| selection.matches(is_in_origin, messages.get((*index).into()));
+        let mut indices: Vec<u16> = (0..end as u16).rev().filter(is_wanted).take(room).collect();
+        if indices.is_empty() {
+            continue;
+        }
+        indices.reverse();
+        room -= indices.len();
+
+        let gossip = entry.outgoing(entry.received());
+        let ids = MessageIds::of(&gossip, *entry.id);
+        let received = machine.by_wall(entry.received());
+        selected.push(SelectedMessages {
+            gossip,
+            ids,
+            indices,
+            received,
             incomplete,
             is_cut: false,
-        })
-        .collect();
+        });
+    }
 
-    messages.reverse();
-    messages
+    selected.reverse();
+    selected
 }
 
 /// Copies one message, if the peer still holds it.
 pub(crate) fn message(machine: &PeerMachine, id: MessageId) -> Option<MessageView> {
-    machine.rumors().list().find(&id).map(|entry| MessageView::of(machine, entry))
+    let (entry, index) = machine.rumors().list().find(&id)?;
+    Some(MessageView::of(machine, id, entry, index))
 }
 
 /// A link of a peer.

@@ -481,14 +481,12 @@ impl<M: Hosted> Host<M> {
                     self.handle(now, Input::Command(command));
                 }
             }
-            // The caller may show others the state that it reads, and the log must have each event
-            // before that.
             Inbound::Look(look) => {
-                self.log.flush();
+                self.prepare_look(now);
                 look(&self.machine, now);
             }
             Inbound::Visit(visit) => {
-                self.log.flush();
+                self.prepare_look(now);
                 visit(&self.machine, &mut self.waiters, now);
             }
             Inbound::Until(is_over) => self.awaited.push(is_over),
@@ -508,6 +506,15 @@ impl<M: Hosted> Host<M> {
                 self.ended = Some(Err(error));
             }
         }
+    }
+
+    /// Brings the machine and the log up to date for a caller that reads the machine. That caller
+    /// may show others what it reads, and the log must have each event before that.
+    fn prepare_look(&mut self, now: Time) {
+        if let Some(command) = self.machine.before_look() {
+            self.handle(now, Input::Command(command));
+        }
+        self.log.flush();
     }
 
     /// Offers an incoming connection to the machine, unless the node has too many connections.

@@ -40,6 +40,7 @@ pub(crate) use host::place::{Place, PlaceGuard};
 pub(crate) use host::platform::Platform;
 pub use library::claim::Claim;
 pub use library::event_log::{EventLog, Logged};
+pub use library::filter::Filter;
 pub(crate) use library::handle::Loaded;
 pub use library::handle::{Handle, Node, StartError, Stopped};
 pub use library::members::{Member, Members};
@@ -50,22 +51,23 @@ pub use library::peer_status::PeerStatus;
 #[cfg(feature = "http")]
 pub(crate) use library::peer_subscriptions::MemberDiffs;
 pub use library::peer_subscriptions::{MemberEvents, Messages, TagChanges};
-pub use library::publisher::Publisher;
+pub use library::publisher::PublishManyError;
+#[cfg(feature = "http")]
+pub(crate) use library::publisher::whole_payload;
 pub use library::reconfigure::ChangeError;
 pub use library::requests::{Request, RequestError, Requests};
 pub use library::seed::{Seed, SeedHandle, SeedStatus};
 pub use library::store::{Found, Store, Written};
-pub use library::topic_messages::TopicMessages;
 pub use library::typed::Values;
 
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: u32 = 4_096;
 
-/// Listens on an address. Port 0 takes any free port. `::` stands for all IPv4 and IPv6 addresses.
+/// Listens on an address. Port 0 picks any free port, and `::` means all IPv4 and IPv6 addresses.
 ///
 /// # Errors
 ///
-/// If the address cannot be used, for example because the port is taken.
+/// Fails if the address cannot be used, for example because the port is in use.
 pub async fn bind(listen: SocketAddr) -> io::Result<TcpListener> {
     let socket = if listen.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
 

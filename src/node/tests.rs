@@ -50,13 +50,13 @@ async fn subscriptions_are_streams_that_end_with_their_peer() {
     let peer = start_peer(&network, log.clone()).await;
     let handle = peer.handle();
     let mut lines = log.follow(None);
-    let mut messages = handle.messages().await.unwrap();
+    let mut messages = handle.subscribe("").await.unwrap();
     let mut events = peer.member_events().await.unwrap();
     let mut tags = peer.tag_changes().await.unwrap();
     let mut changes = peer.store().changes(None).await.unwrap();
     let requests = peer.requests().await.unwrap();
 
-    let (message, id) = tokio::join!(item(&mut messages), handle.publish("hello"));
+    let (message, id) = tokio::join!(item(&mut messages), handle.publish("", "hello"));
     assert!(matches!(message, Some(Received::Message(message)) if Ok(message.id) == id));
 
     let role = TagMap::from([("role".into(), "web".into())]);
@@ -169,13 +169,20 @@ async fn a_disk_that_fails_during_the_stop_makes_it_fail() {
 async fn a_waiting_publisher_is_served_after_the_messages_that_wait_before_it() {
     let (_seed, network) = start_seed().await;
     let peer = start_peer(&network, EventLog::default()).await;
-    let publisher = peer.publisher();
-    // These are more than a peer publishes at once.
+    let mut messages = peer.subscribe("jobs").await.unwrap();
+
+    // These are more than one batch holds.
     for _ in 0..4_000 {
-        while publisher.post("earlier").is_err() {
+        while peer.try_publish("jobs", "earlier").is_err() {
             tokio::task::yield_now().await;
         }
     }
-    publisher.publish_waiting("last").await.unwrap();
-    assert_eq!(peer.handle().look(|peer| peer.rumors().list().len()).await, Ok(4_001));
+    peer.publish("jobs", "last").await.unwrap();
+
+    for expected in std::iter::repeat_n("earlier", 4_000).chain(["last"]) {
+        let received = item(&mut messages).await;
+        assert!(
+            matches!(received, Some(Received::Message(message)) if message.payload == expected)
+        );
+    }
 }

@@ -1,9 +1,9 @@
 //! Entry points of the `seed` and `peer` programs. They parse arguments, start the node, handle
-//! signals, and return an exit code. Needs the feature `programs`.
+//! signals, and return an exit code. Requires the `programs` feature.
 //!
-//! Every failure is one line on stderr that says what is wrong and what to do. The exit code is 1
-//! for a failure while running, and 2 for a mistake in the arguments, CONFIG, the key file or the
-//! HTTP token file (docs/reference/programs.md).
+//! Every failure prints one line to stderr that says what is wrong and what to do. The exit code is
+//! 1 for a runtime failure, and 2 for an error in the arguments, CONFIG, the key file or the HTTP
+//! token file (docs/reference/programs.md).
 
 use std::ffi::OsString;
 use std::future::Future;
@@ -23,11 +23,12 @@ use crate::http::{Gate, Origins};
 use crate::net::secure::NetworkKey;
 use crate::node::host::own_entry::StoredEntry;
 use crate::programs::config::{
-    AttachArgs, Common, LogLevel, PeerArgs, SeedArgs, Token, unknown_variables,
+    AttachArgs, Common, LogLevel, PeerArgs, SeedArgs, unknown_variables,
 };
 use crate::programs::shared_log::{self, LogHandle, Screen};
 use crate::proto::base::address::Addr;
 use crate::proto::machine::event::Severity;
+use crate::secret_files::Token;
 use crate::storage::{Directory, has_secret, open_secret, secret_file};
 use crate::{node, os, programs::console, programs::maelstrom};
 
@@ -45,6 +46,7 @@ mod handlers;
 mod help;
 mod input_check;
 mod job;
+mod line_blocks;
 mod lock;
 mod one_command;
 mod own_address;
@@ -70,18 +72,18 @@ const FLUSH_LIMIT: Duration = Duration::from_millis(200);
 /// Timeout for the last lines of the log file, in case its volume is frozen.
 const FILE_FLUSH_LIMIT: Duration = Duration::from_secs(2);
 
-/// Runs the program `seed` with the arguments of this process.
+/// Runs the `seed` program with this process's arguments.
 pub fn seed_main() -> ExitCode {
     seed_main_from(std::env::args_os())
 }
 
-/// Runs the program `peer` with the arguments of this process.
+/// Runs the `peer` program with this process's arguments.
 pub fn peer_main() -> ExitCode {
     peer_main_from(std::env::args_os())
 }
 
-/// Runs the program `seed` with these arguments, the first of which is the program's name. It can
-/// run only once in a process, because the process has one log.
+/// Runs the `seed` program with these arguments, the first of which is the program's name. It can
+/// run only once per process, because a process has only one logger.
 pub fn seed_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let mut args: Vec<OsString> = args.into_iter().collect();
     spellings::split_address(&mut args, &SeedArgs::command());
@@ -120,8 +122,8 @@ fn start_seed(args: Vec<OsString>) -> Result<(), ExitReason> {
     })
 }
 
-/// Runs the program `peer` with these arguments, the first of which is the program's name. It can
-/// run only once in a process, because the process has one log.
+/// Runs the `peer` program with these arguments, the first of which is the program's name. It can
+/// run only once per process, because a process has only one logger.
 pub fn peer_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.into_iter().collect();
     watch_panics();

@@ -16,7 +16,6 @@ pub(crate) mod attach_args;
 mod environment;
 mod lock_args;
 mod maelstrom_args;
-mod secret_files;
 pub(crate) mod syntax;
 mod values;
 pub(crate) mod words;
@@ -30,8 +29,6 @@ pub(crate) use lock_args::{
     CLAIM_FENCE, CLAIM_INCOMPLETE, CLAIM_KEEPS_CHILDREN, CLAIM_LAST_HOLDER, CLAIM_OUTER,
     CLAIM_TOKEN, LockArgs, variable,
 };
-pub(crate) use secret_files::read_token;
-pub(crate) use secret_files::{KeyFileError, Token, read_keys};
 
 use crate::encoding::decoded;
 use crate::proto::base::address::Addr;
@@ -39,6 +36,7 @@ use crate::proto::base::identity::Identity;
 use crate::proto::base::text::lines;
 use crate::proto::machine::network::Network;
 use crate::proto::machine::network::listed::{SeedEntry, network_of, parse_seed};
+use crate::secret_files::MIN_TOKEN;
 
 /// Maximum size of CONFIG in bytes: room for ten thousand seeds with a comment each. The limit also
 /// guards against endless files such as `/dev/zero`.
@@ -186,7 +184,7 @@ fn looks_like_header(entry: &str) -> bool {
 /// Quotes a faulty line for an error, and shortens it to [`SHOWN_TEXT`] characters.
 fn shown(text: &str) -> String {
     // The file may be that of the key or the token, which is one long word without a port.
-    if text.len() >= secret_files::MIN_TOKEN && !text.contains([':', '.', ' ']) {
+    if text.len() >= MIN_TOKEN && !text.contains([':', '.', ' ']) {
         return "a word that may be a secret".to_owned();
     }
 

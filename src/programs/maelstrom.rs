@@ -197,7 +197,9 @@ mod tests {
 
         request(&mut node, json!({"type": "init", "node_id": "n1", "node_ids": ["n1"]}));
         let is_held_back = (0..100_000).any(|message| {
+            // The rate limit counts batches, and each tick ends one.
             request(&mut node, json!({"type": "broadcast", "message": message}));
+            node.tick(now, &mut Vec::new());
             node.has_unsaid()
         });
         assert!(is_held_back);

@@ -224,20 +224,14 @@ impl Journal {
         is_intact.then_some(Parsed { number, content, rest })
     }
 
-    /// The bytes of a record with its header. Without a `record`, they are those of a mark.
-    fn encode(&self, number: u64, record: Option<&[u8]>) -> io::Result<Vec<u8>> {
+    /// The header of a record. Without a `record`, it is a mark.
+    fn header(&self, number: u64, record: Option<&[u8]>) -> io::Result<Vec<u8>> {
         let length = match record {
             Some(record) => u32::try_from(record.len()).map_err(io::Error::other)?,
             None => MARK,
         };
-
-        let content = record.unwrap_or_default();
-        let mut bytes = Vec::with_capacity(HEADER + content.len());
-        bytes.extend(length.to_le_bytes());
-        bytes.extend(number.to_le_bytes());
-        bytes.extend(self.checksum(number, record));
-        bytes.extend(content);
-        Ok(bytes)
+        let checksum = self.checksum(number, record);
+        Ok([&length.to_le_bytes()[..], &number.to_le_bytes(), &checksum].concat())
     }
 
     /// The start of a SHA-256 over the epoch, the number and the content. For a mark, `MAGIC` takes
@@ -290,15 +284,16 @@ impl Journal {
         self.write_header()?;
 
         let number = self.last + 1;
-        let bytes = self.encode(number, Some(record))?;
-        write_all_at(&self.file, &bytes, self.start() + self.length)?;
+        let offset = self.start() + self.length;
+        write_all_at(&self.file, &self.header(number, Some(record))?, offset)?;
+        write_all_at(&self.file, record, offset + HEADER as u64)?;
         self.file.sync_data()?;
         self.last = number;
-        self.length += bytes.len() as u64;
+        self.length += (HEADER + record.len()) as u64;
 
         // The mark is not synced, and the next record overwrites it. Without it nothing is lost,
         // but damage of this record looks like a crash.
-        let mark = self.encode(number + 1, None)?;
+        let mark = self.header(number + 1, None)?;
         let _ = write_all_at(&self.file, &mark, self.start() + self.length);
         Ok(())
     }

@@ -67,7 +67,7 @@ const CACHE: usize = 128 << 10;
 
 /// Why the state on disk cannot be opened or used.
 ///
-/// Needs the feature `durable`.
+/// Requires the `durable` feature.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// The data directory cannot be created.
@@ -86,20 +86,20 @@ pub enum StorageError {
     Damaged {
         /// The file.
         file: PathBuf,
-        /// The reason why it cannot be read.
+        /// Why the file cannot be read.
         what: String,
     },
-    /// Other users can read a file that has a secret.
+    /// Other users can read a file that contains a secret.
     #[error("{} can be read by others, so it proves nothing any more; make a new one by moving it away, or chmod 600 it if nobody has read it", .0.display())]
     Exposed(PathBuf),
-    /// This program does not read the format of the file.
+    /// This program cannot read the file's format.
     #[error("{} has format {found}, this version reads {reads}; use the version that wrote it", file.display())]
     Version {
         /// The file.
         file: PathBuf,
-        /// Version of the format that the file has.
+        /// The format version of the file.
         found: u64,
-        /// Version of the format that this program writes.
+        /// The format version that this program writes.
         reads: u64,
     },
     /// The system does not allow this program to read or write the file.
@@ -110,7 +110,7 @@ pub enum StorageError {
         /// The system's error.
         source: std::io::Error,
     },
-    /// The system cannot start the writer's thread.
+    /// The system cannot start the writer thread.
     #[error("cannot start the writer of the data directory: {0}")]
     Thread(std::io::Error),
 }

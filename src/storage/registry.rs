@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use self::record::{decode, encode};
 use super::{
-    Backend, FileFormat, Loaded, META, OpenDatabase, StorageError, Writer, migrations,
-    open_and_read, put_in_place,
+    Backend, FileFormat, Loaded, META, OpenDatabase, StorageError, Writer, open_and_read,
+    put_in_place,
 };
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::time::Time;
@@ -48,11 +48,11 @@ pub(super) const LAST_HOLDERS: TableDefinition<'_, &str, &[u8]> =
     TableDefinition::new("last holders");
 /// Key of the Paxos acceptor state in `LISTS`.
 const VOW: u64 = 0;
-/// Format of the file.
+/// Format of the file. `migrations::registry` converts the older ones.
 pub(super) const FORMAT: FileFormat = FileFormat {
     name: FILE,
     version: 5,
-    older: migrations::registry::FORMATS,
+    older: &[1, 4],
     make_tables: |transaction| {
         transaction.open_table(RECORDS)?;
         transaction.open_table(FOUNDERS)?;

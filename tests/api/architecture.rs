@@ -69,13 +69,28 @@ fn inline_paths(code: &str) -> Vec<String> {
     named.map(|word| word.trim_end_matches(':').to_owned()).collect()
 }
 
+/// The whole of a path that begins with an imported name. After `use super::a`, the path `a::b`
+/// means `super::a::b`.
+fn whole_path(path: &str, used: &[String]) -> Option<String> {
+    let (name, rest) = path.split_once("::")?;
+    let ending = format!("::{name}");
+    let mut imports = used.iter().map(|import| import.trim_end_matches("::self"));
+    let import = imports.find(|import| import.ends_with(&ending))?;
+    Some(format!("{import}::{rest}"))
+}
+
 /// The imports of a module from this crate.
 fn imports_of(module: &str, text: &str, modules: &BTreeSet<String>) -> BTreeSet<String> {
     let code = code(text);
-    let mut paths = inline_paths(&code);
-    for used in code.split("use ").skip(1) {
-        expand(used.split(';').next().unwrap(), &mut paths);
+    let mut used = Vec::new();
+    for tree in code.split("use ").skip(1) {
+        expand(tree.split(';').next().unwrap(), &mut used);
     }
+    let mut paths = inline_paths(&code);
+    let continued: Vec<String> = paths.iter().filter_map(|path| whole_path(path, &used)).collect();
+    paths.extend(continued);
+    paths.extend(used);
+
     let here: Vec<&str> = module.split("::").collect();
     let mut imports = BTreeSet::new();
     for path in paths {
@@ -176,6 +191,16 @@ fn reachable<'a>(imports: &'a Imports, from: &'a str) -> BTreeSet<&'a str> {
         }
     }
     reached
+}
+
+/// Two modules can import each other through different files, which then form no cycle.
+#[test]
+fn the_allowed_imports_have_no_cycles() {
+    let allowed = table();
+    for module in allowed.keys() {
+        let itself = reachable(&allowed, module).contains(module.as_str());
+        assert!(!itself, "{module} imports itself over {:?}", allowed[module]);
+    }
 }
 
 fn is_below(module: &str, folder: &str) -> bool {

@@ -14,7 +14,6 @@ use rumormill::internals::proto::base::version_vector::Dot;
 use rumormill::internals::proto::kv::write::Write;
 use rumormill::internals::proto::membership::change::{CastVote, Change, ChangeKind, Decision};
 use rumormill::internals::proto::membership::seed_list::SeedList;
-use rumormill::internals::proto::message::burst::Burst;
 use rumormill::internals::proto::message::call::{Call, CallKind, Undelivered};
 use rumormill::internals::proto::message::claims::{
     ClaimVote, FencingToken, LineState, NamedClaim, Report, ReportedLine, ReportedVote, ToClaimant,
@@ -34,10 +33,11 @@ use rumormill::internals::proto::message::progress::{AnchorChain, Progress};
 use rumormill::internals::proto::message::seed::{DeathVote, Rejection};
 use rumormill::internals::proto::message::seed_lists::{Intent, ListLookup, ListNews};
 use rumormill::internals::proto::message::signal::{
-    Answer, Evicted, Exchange, Intake, Offer, RateLimit, Signal,
+    Answer, BatchPart, Evicted, Exchange, Intake, Offer, RateLimit, Signal,
 };
 use rumormill::internals::proto::message::slowness::{SlowReport, Slowness};
 use rumormill::internals::proto::message::tags::TagSync;
+use rumormill::internals::proto::message::{Burst, Gossip};
 use rumormill::internals::proto::message::{Envelope, Hello, Members, Response, StoreSync};
 
 use crate::wire::{
@@ -121,6 +121,7 @@ kinds! {
     "Flow::Evicted" Envelope::Flow(Signal::Evicted(_)),
     "Exchange::NoSnapshot" Envelope::Exchange(Exchange::NoSnapshot(_)),
     "Flow::Stream" Envelope::Flow(Signal::Stream(_)),
+    "Flow::Standby" Envelope::Flow(Signal::Standby(_)),
     "ToVoter::Try" Envelope::ToVoter { message: ToVoter::Try(_), .. },
     "ToClaimant::NotFree" Envelope::ToClaimant(ToClaimant::NotFree { .. }),
     "Ordered::Gossip" Envelope::Ordered(it) if matches!(*it, Ordered::Gossip(..)),
@@ -160,6 +161,10 @@ kinds! {
     "Custody::Versions" Envelope::Custody(Custody::Versions(_)),
     "Custody::Newcomer" Envelope::Custody(Custody::Newcomer),
     "Custody::TakingSnapshot" Envelope::Custody(Custody::TakingSnapshot),
+    "Custody::Unwritten" Envelope::Custody(Custody::Unwritten(_)),
+    "Exchange::OfferedParts" Envelope::Exchange(Exchange::OfferedParts(_)),
+    "Exchange::HeldParts" Envelope::Exchange(Exchange::HeldParts(_)),
+    "Ordered::Batch" Envelope::Ordered(it) if matches!(*it, Ordered::Batch(..)),
     "Ordered::WantsNew" Envelope::Ordered(it) if matches!(*it, Ordered::WantsNew(_)),
 }
 
@@ -256,6 +261,8 @@ fn of_version_18() -> Vec<Envelope> {
     };
     let votes = vec![CastVote { seed: addr(5000), accept: false, reason: "no".into() }];
     let decision = Decision { change, proposer: addr(5000), decided: 9, votes, committed: false };
+    let dot = Dot { replica: "127.0.0.1:6000@5".into(), count: 3 };
+    let part = BatchPart { last: dot.clone(), written: Time::from_micros(9) };
     vec![
         Envelope::Rejection(Box::new(Rejection { decision, reason: "no".into() })),
         Envelope::DataDisks(DataDisks::Holds {
@@ -266,6 +273,20 @@ fn of_version_18() -> Vec<Envelope> {
         Custody::Unheard(vec![addr(6001)]).into(),
         Custody::Newcomer.into(),
         Custody::TakingSnapshot.into(),
+        Ordered::Batch(
+            Gossip { payload: b"hiho\x02\0\0\0"[..].into(), ..gossip() },
+            2.try_into().unwrap(),
+            Default::default(),
+        )
+        .into(),
+        Envelope::Needs(vec![NeedyMember {
+            need: Need::SingleMessages,
+            peer: addr(6001),
+            incarnation: 5,
+        }]),
+        Custody::Unwritten(dot).into(),
+        Exchange::OfferedParts(vec![part.clone()]).into(),
+        Exchange::HeldParts(vec![part]).into(),
     ]
 }
 
@@ -408,7 +429,7 @@ fn of_version_12() -> Vec<Envelope> {
         .into(),
         ListNews::Earlier { founders: vec![9], lists: Vec::new() }.into(),
         ListNews::Addresses(vec![(addr(5000), addr(5001))]).into(),
-        Envelope::Burst(Arc::new(Burst {
+        Envelope::Burst(Box::new(Burst {
             first: 3,
             stamps: vec![[1; 16], [2; 16]],
             signature: Signature::from_bytes(&[7; 64]),
@@ -454,6 +475,7 @@ pub fn examples() -> Vec<Envelope> {
         .into(),
         Exchange::NoSnapshot(4).into(),
         Signal::Stream(true).into(),
+        Signal::Standby(true).into(),
         Envelope::ToVoter { list: 2, message: ToVoter::Try(vote_request()) },
         ToClaimant::NotFree { name: "job".into(), token: FencingToken(8) }.into(),
     ];

@@ -3,10 +3,9 @@
 use std::fs;
 
 use rumormill::internals::net::codec::{self, MAX_FRAME, VersionRange};
-use rumormill::internals::proto::message::burst::Stamp;
 use rumormill::internals::proto::message::{Message, ToSeed};
 
-use crate::reference::Unit::Bytes;
+use crate::reference::Unit::{Bytes, Count};
 use crate::reference::{constants, evaluate, in_plain_units};
 use crate::sources::root;
 
@@ -73,7 +72,7 @@ fn the_numbers_in_the_text_are_those_of_the_code() {
         format!("a hint of {} bytes", number("", "HINT")),
         format!("An identity has {} bytes", number("", "IDENTITY")),
         format!("a signature {} bytes", number("", "SIGNATURE")),
-        format!("A stamp is the first {} bytes", size_of::<Stamp>()),
+        format!("A batch has up to {} messages", in_plain_units(number("", "MAX_BATCH"), Count)),
     ] {
         assert!(page.contains(&phrase), "the page lacks: {phrase}");
     }

@@ -65,6 +65,7 @@ pub fn gossip() -> Gossip {
         age: 3,
         payload: Bytes::from_static(b"hi"),
         signature: Some(Box::new(Signature::from_bytes(&[0x5a; 64]))),
+        batch: None,
     }
 }
 

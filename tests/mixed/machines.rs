@@ -53,9 +53,10 @@ fn address(node: usize) -> SocketAddr {
     ([10, 0, 0, 1], 5000 + node as u16).into()
 }
 
-/// Defines `start` for the machines of one tree. Any failure or suspicion panics.
+/// Defines `start` for the machines of one tree. Any failure or suspicion panics. The last argument
+/// takes a delivery apart into its messages.
 macro_rules! host {
-    ($module:ident, $tree:ident) => {
+    ($module:ident, $tree:ident, |$delivery:ident| $messages:expr) => {
         mod $module {
             use std::time::Duration;
 
@@ -262,8 +263,11 @@ macro_rules! host {
                                     out.push(Out::Ended(token.0))
                                 }
                                 ToHost::Delivered(delivered) => {
-                                    let id = delivered.in_turn().map(|it| &it.gossip.payload[..8]);
-                                    out.extend(id.map(|id| Out::Delivered(id.into())));
+                                    let Some($delivery) = delivered.in_turn() else { continue };
+                                    for message in $messages {
+                                        let id = &message.gossip.payload[..8];
+                                        out.push(Out::Delivered(id.into()));
+                                    }
                                 }
                                 ToHost::Call(CallReply::Called { reply_to, payload, .. }) => {
                                     let reply = CallCommand::Reply { to: reply_to, payload };
@@ -301,8 +305,8 @@ macro_rules! host {
     };
 }
 
-host!(of_new, new);
-host!(of_old, old);
+host!(of_new, new, |delivery| delivery.messages());
+host!(of_old, old, |delivery| [delivery]);
 
 #[derive(Default)]
 struct World {

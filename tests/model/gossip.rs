@@ -332,7 +332,8 @@ impl Model for Gossip {
             Property::always(ONCE, |_, state: &GossipState| !state.twice),
             Property::sometimes(HEARD, |gossip: &Gossip, state: &GossipState| {
                 let all = gossip.publishers.len();
-                (0..PEERS).all(|peer| gossip.machine(state, peer).rumors().list().len() == all)
+                (0..PEERS)
+                    .all(|peer| gossip.machine(state, peer).rumors().list().message_count() == all)
             }),
         ]
     }

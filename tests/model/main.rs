@@ -48,4 +48,5 @@ mod settling;
 mod store;
 #[path = "../support/mod.rs"]
 mod support;
+mod unsynced;
 mod world;

@@ -26,8 +26,10 @@ use crate::support::depth::quick_or_deep;
 
 const NOW: Time = Time::from_millis(1);
 const REPLICAS: usize = 3;
-/// Number of steps that the deep suite takes through each long script. All states take minutes.
-const SAMPLED_STEPS: usize = 30_000;
+/// Number of steps through each long script, at the quick size and in the deep suite. All states
+/// take minutes.
+const QUICK_STEPS: usize = 10_000;
+const DEEP_STEPS: usize = 30_000;
 
 const REPLACES: &str = "7: a write replaces the values that its client has lately read or written";
 const ONLY_SEEN: &str = "7: no write removes a value that its client has not seen";
@@ -431,7 +433,7 @@ fn a_client_that_forgets_leaves_siblings_and_breaks_no_other_promise() {
 
 #[test]
 fn long_scripts_with_restarts_and_seals_break_no_promise() {
-    explore(&LONG, if has_depth() { usize::MAX } else { SAMPLED_STEPS });
+    explore(&LONG, if has_depth() { usize::MAX } else { quick_or_deep(QUICK_STEPS, DEEP_STEPS) });
 }
 
 /// Visits the states of each script, with at most `steps` steps, and panics if one breaks a

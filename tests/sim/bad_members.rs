@@ -9,9 +9,10 @@ use rand::{RngExt, SeedableRng};
 use rumormill::internals::proto::base::time::Time;
 
 use super::bandwidth::Rates;
+use super::chaos::numbers;
 use super::conditions::Traffic;
 use super::node::NodeId;
-use super::slow_links::{Goal, ZERO, deliver, deliver_to_all, judge, ratio};
+use super::slow_links::{Goal, ZERO, deliver, deliver_to_all, judge_numbers, ratio};
 use super::workload::{Job, Workload};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -91,7 +92,7 @@ fn longest_wait(load: &Workload, peers: &[NodeId], from: Time) -> Option<Duratio
 
 #[test]
 fn healthy_members_do_not_wait_however_many_others_are_bad() {
-    judge("bad members", 15, |number| {
+    judge_numbers("bad members", numbers(2, 15), |number| {
         let rng = &mut SmallRng::seed_from_u64(number);
         let peers = rng.random_range(4..=7);
         // These worlds have only nodes of this release, and those with an odd number have a key.
@@ -139,7 +140,7 @@ fn healthy_members_do_not_wait_however_many_others_are_bad() {
 
 #[test]
 fn members_that_share_a_bottleneck_miss_nothing() {
-    judge("shared bottleneck", 10, |number| {
+    judge_numbers("shared bottleneck", numbers(1, 10), |number| {
         let rng = &mut SmallRng::seed_from_u64(number);
         let mut load = Workload::new(number, 3, rng.random_range(5..=6));
         load.set_all_rates(HEALTHY);

@@ -617,8 +617,16 @@ mod tests {
 
     fn data(bytes: usize) -> Envelope {
         let (origin, payload) = (peer_addr(0), vec![0; bytes].into());
-        let gossip =
-            Gossip { origin, life: 1, number: 1, offset: 0, age: 0, payload, signature: None };
+        let gossip = Gossip {
+            origin,
+            life: 1,
+            number: 1,
+            offset: 0,
+            age: 0,
+            payload,
+            signature: None,
+            batch: None,
+        };
         rumormill::internals::proto::message::Broadcast::Gossip(gossip).into()
     }
 

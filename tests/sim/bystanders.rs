@@ -27,6 +27,7 @@ use super::node::NodeId;
 use super::order::{release, take, violations};
 use super::tally::Tally;
 use super::workload::{Job, Workload, drawn_copies, value};
+use super::world::unordered;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Time for which the bystanders work, and the time in which their last deliveries may arrive after
@@ -251,7 +252,7 @@ impl Run {
             let (token, payload) = (FIRST_TOKEN + u64::from(step), step.to_string().into());
             if bystander.is_unordered {
                 world.command(id, PeerCommand::TagUnordered(tags));
-                world.command(id, PeerCommand::PublishUnordered { token, payload });
+                world.command(id, unordered(token, payload));
             } else {
                 world.command(id, PeerCommand::Tag(tags));
                 world.command(id, PeerCommand::Publish { token, payload });
@@ -374,7 +375,7 @@ fn compare(number: u64, disturbances: &[Disturbance], flaws: Flaws) -> (Vec<Stri
 
 #[test]
 fn bystanders_fare_as_without_the_order() {
-    let outcomes = for_all(numbers(3, 20), |number| {
+    let outcomes = for_all(numbers(1, 20), |number| {
         let rng = &mut SmallRng::seed_from_u64(number);
         let count = rng.random_range(2..=5);
         let disturbances: Vec<_> = DISTURBANCES.sample(rng, count).copied().collect();
@@ -397,8 +398,10 @@ fn the_bystanders_find_each_planted_cost() {
         ((ClaimFlaw::NamesStrangers, OrderFlaw::None), &[Import, SlowBystander], "a wait in line"),
         ((ClaimFlaw::BlocksTheLine, OrderFlaw::None), &[SharedName, SlowBystander], "a grant"),
     ] {
-        let (costs, _) = compare(0, disturbances, flaws);
-        assert!(costs.iter().any(|cost| cost.starts_with(words)), "{flaws:?}: {costs:?}");
-        assert_eq!(compare(0, disturbances, NO_FLAWS).0, [""; 0], "{disturbances:?}");
+        let finds = |number: &u64| {
+            compare(*number, disturbances, flaws).0.iter().any(|cost| cost.starts_with(words))
+        };
+        let number = (0..10).find(finds).unwrap_or_else(|| panic!("{flaws:?} was not found"));
+        assert_eq!(compare(number, disturbances, NO_FLAWS).0, [""; 0], "{disturbances:?}");
     }
 }

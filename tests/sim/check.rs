@@ -14,7 +14,8 @@ use rumormill::internals::proto::base::limits::Limit;
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::base::version_vector::VersionVector;
 use rumormill::internals::proto::kv::request::{Reply, StoreChange, StoreError};
-use rumormill::internals::proto::machine::commands::{Delivery, ToHost};
+use rumormill::internals::proto::machine::commands::ToHost;
+use rumormill::internals::proto::machine::delivery::DeliveredGossip;
 use rumormill::internals::proto::machine::event::Event;
 use rumormill::internals::proto::machine::interface::OpenFailure;
 use rumormill::internals::proto::machine::{Conn, OpenError};
@@ -568,7 +569,7 @@ impl Checks {
 
     /// Checks and records the delivery of a message. A process delivers each message once, and only
     /// messages that were published (invariant 5).
-    fn check_delivery(&mut self, turn: Turn<'_>, delivery: &Delivery, tally: &mut Tally) {
+    fn check_delivery(&mut self, turn: Turn<'_>, delivery: &DeliveredGossip, tally: &mut Tally) {
         let addr = turn.node.addr;
         let gossip = &delivery.gossip;
         let message = || format!("message {} of {}", gossip.number, gossip.origin);

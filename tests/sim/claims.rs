@@ -399,7 +399,7 @@ fn with_holder(
 }
 
 /// Asserts that a promise holds, and that it does not with a planted defect.
-fn holds_unless(flaw: ClaimFlaw, promise: impl Fn(ClaimFlaw) -> bool) {
+pub fn holds_unless(flaw: ClaimFlaw, promise: impl Fn(ClaimFlaw) -> bool) {
     assert!(promise(ClaimFlaw::None), "the promise is broken");
     assert!(!promise(flaw), "{flaw:?} was not found");
 }

@@ -27,7 +27,9 @@ use rumormill::internals::proto::machine::claims::{
     ClaimCommand, ClaimReply, ClaimRequest, ClaimTerm, DataWait, HeldName, LastHolder, Work,
 };
 use rumormill::internals::proto::machine::commands::{PeerCommand, ToHost};
-use rumormill::internals::proto::machine::delivery::{Audience, Delivered, Delivery, Incomplete};
+use rumormill::internals::proto::machine::delivery::{
+    Audience, Delivered, DeliveredGossip, Incomplete,
+};
 use rumormill::internals::proto::membership::tags::TagMap;
 use rumormill::internals::proto::message::Gossip;
 use rumormill::internals::proto::message::call::CallKind;
@@ -35,6 +37,7 @@ use rumormill::internals::proto::message::call::CallKind;
 use super::check::ProcessId;
 use super::node::{Node, NodeId, State};
 use super::world::World;
+use super::world::unordered;
 
 /// The first token of these clients. Those of all others are lower.
 const FIRST_TOKEN: u64 = 1 << 50;
@@ -302,7 +305,9 @@ impl Clients {
         self.inbox.push_back(PendingReply { process, reply: reply.clone(), is_starting });
 
         match reply {
-            ToHost::Stored { token, .. } | ToHost::Published { token, .. } => *token >= FIRST_TOKEN,
+            ToHost::Stored { token, .. }
+            | ToHost::Published { token, .. }
+            | ToHost::Accepted { request: RequestId(token), .. } => *token >= FIRST_TOKEN,
             _ => false,
         }
     }
@@ -404,7 +409,7 @@ impl Clients {
                 let payload = format!("{}.{padding}", job.report).into();
                 PeerCommand::Publish { token, payload }
             }
-            Step::Alarm => PeerCommand::PublishUnordered { token, payload: ALARM.into() },
+            Step::Alarm => unordered(token, ALARM),
             Step::Tag => PeerCommand::Tag(self.set_tag(job, TAG)),
             Step::State => PeerCommand::TagUnordered(self.set_tag(job, STATE_TAG)),
             Step::Call => {
@@ -566,7 +571,8 @@ impl World {
         let PendingReply { process, reply, is_starting } = pending;
         match reply {
             ToHost::Stored { token, reply } => self.handle_store_answer(process, token, &reply),
-            ToHost::Published { token, .. } => {
+            ToHost::Published { token, .. }
+            | ToHost::Accepted { request: RequestId(token), .. } => {
                 if let Some((job, _)) = self.clients().take_job(token) {
                     self.take_step(job);
                 }
@@ -717,7 +723,7 @@ impl World {
     /// Checks a message that a process was given. Unless the message is marked, the process has to
     /// find the report that it names, and it has to follow the last message of its publisher.
     fn check_message(&mut self, process: ProcessId, delivered: &Delivered) {
-        let Delivery { id, gossip, .. } = &delivered.message;
+        let DeliveredGossip { id, gossip, .. } = &delivered.message;
         let is_marked = delivered.message.incomplete.is_some();
 
         // A message that is only out of turn has its writes.

@@ -134,7 +134,10 @@ fn messages_expire_together_despite_clock_skew() {
             peers.iter().map(|id| counters(id).sync.sent).sum()
         };
         let held = |world: &World| -> Vec<usize> {
-            peers.iter().map(|id| world.nodes[*id].peer().unwrap().rumors().list().len()).collect()
+            peers
+                .iter()
+                .map(|id| world.nodes[*id].peer().unwrap().rumors().list().message_count())
+                .collect()
         };
         assert_eq!(held(&world), vec![7; peers.len()], "number {number}");
         let before = resent(&world);

@@ -154,7 +154,8 @@ fn a_crowd_that_fails_at_once_is_removed_within_a_minute_without_disruption() {
             world.command(from, PeerCommand::Publish { token: said as u64, payload });
             world.run_for(Duration::from_secs(1));
             for id in &peers {
-                let held = world.nodes[*id].peer().map_or(0, |peer| peer.rumors().list().len());
+                let held =
+                    world.nodes[*id].peer().map_or(0, |peer| peer.rumors().list().message_count());
                 assert_eq!(held, said, "silent: {silent}: each hears each within a second");
             }
             let took = world.now.since(joined);

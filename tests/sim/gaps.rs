@@ -6,9 +6,11 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use rumormill::internals::proto::machine::commands::ToHost;
+use rumormill::internals::proto::machine::RequestId;
+use rumormill::internals::proto::machine::commands::{PeerCommand, ToHost};
 
 use super::bandwidth::Rates;
+use super::conditions::Delay;
 use super::node::NodeId;
 use super::slow_links::{Figure, Goal, ZERO, judge};
 use super::workload::{Job, Workload, missed};
@@ -93,4 +95,88 @@ fn partition(number: u64) -> (Workload, Vec<Figure>) {
 #[test]
 fn reports_and_flags_are_true_after_a_partition() {
     judge("partition", 24, partition);
+}
+
+/// A network without old nodes or a key, whose links all have this latency.
+fn network_with(latency: Duration, peers: usize) -> Workload {
+    let mut load = Workload::new(8, 3, 0);
+    load.world.conditions.latency = Delay::exactly(latency);
+    for _ in 0..peers {
+        load.add_peer();
+        load.run_for(SECOND / 10);
+    }
+    load.run_for(10 * SECOND);
+    load
+}
+
+#[test]
+fn a_peer_catches_up_with_a_hundred_publishers_in_a_few_round_trips() {
+    let round_trip = Duration::from_millis(200);
+    let mut load = network_with(round_trip / 2, 100);
+    for publisher in load.peers.clone() {
+        load.offer(publisher, &Job::Publish(100), 9, SECOND);
+    }
+    load.run_for(15 * SECOND);
+
+    // The time counts from the first message, because joining takes round trips too.
+    let late = load.add_peer();
+    load.run_until(60 * SECOND, |load| load.undelivered(&[late]) == 0);
+    let times = || load.delivered[&late].values();
+    let took = times().max().unwrap().since(*times().min().unwrap());
+    println!("{} messages in {took:?}", times().count());
+    assert!(times().count() == 900 && took <= 8 * round_trip, "{took:?}");
+}
+
+#[test]
+fn a_peer_that_was_away_gets_the_only_message_of_a_publisher_beside_a_flood() {
+    let mut load = network_with(Duration::from_millis(1), 7);
+    (load.world.checks, load.world.watch) = (None, None);
+    let [away, quiet, flooding @ ..] = &load.peers.clone()[..] else { unreachable!() };
+
+    // The messages are so far apart that each travels alone, and takes an entry of the list.
+    load.world.cut(1 << away);
+    load.offer(*quiet, &Job::Publish(10), 1, SECOND);
+    load.run_for(SECOND);
+    let only = *load.accepted.keys().next().unwrap();
+    for publisher in flooding {
+        load.offer(*publisher, &Job::Publish(10), 16_000, Duration::from_micros(1_250));
+    }
+    load.run_for(22 * SECOND);
+    assert_eq!(load.unaccepted(), 0);
+
+    load.world.heal();
+    load.run_until(60 * SECOND, |load| {
+        load.delivered.get(away).is_some_and(|got| got.contains_key(&only))
+    });
+    assert!(load.delivered[away].contains_key(&only));
+}
+
+#[test]
+fn an_old_peer_that_is_declared_dead_gets_all_messages_when_it_returns() {
+    let mut load = Workload::new(8, 3, 3);
+    let old = load.world.nodes.len();
+    load.world.old_nodes = 1 << old;
+    assert_eq!(load.add_peer(), old);
+    load.run_for(10 * SECOND);
+
+    // Messages that follow each other so closely would go into batches.
+    load.world.cut(1 << old);
+    load.run_for(60 * SECOND);
+    assert!(load.logged("dead node confirmed") > 0);
+    load.offer(load.peers[0], &Job::Publish(100), 50, Duration::ZERO);
+    load.run_for(10 * SECOND);
+
+    load.world.heal();
+    load.run_for(60 * SECOND);
+    assert_eq!((load.accepted.len(), load.undelivered(&[old])), (50, 0));
+
+    // Batches begin once it has left.
+    load.stop(old);
+    load.run_for(20 * SECOND);
+    let payloads = vec!["new".into(); 50];
+    let list = PeerCommand::PublishAll { request: RequestId(0), payloads, is_ordered: true };
+    load.world.command(load.peers[0], list);
+    load.run_for(SECOND);
+    let list = load.world.nodes[load.peers[1]].peer().unwrap().rumors().list();
+    assert_eq!((list.len(), list.message_count()), (51, 100));
 }

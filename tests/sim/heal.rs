@@ -54,7 +54,7 @@ fn held(world: &World, id: NodeId) -> BTreeSet<MessageId> {
 }
 
 fn all_have(world: &World, peers: &[NodeId], many: usize) -> bool {
-    peers.iter().all(|id| world.nodes[*id].peer().unwrap().rumors().list().len() == many)
+    peers.iter().all(|id| world.nodes[*id].peer().unwrap().rumors().list().message_count() == many)
 }
 
 pub fn bits(nodes: &[NodeId]) -> u64 {

@@ -32,7 +32,7 @@ fn publish(load: &mut Workload, id: NodeId, count: u32, bytes: usize, interval: 
 /// The numbers of messages that a peer holds, has delivered, and has reported as missed.
 fn counts(load: &Workload, id: NodeId) -> (usize, usize, usize) {
     let peer = load.world.nodes[id].peer().unwrap();
-    (peer.rumors().list().len(), load.delivered[&id].len(), missed(peer) as usize)
+    (peer.rumors().list().message_count(), load.delivered[&id].len(), missed(peer) as usize)
 }
 
 fn flagged(load: &Workload) -> usize {
@@ -143,7 +143,7 @@ fn a_later_neighbour_does_not_count_as_a_holder_of_older_messages() {
     load.run_for(2 * HISTORY);
     let newcomer = load.add_peer();
     load.run_for(80 * SECOND);
-    let held = |id: NodeId| load.world.nodes[id].peer().unwrap().rumors().list().len();
+    let held = |id: NodeId| load.world.nodes[id].peer().unwrap().rumors().list().message_count();
     assert_eq!((held(publisher), held(newcomer)), (3, 0));
 }
 

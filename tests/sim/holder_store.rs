@@ -24,7 +24,7 @@ fn write() -> Request {
 }
 
 /// Lets the next sync of a peer's disk take this long.
-fn delay_disk(load: &mut Workload, id: NodeId, time: Duration) {
+pub fn delay_disk(load: &mut Workload, id: NodeId, time: Duration) {
     load.world.replica_disks.entry(id).or_default().busy_until = load.world.now + time;
 }
 
@@ -50,7 +50,7 @@ fn succeed(load: &mut Workload, id: NodeId, command: PeerCommand) {
 
 /// Takes a name, reads through it, and releases it. Returns whether the store was refused for lost
 /// writes.
-fn is_stuck(load: &mut Workload, id: NodeId, name: &str) -> bool {
+pub fn is_stuck(load: &mut Workload, id: NodeId, name: &str) -> bool {
     let (held, ..) = take(load, id, name);
     let is_refused = as_holder(load, id, &held, read()) == Err(StoreError::Behind);
     assert_eq!(are_writes_lost(load, id, &held), is_refused.then_some(true), "{name}");

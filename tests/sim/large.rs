@@ -140,35 +140,34 @@ fn peers_that_start_at_once_become_ready_and_few_ask_the_oldest_members() {
     assert!(questions <= 4 * peers.len(), "{questions} questions");
 }
 
-/// The oldest peer is the root of the tree, so nearly all messages pass it.
+/// The oldest peer is the root of the tree, so nearly all messages pass it. The next ones are hubs
+/// too. Announcements alone would take about 100 ms for each link that a message has to cross.
 #[test]
-fn while_the_oldest_peer_hangs_others_forward_its_messages() {
-    for number in 0..quick_or_deep(2, 10) {
+fn messages_get_around_a_hung_hub_from_the_first_one_on() {
+    for number in 0..quick_or_deep(6, 30) {
+        let hung = number as usize % 3;
+        let gap = Duration::from_millis(if number % 2 == 0 { 10 } else { 500 });
         let mut world = World::new(number);
         world.watch = Some(Box::default());
         let (_, peers) = join(&mut world, 3, 30);
+        world.conditions.latency = Delay::exactly(Duration::from_micros(500));
         world.run_for(Duration::from_secs(10));
-        let publish_for = |world: &mut World, messages: usize| {
-            for message in 0..messages {
-                let peer = peers[1 + message % (peers.len() - 1)];
-                let payload = format!("{message} at {:?}", world.now).into();
-                world.command(peer, PeerCommand::Publish { token: 1, payload });
-                world.run_for(Duration::from_millis(10));
-            }
-        };
-        publish_for(&mut world, 100);
-        world.hang(peers[0]);
-        publish_for(&mut world, 20);
-        let noticed = world.now;
-        publish_for(&mut world, 100);
+
+        world.hang(peers[hung]);
+        for message in 0..20 {
+            let peer = peers[3 + (number as usize + 7 * message) % (peers.len() - 3)];
+            let payload = message.to_string().into();
+            world.command(peer, PeerCommand::Publish { token: 1, payload });
+            world.run_for(gap);
+        }
         world.run_for(Duration::from_secs(1));
+
         let messages = world.watch.iter().flat_map(|watch| watch.messages.values());
-        let late: Vec<Duration> = messages
-            .filter(|spread| spread.published >= noticed)
+        let took: Vec<Duration> = messages
             .map(|spread| spread.took.get(peers.len() - 2).copied().unwrap_or(Duration::MAX))
-            .filter(|took| *took > Duration::from_millis(50))
             .collect();
-        assert!(late.is_empty(), "{number}: {late:?}");
+        let is_quick = took.iter().all(|took| *took < Duration::from_millis(50));
+        assert!(took.len() == 20 && is_quick, "{number}: {took:?}");
     }
 }
 

@@ -20,6 +20,7 @@ use super::node::NodeId;
 use super::processors::Processors;
 use super::services::Posting;
 use super::workload::drawn_copies;
+use crate::support::depth::quick_or_deep;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Time by which a write, a message or a turn at a lock may take longer than without the trouble.
@@ -178,8 +179,23 @@ impl<'a> Run<'a> {
         self.case.limping.iter().map(|place| self.net.peers[*place]).collect()
     }
 
-    /// Whether the healthy members are connected by links among themselves.
+    /// Whether a healthy member has a link to one on another machine, for the second copy of its
+    /// writes. It needs none if there is no such member.
+    fn reaches_other_machine(&self, id: NodeId) -> bool {
+        let nodes = &self.net.world.nodes;
+        let healthy = self.net.services.audience.iter().map(|other| nodes[*other].addr);
+        let elsewhere: Vec<_> = healthy.filter(|addr| addr.ip() != nodes[id].addr.ip()).collect();
+        let neighbours = nodes[id].peer().unwrap().neighbours();
+        elsewhere.is_empty() || elsewhere.iter().any(|addr| neighbours.contains(addr))
+    }
+
+    /// Whether the healthy members are connected by links among themselves, which also give their
+    /// writes a second copy.
     fn are_healthy_linked(&self) -> bool {
+        if !self.net.services.audience.iter().all(|id| self.reaches_other_machine(*id)) {
+            return false;
+        }
+
         let world = &self.net.world;
         let mut unreached = self.net.services.audience.clone();
         let mut reached = vec![unreached.remove(0)];
@@ -419,8 +435,8 @@ fn rare_troubles_harm_no_healthy_member() {
         1033, // Each neighbour pushes its queue of the same messages into a thin downlink.
     ];
     // These numbers lead to their troubles only with the traffic of writes that have one copy, and
-    // if fewer than half of the peers limp. The default has to do as well.
-    for copies in [Copies::One, Copies::Default] {
+    // if fewer than half of the peers limp. The deep size also runs them with the default copies.
+    for copies in quick_or_deep(vec![Copies::One], vec![Copies::One, Copies::Default]) {
         assert_unharmed(for_all(0..numbers.len() as u64, |place| {
             let number = numbers[place as usize];
             let case = Case::draw_with(number, |peers| peers / 2 - 1);

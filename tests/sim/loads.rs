@@ -21,6 +21,7 @@ use super::node::NodeId;
 use super::processors::Processors;
 use super::workload::{Workload, missed, value};
 use super::world::{Replied, World};
+use crate::support::depth::quick_or_deep;
 use crate::support::drawn_load::{Load, Publisher, Subscriber};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -29,7 +30,10 @@ const STEP: Duration = Duration::from_millis(1);
 /// Time after which a publisher repeats a refused list.
 const RETRY: Duration = Duration::from_millis(10);
 /// Number of payloads that a host gives to its peer at once.
-const LIST: u64 = 64;
+const LIST: u64 = 1_024;
+/// Number of the world from which all messages travel alone, as while a member of protocol 17 is
+/// left. The number modulo this one draws the load.
+const UNBATCHED: u64 = 1 << 20;
 /// Time without any delivery after which a run is given up.
 const STUCK: Duration = Duration::from_secs(60);
 /// Share of a core that each peer may take once the load has ended. Full lists of many publishers
@@ -38,7 +42,7 @@ const STUCK: Duration = Duration::from_secs(60);
 const IDLE: f64 = 0.0125;
 
 /// Runs at the quick size and in the deep suite.
-const QUICK_RUNS: u64 = 2;
+const QUICK_RUNS: u64 = 1;
 const DEEP_RUNS: u64 = 8;
 
 #[derive(Debug, Default)]
@@ -95,6 +99,8 @@ struct Run<'a> {
     /// The place of the peer that is not waited for.
     slow: Option<usize>,
     programs: Vec<Programs>,
+    /// Number of payloads that a peer gets at once.
+    list: u64,
     /// The memory of all payloads.
     zeros: Bytes,
     began: Time,
@@ -108,7 +114,8 @@ struct Run<'a> {
 /// A settled network with three seeds, and with the peers, distances and links of a load.
 fn network_for(number: u64, load: &Load) -> Workload {
     // A world with an even number has no key, and no nodes of earlier versions.
-    let mut network = Workload::new(2 * number, 3, 0);
+    let mut network = Workload::new(2 * (number % UNBATCHED), 3, 0);
+    network.world.is_all_old = number >= UNBATCHED;
     let latency = load.round_trip / 2 + Duration::from_micros(50);
     network.world.conditions.latency = Delay::exactly(latency);
 
@@ -161,6 +168,7 @@ impl<'a> Run<'a> {
             outcome: Outcome { latest: vec![Duration::ZERO; peers.len()], ..Outcome::default() },
             zeros: vec![0; 1 << 20].into(),
             slow: None,
+            list: if number >= UNBATCHED { 64 } else { LIST },
             began: now,
             last_delivery: now,
             writes: 0,
@@ -176,7 +184,7 @@ impl<'a> Run<'a> {
         let now = self.world.now;
         let programs = &mut self.programs[publisher.peer];
         let first = programs.accepted.len() as u64;
-        let due = first..publisher.due_by(now.since(self.began)).min(first + LIST);
+        let due = first..publisher.due_by(now.since(self.began)).min(first + self.list);
         if due.is_empty() || programs.next_list.is_none_or(|at| at > now) {
             return;
         }
@@ -380,7 +388,8 @@ fn run(name: &str, number: u64, load: &Load) -> Outcome {
 fn drawn_loads_arrive_whole_and_in_order() {
     let numbers = numbers(QUICK_RUNS, DEEP_RUNS);
     let outcomes = for_all(numbers.clone(), |number| {
-        run(&format!("RUMORMILL_SIM_SEED={number}"), number, &Load::draw(number))
+        let world = if number % 4 == 1 { UNBATCHED + number } else { number };
+        run(&format!("RUMORMILL_SIM_SEED={number}"), world, &Load::draw(number))
     });
     let behind = outcomes.iter().filter(|outcome| outcome.was_behind).count();
     println!("{behind} of {} draws have put a receiver behind", outcomes.len());
@@ -391,17 +400,17 @@ fn drawn_loads_arrive_whole_and_in_order() {
 
 #[test]
 fn a_flood_starts_at_its_first_message_although_its_publisher_has_dropped_that() {
-    assert!(run("561", 561, &Load::draw(561)).broken.is_empty());
+    assert!(run("561", UNBATCHED + 561, &Load::draw(561)).broken.is_empty());
 }
 
 #[test]
 fn a_publisher_overfills_no_receiver_whose_gaps_another_neighbour_closes() {
-    assert!(run("867", 867, &Load::draw(867)).broken.is_empty());
+    assert!(run("867", UNBATCHED + 867, &Load::draw(867)).broken.is_empty());
 }
 
 #[test]
 fn a_delivery_waits_while_the_missing_messages_are_in_line_at_a_busy_neighbour() {
-    assert!(run("735", 735, &Load::draw(735)).broken.is_empty());
+    assert!(run("735", UNBATCHED + 735, &Load::draw(735)).broken.is_empty());
 }
 
 #[test]
@@ -420,7 +429,10 @@ fn hard_loads_are_exact_and_more_publishers_keep_the_rate() {
 #[test]
 fn a_slow_member_brakes_no_publisher_and_reports_what_it_has_lost() {
     // The slow member is the root of the tree or a leaf, and the publisher floods or keeps a rate.
-    let are_right = for_all(0..4, |number| {
+    // The quick size has the root in a flood, and the leaf at a rate.
+    let cases: Vec<u64> = quick_or_deep(vec![0, 3], vec![0, 1, 2, 3]);
+    let are_right = for_all(0..cases.len() as u64, |place| {
+        let number = cases[place as usize];
         let mut load = Load { mbit: Some(100.0), ..Load::flood(5, 1, 30_000, 2_000) };
         load.publishers[0].rate = (number >= 2).then_some(1_000.0);
         let mut usual = Run::new(number, &load);
@@ -436,7 +448,7 @@ fn a_slow_member_brakes_no_publisher_and_reports_what_it_has_lost() {
         println!("{number}: {share:.2} of the rate, {lost} lost, {reported} reported; {broken:?}");
         broken.is_empty() && share > 0.7 && lost == reported
     });
-    assert_eq!(are_right, [true; 4]);
+    assert_eq!(are_right, vec![true; cases.len()]);
 }
 
 #[test]

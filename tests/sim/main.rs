@@ -56,6 +56,7 @@
 //! - [`planted`] shows that the checkers find planted bugs.
 //! - [`heal`] partitions a network for a minute, or loses a fifth of its messages. [`idle`] counts
 //!   the bytes of a healed network.
+//! - [`batches`] sends long batches over limited links.
 //! - [`forged`] has malicious peers, [`member_lists`] seeds that lose their data or lie.
 //! - [`operator`] has an operator who replaces seeds, [`forced`] one who forces a new network.
 //! - [`clocks`] has clocks that differ, [`leaving`] peers that stop right after their start,
@@ -64,7 +65,7 @@
 //! - [`order`] has the single cases of the promises that the clients check. [`bystanders`] use one
 //!   feature only, and must not pay for the order.
 //! - [`one_server`] judges the store of a holder by what its programs see. [`holder_store`] has its
-//!   single cases.
+//!   single cases. In [`unsynced`] a peer fails between the send of a write and its sync.
 //! - [`degree`] measures the shape of large overlays, [`distance`] the latency between peers all
 //!   over the world, [`crowds`] the cost of a crowd that joins and vanishes.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
@@ -76,6 +77,8 @@ mod addresses;
 #[cfg(test)]
 mod bad_members;
 pub(crate) mod bandwidth;
+#[cfg(test)]
+mod batches;
 #[cfg(test)]
 mod bounds;
 #[cfg(test)]
@@ -198,6 +201,8 @@ mod tally;
 mod trace;
 #[cfg(test)]
 mod turnover;
+#[cfg(test)]
+mod unsynced;
 mod versions;
 mod volume;
 pub(crate) mod watch;

@@ -23,6 +23,7 @@ use super::distance::Regions;
 use super::node::{Kind, NodeId, State};
 use super::workload::{Job, Workload, value};
 use super::world::START;
+use super::world::unordered;
 
 const SECOND: Duration = Duration::from_secs(1);
 const SEEDS: u8 = 3;
@@ -664,7 +665,7 @@ fn an_unordered_alarm_passes_the_small_messages_that_a_thin_link_owes() {
     load.offer(publisher, &Job::Publish(1_000), 8_000, Duration::ZERO);
     load.run_for(5 * SECOND);
     for _ in 0..8 {
-        let alarm = PeerCommand::PublishUnordered { token: u64::MAX, payload: "alarm".into() };
+        let alarm = unordered(u64::MAX, "alarm");
         load.world.command(publisher, alarm);
         load.run_for(5 * SECOND);
         let is_alarm = |(_, reply): &(NodeId, ToHost)| matches!(reply, ToHost::Delivered(got) if got.message.gossip.payload == "alarm");
@@ -683,7 +684,7 @@ fn an_unordered_alarm_waits_for_no_full_window_of_a_burst() {
     load.set_all_rates(Rates::mbit(0.128));
     load.offer(publisher, &Job::Publish(1_000), 900, Duration::ZERO);
     load.run_for(SECOND);
-    let alarm = PeerCommand::PublishUnordered { token: u64::MAX, payload: "alarm".into() };
+    let alarm = unordered(u64::MAX, "alarm");
     load.world.command(publisher, alarm);
     load.run_for(8 * SECOND);
     let receiver = load.peers[0];
@@ -727,10 +728,7 @@ fn an_unordered_tag_and_message_pass_an_upload_and_let_no_ordered_one_pass() {
     load.world.command(sender, PeerCommand::Tag(tags(&["ready"])));
     load.world.command(sender, PeerCommand::TagUnordered(tags(&["ready", "drained"])));
     load.world.command(sender, PeerCommand::Publish { token: u64::MAX, payload: "report".into() });
-    load.world.command(
-        sender,
-        PeerCommand::PublishUnordered { token: u64::MAX, payload: "alarm".into() },
-    );
+    load.world.command(sender, unordered(u64::MAX, "alarm"));
     for (pause, names, payload) in
         [(2, &["drained"][..], "alarm"), (30, &["ready", "drained"], "report")]
     {

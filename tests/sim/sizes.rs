@@ -211,8 +211,9 @@ fn unsigned_gossip_is_rolled_out_and_back_without_a_lost_message() {
             load.offer(*id, &Job::Publish(10), 70, Duration::ZERO);
         }
         // A peer that checks signatures again cannot get the unsigned messages before these, and
-        // waits for them once.
-        load.run_for(if is_signed { 6 * SECOND } else { SECOND });
+        // waits 5 s for them, but only once. That wait begins anew if a neighbour is about to send
+        // them, which happens when they are requested from all neighbours, after 2 s.
+        load.run_for(if is_signed { 8 * SECOND } else { SECOND });
         assert_eq!(load.accepted.len(), 420);
 
         for id in &peers {

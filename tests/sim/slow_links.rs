@@ -5,6 +5,7 @@
 //! A link time is the size of the payload divided by the rate of a link. Copies are all bytes that
 //! were sent, divided by the bytes that had to be delivered.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use rumormill::internals::proto::base::time::Time;
@@ -44,10 +45,19 @@ pub type Figure = (&'static str, f64, Goal);
 
 pub const ZERO: Goal = Goal::Always(0.0);
 
-/// Runs a scenario with each number, prints its figures, and asserts their goals and the
-/// invariants. A quick run makes a third of the runs.
+/// Judges `runs` runs of a scenario at the deep size, and a third of them at the quick size.
 pub fn judge(name: &str, runs: u64, scenario: impl Fn(u64) -> (Workload, Vec<Figure>) + Sync) {
-    let runs = for_all(numbers(runs.div_ceil(3), runs), |number| {
+    judge_numbers(name, numbers(runs.div_ceil(3), runs), scenario);
+}
+
+/// Runs a scenario with each number, prints its figures, and asserts their goals and the
+/// invariants.
+pub fn judge_numbers(
+    name: &str,
+    numbers: Range<u64>,
+    scenario: impl Fn(u64) -> (Workload, Vec<Figure>) + Sync,
+) {
+    let runs = for_all(numbers, |number| {
         let (load, mut figures) = scenario(number);
         load.write_trace(&format!("{}-{number}", name.replace([' ', '/'], "-")));
         let violations = &load.world.checks.as_ref().unwrap().violations;

@@ -57,6 +57,10 @@ impl Content for ReplicaDisk {
                     self.keep_seal(write);
                 }
             }
+            // A delete leaves no tombstone.
+            StoreChange::Versions(key, versions) if versions.is_empty() => {
+                self.versions.remove(&key);
+            }
             StoreChange::Versions(key, versions) => {
                 self.versions.insert(key, versions);
             }
@@ -73,9 +77,6 @@ impl Content for ReplicaDisk {
                 }
             }
         }
-
-        // A delete leaves no tombstone.
-        self.versions.retain(|_, versions| !versions.is_empty());
     }
 }
 
@@ -272,11 +273,13 @@ impl Stores {
     }
 
     /// Forgets the writes that were lost with the process of a replica. `on_disk` is the version
-    /// vector of its disk. Its own writes that are not there never left the process.
+    /// vector of its disk. Its anchors and seals that are not there never left the process. The
+    /// writes of its clients may have.
     pub fn process_ended(&mut self, name: &Replica, on_disk: &VersionVector) {
         let on_disk = self.unsealed(on_disk);
         let is_own = |dot: &Dot| is_by(dot, name) || self.sealers.get(dot) == Some(name);
-        self.writes.retain(|dot, _| !is_own(dot) || on_disk.contains(dot));
+        let is_held = |dot: &Dot| is_own(dot) && *dot.replica != **name;
+        self.writes.retain(|dot, _| !is_held(dot) || on_disk.contains(dot));
         self.seals.retain(|dot, _| self.writes.contains_key(dot));
     }
 

@@ -19,8 +19,10 @@ use rumormill::internals::proto::base::planted::{ClaimFlaw, OrderFlaw};
 use rumormill::internals::proto::base::time::Time;
 use rumormill::internals::proto::base::version_vector::Seen;
 use rumormill::internals::proto::kv::request::seen_of;
+use rumormill::internals::proto::machine::RequestId;
 use rumormill::internals::proto::machine::commands::{PeerCommand, ToHost};
 use rumormill::internals::proto::machine::config::{PeerConfig, SeedConfig};
+use rumormill::internals::proto::machine::delivery::Delivered;
 use rumormill::internals::proto::machine::interface::{OpenFailure, StateMachine};
 use rumormill::internals::proto::machine::{Conn, OpenError};
 use rumormill::internals::proto::membership::seed_list::SeedList;
@@ -166,6 +168,8 @@ pub struct World {
     pub processors: Option<Box<Processors>>,
     /// The nodes that speak only an earlier protocol version, as bits, and that version.
     pub old_nodes: u64,
+    /// Whether all nodes speak only the old version, so that each message travels alone.
+    pub is_all_old: bool,
     pub rng: SmallRng,
     /// The checker of every step, or `None` where only the shape of the network matters.
     pub checks: Option<Box<Checks>>,
@@ -221,6 +225,7 @@ impl World {
             bandwidth: None,
             processors: None,
             old_nodes: old_nodes(number),
+            is_all_old: false,
             rng: SmallRng::seed_from_u64(number),
             checks: None,
             trace: Trace::new(START),
@@ -601,7 +606,12 @@ impl World {
 impl World {
     /// Gives a machine the command of a program or an operator.
     pub fn command(&mut self, id: NodeId, command: impl Into<PeerCommand>) {
-        self.give(id, Input::Command(command.into()));
+        // A client may publish any number of messages in one instant, and each needs a tick.
+        let command = command.into();
+        if matches!(command, PeerCommand::Publish { .. } | PeerCommand::PublishAll { .. }) {
+            self.nodes[id].spins = 0;
+        }
+        self.give(id, Input::Command(command));
     }
 
     /// Fills the queue of a connection for `relieved_after`.
@@ -635,6 +645,7 @@ impl World {
         }
         let mut effects = std::mem::take(&mut self.effects);
         body.handle(clock, input, &mut effects);
+        take_batches_apart(&mut effects);
         self.observe_turn(id, &effects);
 
         // An effect may end the process. The later ones then do not happen.
@@ -934,5 +945,34 @@ impl World {
         (0..self.nodes.len())
             .filter(|id| self.nodes[*id].is_up() && self.nodes[*id].is_peer())
             .collect()
+    }
+}
+
+/// The command to publish an unordered message.
+pub fn unordered(token: u64, payload: impl Into<bytes::Bytes>) -> PeerCommand {
+    PeerCommand::PublishAll {
+        request: RequestId(token),
+        payloads: vec![payload.into()],
+        is_ordered: false,
+    }
+}
+
+/// Replaces the delivery of each batch by those of its messages, as subscribers get them.
+fn take_batches_apart(effects: &mut Vec<Effect>) {
+    let is_batch = |effect: &Effect| matches!(effect, Effect::Reply(ToHost::Delivered(it)) if it.message.gossip.batch.is_some());
+    if !effects.iter().any(is_batch) {
+        return;
+    }
+
+    for effect in std::mem::take(effects) {
+        match &effect {
+            Effect::Reply(ToHost::Delivered(batch)) if is_batch(&effect) => {
+                let messages =
+                    batch.message.messages().map(|message| Delivered { message, ..*batch });
+                effects
+                    .extend(messages.map(|delivered| Effect::Reply(ToHost::Delivered(delivered))));
+            }
+            _ => effects.push(effect),
+        }
     }
 }

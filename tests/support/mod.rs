@@ -9,9 +9,10 @@ pub mod history;
 pub mod http;
 pub mod lock_history;
 pub mod namespaces;
-pub mod ports;
 pub mod process;
 pub mod reference;
 pub mod require;
 pub mod stub;
-pub mod wait;
+
+#[allow(unused_imports)] // as for the modules above
+pub use ::harness::{ports, wait};

@@ -6,7 +6,6 @@ use std::net::IpAddr;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use super::process::clean_command;
 use super::require::{Need, available};
 
 /// The number of sets made, since several tests of one process may each have one.
@@ -104,11 +103,9 @@ impl Namespaces {
         IpAddr::V4(std::net::Ipv4Addr::new(10, 77, 0, 254))
     }
 
-    /// A command that runs a program on a host.
-    pub fn command(&self, place: usize, program: &str) -> Command {
-        let mut command = clean_command("ip");
-        command.args(["netns", "exec", &self.hosts[place], program]);
-        command
+    /// The words of a command that runs a program on a host.
+    pub fn wrapper(&self, place: usize) -> [&str; 4] {
+        ["ip", "netns", "exec", &self.hosts[place]]
     }
 
     /// A function that moves its thread into the clients' namespace.

@@ -6,7 +6,7 @@ use std::thread;
 
 use harness::client::{fill, wait_for_answer};
 use harness::spaces::{HTTP, Space};
-use harness::{Cluster, Launch, Process};
+use harness::{Cluster, Launch, Running};
 
 use crate::cases::{Case, Event};
 
@@ -62,10 +62,8 @@ impl Network {
 
     async fn of_seeds(programs: &Path) -> Self {
         let of_seeds = Space::new(100).await;
-        let seeds = [5000, 5001, 5002].map(|port| SocketAddr::new(of_seeds.ip, port));
         let launch = Launch::new(programs, env!("CARGO_TARGET_TMPDIR")).with_key();
-        let mut cluster = Cluster::prepare(&launch, &seeds);
-        of_seeds.enter(|| cluster.start_seeds());
+        let cluster = Cluster::of_seeds_in(&launch, &of_seeds);
         cluster.wait_until_seeds_connect();
 
         let mut spaces = Vec::new();
@@ -81,7 +79,7 @@ impl Network {
         // A stop takes half a second, so all peers stop at once.
         thread::scope(|scope| {
             for peer in &mut self.cluster.peers {
-                scope.spawn(|| peer.process.stop());
+                scope.spawn(|| peer.process.terminate());
             }
         });
         for space in &self.spaces {
@@ -105,7 +103,7 @@ impl Network {
     }
 
     pub fn restart(&mut self, peer: usize) {
-        self.spaces[peer].enter(|| self.cluster.peers[peer].process.restart());
+        self.spaces[peer].enter(|| self.cluster.peers[peer].restart());
     }
 
     pub async fn wait_until_ready(&self, peer: usize) {
@@ -113,7 +111,7 @@ impl Network {
     }
 
     /// The process of the member.
-    pub fn member(&mut self) -> &mut Process {
+    pub fn member(&mut self) -> &mut Running {
         &mut self.cluster.peers[MEMBER].process
     }
 }

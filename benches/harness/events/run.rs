@@ -113,7 +113,7 @@ impl Run {
 
     fn stop_member(&mut self) {
         let began = Instant::now();
-        self.network.member().stop();
+        self.network.member().terminate();
         self.shared.tallies[MEMBER].raise(Figure::UntilStopped, millis(began.elapsed()));
     }
 

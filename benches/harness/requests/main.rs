@@ -72,7 +72,7 @@ async fn instructions(programs: &Path, kind: Kind) -> f64 {
         }
         counts::control_callgrind(command, &cluster.pids());
     }
-    counts::dumped_instructions(cluster.folder()) / f64::from(COUNTED_REQUESTS)
+    counts::dumped_instructions(cluster.root()) / f64::from(COUNTED_REQUESTS)
 }
 
 /// Prints the medians of the first build, and beside each the median of its ratios to the other build.

@@ -1,85 +1,53 @@
-//! Seeds and peers of any build, as processes in one folder.
+//! The seeds and peers of a benchmark.
 
-use std::fs;
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::ops::Deref;
+use std::process::Command;
+use std::time::Duration;
 
 use crate::client::{START_TIME, wait_for_answer};
-use crate::process::{Process, free_addresses};
+use crate::launcher::{Launch, Launcher};
+use crate::ports::free_addresses;
+use crate::running::Running;
+use crate::spaces::Space;
+use crate::wait::poll_beyond;
 
 /// The usual number of seeds.
 pub const SEEDS: usize = 3;
 /// Time in which new links find the shortest paths. Until then some data is sent twice.
 const SETTLING: Duration = Duration::from_millis(500);
 
-/// How the processes are started.
-#[derive(Clone)]
-pub struct Launch {
-    /// The folder with `seed` and `peer`.
-    pub programs: PathBuf,
-    /// A folder on a disk for their files. `/tmp` may be in memory.
-    pub scratch: PathBuf,
-    /// A command that runs each process, or nothing.
-    pub wrapper: &'static [&'static str],
-    /// The options of all seeds and peers.
-    pub options: &'static [&'static str],
-    /// The text of the network's key file.
-    pub key: Option<String>,
-}
-
-/// The [`Launch`] of the programs that cargo has built for the calling benchmark.
-#[macro_export]
-macro_rules! this_build {
-    () => {
-        $crate::Launch::new(
-            std::path::Path::new(env!("CARGO_BIN_EXE_peer")).parent().unwrap(),
-            env!("CARGO_TARGET_TMPDIR"),
-        )
-    };
-}
-
-impl Launch {
-    pub fn new(programs: impl AsRef<Path>, scratch: impl Into<PathBuf>) -> Self {
-        let programs = programs.as_ref().canonicalize().expect("a folder with seed and peer");
-        Self { programs, scratch: scratch.into(), wrapper: &[], options: &[], key: None }
-    }
-
-    pub fn with_key(self) -> Self {
-        let output = Command::new(self.programs.join("peer")).arg("--generate-key").output();
-        Self { key: Some(String::from_utf8(output.unwrap().stdout).unwrap()), ..self }
-    }
-}
-
-/// A seed or a peer.
+/// A seed or a peer, which can be restarted.
 pub struct Node {
     pub addr: SocketAddr,
-    pub process: Process,
+    pub process: Running,
+    command: Command,
 }
 
+impl Node {
+    pub fn start(addr: SocketAddr, mut command: Command) -> Self {
+        Self { addr, process: Running::start(&mut command), command }
+    }
+
+    /// Runs the same command again. A process that still runs is killed first.
+    pub fn restart(&mut self) {
+        self.process.kill();
+        self.process = Running::start(&mut self.command);
+    }
+}
+
+/// A [`Launcher`] with the processes that it has started.
 pub struct Cluster {
     pub seeds: Vec<Node>,
     pub peers: Vec<Node>,
-    launch: Launch,
-    /// The seeds in CONFIG. Without any, each peer needs `--peers`.
-    listed: Vec<SocketAddr>,
-    dir: tempfile::TempDir,
+    launcher: Launcher,
 }
 
 impl Cluster {
-    /// Makes the folder with CONFIG and the key, and starts nothing.
+    /// A cluster in which nothing runs yet.
     pub fn prepare(launch: &Launch, seeds: &[SocketAddr]) -> Self {
-        let dir = tempfile::tempdir_in(&launch.scratch).unwrap();
-        let config: String = seeds.iter().map(|seed| format!("{seed}\n")).collect();
-        fs::write(dir.path().join("config.txt"), config).unwrap();
-        if let Some(key) = &launch.key {
-            fs::write(dir.path().join("key"), key).unwrap();
-            fs::set_permissions(dir.path().join("key"), fs::Permissions::from_mode(0o600)).unwrap();
-        }
-        let (launch, listed) = (launch.clone(), seeds.to_vec());
-        Self { seeds: Vec::new(), peers: Vec::new(), launch, listed, dir }
+        let launcher = Launcher::new(launch.clone(), seeds);
+        Self { seeds: Vec::new(), peers: Vec::new(), launcher }
     }
 
     /// Three seeds that are connected with each other.
@@ -87,6 +55,14 @@ impl Cluster {
         let mut cluster = Self::prepare(launch, &free_addresses(SEEDS));
         cluster.start_seeds();
         cluster.wait_until_seeds_connect();
+        cluster
+    }
+
+    /// Three seeds in a namespace, which may not be connected yet.
+    pub fn of_seeds_in(launch: &Launch, space: &Space) -> Self {
+        let seeds = [5000, 5001, 5002].map(|port| SocketAddr::new(space.ip, port));
+        let mut cluster = Self::prepare(launch, &seeds);
+        space.enter(|| cluster.start_seeds());
         cluster
     }
 
@@ -104,7 +80,8 @@ impl Cluster {
     }
 
     pub fn start_seeds(&mut self) {
-        self.seeds = self.listed.iter().map(|addr| self.run("seed", *addr, &[])).collect();
+        self.seeds =
+            self.seed_addresses().iter().map(|addr| self.run("seed", *addr, &[])).collect();
     }
 
     pub fn wait_until_seeds_connect(&self) {
@@ -123,37 +100,18 @@ impl Cluster {
     }
 
     fn run(&self, program: &str, addr: SocketAddr, options: &[&str]) -> Node {
-        let wrapper = self.launch.wrapper.iter().map(PathBuf::from);
-        let mut words = wrapper.chain([self.launch.programs.join(program)]);
-        let mut command = Command::new(words.next().unwrap());
-        command.args(words).args([addr.ip().to_string(), addr.port().to_string()]);
-        if !self.listed.is_empty() {
-            command.arg("config.txt");
-        }
-        if self.launch.key.is_some() {
-            command.args(["--key-file", "key"]);
-        }
-        command.args(self.launch.options).args(options);
-        command.current_dir(&self.dir).stdin(Stdio::null()).stdout(Stdio::null());
-        Node { addr, process: Process::start(command) }
-    }
-
-    pub fn seed_addresses(&self) -> &[SocketAddr] {
-        &self.listed
-    }
-
-    /// The address of a seed. Rising numbers give each seed in turn.
-    pub fn seed_address(&self, number: usize) -> SocketAddr {
-        self.listed[number % self.listed.len()]
+        let mut command = self.node_command(&[], program, addr);
+        command.args(options);
+        Node::start(addr, command)
     }
 
     pub fn peer_addresses(&self) -> Vec<SocketAddr> {
         self.peers.iter().map(|peer| peer.addr).collect()
     }
 
-    /// The processes, seeds first.
-    pub fn processes(&mut self) -> impl Iterator<Item = &mut Process> {
-        self.seeds.iter_mut().chain(&mut self.peers).map(|node| &mut node.process)
+    /// The seeds, and then the peers.
+    pub fn nodes(&mut self) -> impl Iterator<Item = &mut Node> {
+        self.seeds.iter_mut().chain(&mut self.peers)
     }
 
     /// The ids of the processes, seeds first.
@@ -163,37 +121,25 @@ impl Cluster {
 
     /// Ends all processes as a power cut does: none notices the end of another.
     pub fn kill_all(&mut self) {
-        self.processes().for_each(Process::hang);
-        self.processes().for_each(Process::kill);
-    }
-
-    /// The folder in which all processes run.
-    pub fn folder(&self) -> &Path {
-        self.dir.path()
-    }
-
-    /// The data directory of the `seed` or the `peer` at an address.
-    pub fn data(&self, program: &str, addr: SocketAddr) -> PathBuf {
-        self.folder().join(format!("data/{program}-{}-{}", addr.ip(), addr.port()))
-    }
-
-    /// The shared log so far.
-    pub fn log(&self) -> String {
-        fs::read_to_string(self.folder().join("outputfile.txt")).unwrap_or_default()
+        self.nodes().for_each(|node| node.process.hang());
+        self.nodes().for_each(|node| node.process.kill());
     }
 
     /// Returns the log once it meets a condition.
     pub fn wait_for_log(&self, is_done: impl Fn(&str) -> bool) -> String {
-        let began = Instant::now();
-        loop {
+        let log = poll_beyond(START_TIME, || {
             let log = self.log();
-            if is_done(&log) {
-                return log;
-            }
-            assert!(began.elapsed() < START_TIME, "the log lacks the awaited lines:\n{log}");
-            // A file offers no event to wait for, so it is read repeatedly.
-            std::thread::sleep(Duration::from_millis(5));
-        }
+            is_done(&log).then_some(log)
+        });
+        log.unwrap_or_else(|| panic!("the log lacks the awaited lines:\n{}", self.log()))
+    }
+}
+
+impl Deref for Cluster {
+    type Target = Launcher;
+
+    fn deref(&self) -> &Launcher {
+        &self.launcher
     }
 }
 

@@ -1,22 +1,46 @@
-//! Starts, loads and measures processes for the benchmarks.
+//! Starts the processes of the tests and the benchmarks, and loads and measures those of the
+//! benchmarks.
 //!
-//! Three types start processes. A [`Process`] is one of any program. A [`Cluster`] has seeds and peers in one folder,
-//! and [`Servers`] has those of a rival such as etcd. Each kills its processes when it is dropped.
+//! A [`Launcher`] has the folder of a network, and makes the commands of its seeds and peers. [`Running`] starts,
+//! signals and ends each process. These parts work on each system, as do [`ports`] and [`wait`].
+//!
+//! The rest serves the benchmarks, and needs Linux. A `Cluster` keeps the seeds and peers of a launcher, and `Servers`
+//! keeps the processes of a rival such as etcd. Each kills its processes when it is dropped.
 
-#![cfg(target_os = "linux")]
+mod command;
+mod launcher;
+pub mod ports;
+mod running;
+pub mod wait;
 
+pub use self::command::clean_command;
+pub use self::launcher::{CONFIG, Launch, Launcher, generate_key};
+pub use self::ports::free_addresses;
+pub use self::running::{Running, output};
+
+#[cfg(target_os = "linux")]
 pub mod client;
+#[cfg(target_os = "linux")]
 mod cluster;
+#[cfg(target_os = "linux")]
 pub mod figures;
+#[cfg(target_os = "linux")]
 pub mod host;
+#[cfg(target_os = "linux")]
 pub mod load;
-mod process;
+#[cfg(target_os = "linux")]
 pub mod router;
+#[cfg(target_os = "linux")]
 mod servers;
+#[cfg(target_os = "linux")]
 pub mod spaces;
+#[cfg(target_os = "linux")]
 pub mod subscribers;
+#[cfg(target_os = "linux")]
 pub mod usage;
 
-pub use self::cluster::{Cluster, Launch, Node, SEEDS};
-pub use self::process::{Process, free_addresses};
-pub use self::servers::Servers;
+#[cfg(target_os = "linux")]
+pub use self::{
+    cluster::{Cluster, Node, SEEDS},
+    servers::Servers,
+};

@@ -1,13 +1,14 @@
 //! The processes of a rival.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
-use crate::process::Process;
+use crate::launcher::{Launch, Launcher};
+use crate::running::Running;
 
 pub struct Servers {
-    running: Vec<Process>,
-    _dir: tempfile::TempDir,
+    running: Vec<Running>,
+    _launcher: Launcher,
 }
 
 impl Servers {
@@ -17,18 +18,16 @@ impl Servers {
         program: &str,
         arguments: impl IntoIterator<Item = String>,
     ) -> Self {
-        let dir = tempfile::tempdir_in(scratch).unwrap();
+        let launcher = Launcher::new(Launch { scratch: scratch.into(), ..Launch::default() }, &[]);
         let start = |arguments: String| {
-            let mut command = Command::new(program);
-            command.args(arguments.split(' ')).current_dir(&dir);
-            command.stdout(Stdio::null()).stderr(Stdio::null());
-            Process::start(command)
+            let mut command = launcher.wrapped(&[], program);
+            Running::start(command.args(arguments.split(' ')).stderr(Stdio::null()))
         };
-        Self { running: arguments.into_iter().map(start).collect(), _dir: dir }
+        Self { running: arguments.into_iter().map(start).collect(), _launcher: launcher }
     }
 
     pub fn pids(&self) -> Vec<u32> {
-        self.running.iter().map(Process::pid).collect()
+        self.running.iter().map(Running::pid).collect()
     }
 
     pub fn first_pid(&self) -> u32 {

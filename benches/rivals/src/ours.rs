@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use rumormill::internals::net::secure::{KnownSeeds, NetworkKey, NetworkKeys, Secret, Security};
-use rumormill::{Network, Peer, PeerConfig, Port, Received, Seed, SeedConfig, bind};
+use rumormill::{Filter, Network, Peer, PeerConfig, Port, Received, Seed, SeedConfig, bind};
 use tokio::net::TcpListener;
 
 use crate::contest::{Inbox, Library, Members, Node};
@@ -62,14 +62,14 @@ impl Library for Rumormill {
         let me = listener.local_addr().unwrap().into();
         let config = PeerConfig::new(me, self.network.clone()).gossip_count(0).signed(self.signed);
         let peer = Peer::start(port(listener, &self.network, self.key.as_ref()), config).unwrap();
-        let mut messages = peer.messages().await.unwrap();
+        let mut messages = peer.subscribe(Filter::topic("").with_history()).await.unwrap();
         tokio::spawn(async move {
             let mut batch = Vec::new();
             while messages.next_many(&mut batch, 256).await > 0 {
                 for received in batch.drain(..) {
                     match received {
                         Received::Message(message) if message.from.is_some() => {
-                            inbox.received(&message.gossip.payload);
+                            inbox.received(&message.payload);
                         }
                         Received::Message(_) => {}
                         Received::Missed(missed) => eprintln!("missed {missed}"),
@@ -88,7 +88,7 @@ impl Node for Peer {
     }
 
     async fn publish(&self, payload: Vec<u8>) {
-        self.publisher().post(payload).unwrap();
+        self.try_publish("", payload).unwrap();
     }
 
     async fn links(&self) -> usize {

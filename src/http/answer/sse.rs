@@ -91,13 +91,28 @@ impl Event {
         self
     }
 
-    /// Adds a further event, whose JSON is written in place.
-    pub(crate) fn add_with(&mut self, id: impl Display, write: impl FnOnce(&mut Text)) {
+    /// Adds a further event of this type, whose JSON is written in place.
+    pub(crate) fn add_with(
+        &mut self,
+        kind: Option<&str>,
+        id: impl Display,
+        write: impl FnOnce(&mut Text),
+    ) {
         if !self.0.is_empty() {
             self.0.push("\n");
         }
-        write(self.0.push("id: ").display(id).push("\ndata: "));
+
+        self.0.push("id: ").display(id).push("\n");
+        if let Some(kind) = kind {
+            self.0.push("event: ").push(kind).push("\n");
+        }
+        write(self.0.push("data: "));
         self.0.push("\n");
+    }
+
+    /// Makes room for this many further bytes.
+    pub(crate) fn reserve(&mut self, bytes: usize) {
+        self.0.reserve(bytes);
     }
 
     pub(crate) fn is_empty(&self) -> bool {

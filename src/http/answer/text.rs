@@ -43,6 +43,11 @@ impl Text {
         self.last.is_empty() && self.parts.is_empty()
     }
 
+    /// Makes room for this many further bytes.
+    pub(crate) fn reserve(&mut self, bytes: usize) {
+        self.last.reserve(bytes);
+    }
+
     /// Appends text that needs no escapes.
     pub(crate) fn push(&mut self, text: &str) -> &mut Self {
         self.last.extend_from_slice(text.as_bytes());
@@ -61,9 +66,25 @@ impl Text {
         self
     }
 
+    /// As [`Text::json`], but much faster for a string that needs no escapes.
+    pub(crate) fn string(&mut self, text: &str) -> &mut Self {
+        // Without an early exit the compiler tests many bytes at once.
+        let needs_escape = |byte: &u8| *byte < b' ' || *byte == b'"' || *byte == b'\\';
+        let mut chunks = text.as_bytes().chunks(256);
+        if chunks.any(|chunk| chunk.iter().fold(false, |any, byte| any | needs_escape(byte))) {
+            return self.json(text);
+        }
+        self.push("\"").push(text).push("\"")
+    }
+
+    /// Appends a hash as a string of hexadecimal digits.
+    pub(crate) fn hex(&mut self, hash: &[u8; 32]) -> &mut Self {
+        self.push("\"").push(const_hex::Buffer::<32>::new().format(hash)).push("\"")
+    }
+
     /// Appends the name of an object's member, after a comma unless it is the first.
     pub(crate) fn name(&mut self, name: &str) -> &mut Self {
-        self.comma_unless_after(b'{').json(name).push(":")
+        self.comma_unless_after(b'{').string(name).push(":")
     }
 
     /// Adds `"more": true` to the object with which this text ends.

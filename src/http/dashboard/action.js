@@ -24,7 +24,7 @@ export class Action {
       await work();
     } catch (error) {
       const unanswered =
-        'The peer has not answered. Look whether it was done before you repeat it.';
+        'The peer did not respond. Check whether the action took effect before you retry.';
       this.#error = { subject, text: error instanceof Refusal ? error.message : unanswered };
     }
 

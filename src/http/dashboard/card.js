@@ -37,12 +37,12 @@ function reportsOf(member, { reports, more_reports, reports_needed }) {
 
   const lines = reports.map(({ reporter, time, refuted }) => {
     const when = el('time', { class: 'quiet' }, clock(time));
-    return el('li', {}, `${reporter} `, when, refuted && ', but it has answered since');
+    return el('li', {}, `${reporter} `, when, refuted && ', but it has responded since');
   });
-  const rule = `A vote needs the reports of ${count(reports_needed, 'member')} within a minute.`;
+  const rule = `A vote needs reports from ${count(reports_needed, 'member')} within a minute.`;
   return [
     el('h3', {}, `Suspected and reported by ${count(reports.length, 'member')}`),
-    el('ul', { id: 'reports' }, lines, more_reports && el('li', {}, 'and by more')),
+    el('ul', { id: 'reports' }, lines, more_reports && el('li', {}, 'and others')),
     isPresent(member) && note(rule),
   ];
 }
@@ -59,7 +59,7 @@ function historyOf(member) {
     data.identity ? note(`identity ${data.identity}`) : undefined,
     reportsOf(member, data),
     decisionCards(data.history.toReversed()),
-    note(`This seed remembers all that was decided about it since ${dateAndTime(data.since)}.`),
+    note(`This seed has every decision about this member since ${dateAndTime(data.since)}.`),
   ]);
 }
 

@@ -107,16 +107,12 @@ function histogram(degrees) {
     scale: (degree) => (degree + 0.5) / slots.length,
   };
 
-  return chart(
-    'Members by their number of links',
-    across,
-    linearAxis('members', highest, 1),
-    (at) =>
-      [...groups].map(([degree, { length }]) => {
-        const [x, y] = at(degree - 0.4, length);
-        const [right, bottom] = at(degree + 0.4, 0);
-        return svg('rect', { x, y, width: right - x, height: bottom - y });
-      }),
+  return chart('Members by number of links', across, linearAxis('members', highest, 1), (at) =>
+    [...groups].map(([degree, { length }]) => {
+      const [x, y] = at(degree - 0.4, length);
+      const [right, bottom] = at(degree + 0.4, 0);
+      return svg('rect', { x, y, width: right - x, height: bottom - y });
+    }),
   );
 }
 
@@ -129,7 +125,7 @@ function distribution(degrees) {
   const oneMember = 1 / degrees.length;
   const across = logarithmicAxis('links', 1, Math.max(10, most), [1, 3, 10, 30, 100, 300, 1000]);
   const shares = [1, 0.3, 0.1, 0.03, 0.01, 0.003, 0.001];
-  const up = logarithmicAxis('share of members with at least so many', oneMember, 1, shares);
+  const up = logarithmicAxis('share of members with at least this many', oneMember, 1, shares);
 
   // The line ends where the law gives less than one member, or at the member with the most links.
   const law = fitPowerLaw(degrees);
@@ -144,7 +140,7 @@ function distribution(degrees) {
       points.map(([cx, cy]) => svg('circle', { cx, cy, r: 3 })),
     ];
   });
-  return [drawn, note(`Fits P(k) ∝ k^−${law.exponent.toFixed(2)} from ${law.least} links on.`)];
+  return [drawn, note(`Fits P(k) ∝ k^−${law.exponent.toFixed(2)} for ${law.least} or more links.`)];
 }
 
 /** @param {number[]} degrees The number of links of each member. */
@@ -153,7 +149,7 @@ export function degreeChart(degrees) {
   if (linked.length === 0) return [note('No links yet.')];
   if (linked.length >= MIN_FITTED) return distribution(linked);
 
-  return [histogram(degrees), note(`A power law is fitted from ${MIN_FITTED} members on.`)];
+  return [histogram(degrees), note(`Fitting a power law needs ${MIN_FITTED} members.`)];
 }
 
 /**
@@ -163,9 +159,9 @@ export function degreeChart(degrees) {
  */
 export function spreadChart(times, members) {
   const across = linearAxis('ms after the first', times.at(-1) ?? 0, 0.1);
-  const up = linearAxis('members that had it', members, 1);
+  const up = linearAxis('members reached', members, 1);
 
-  return chart('Members that had the message, by time', across, up, (at) => {
+  return chart('Members reached over time', across, up, (at) => {
     const corners = times.flatMap((time, before) => [at(time, before), at(time, before + 1)]);
     return svg('path', { class: 'line', d: `M${corners.join('L')}` });
   });

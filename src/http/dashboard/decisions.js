@@ -22,7 +22,7 @@ function outcomeOf({ committed, undecided }) {
  * @param {string} seed
  */
 function absenceOf({ committed, unreachable }, seed) {
-  if (unreachable?.includes(seed)) return 'was not reachable, and has not voted';
+  if (unreachable?.includes(seed)) return 'was unreachable and did not vote';
   return committed ? 'had not voted when the quorum was reached' : 'has not voted';
 }
 
@@ -66,9 +66,9 @@ function cardOf(decision, attempts) {
   ];
   const origin = [
     `Proposed by ${proposer}`,
-    reporters.length > 0 && ` after the reports of ${reporters.join(', ')}`,
+    reporters.length > 0 && ` after reports from ${reporters.join(', ')}`,
     '.',
-    !committed && attempts > 1 && ` The seed remembers ${attempts} such attempts.`,
+    !committed && attempts > 1 && ` The seed has recorded ${attempts} attempts.`,
   ];
 
   return el(

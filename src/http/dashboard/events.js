@@ -52,7 +52,7 @@ export function drawEvents() {
     const summary = note(
       `${found.length} of the last ${count(entries.length, 'line')}.`,
       found.length > MAX_LINES && ` The newest ${MAX_LINES} are shown.`,
-      isHeld && ` Held as of ${ago(log.at)}.`,
+      isHeld && ` Paused as of ${ago(log.at)}.`,
     );
     return [summary, logList(found.slice(-MAX_LINES))];
   });

@@ -12,8 +12,8 @@ import { ago, count } from './text.js';
 
 /** Milliseconds for which a death counts as trouble. */
 const RECENT_DEATH = 600_000;
-const DISK_FULL = `the disk is full, so writes of values are refused: delete keys, or free some \
-space on the volume of the data directory`;
+const DISK_FULL = `the disk is full, so writes of values are rejected: delete keys, or free some \
+space on the data volume`;
 
 /** @param {Ready} ready */
 function lacksQuorum({ seeds_reachable, of }) {
@@ -65,9 +65,9 @@ function slowFact({ address, sync_ms, lag_ms, unsent_ms }) {
   const seconds = (millis) => `${(millis / 1000).toFixed(millis < 3000 ? 1 : 0)} s`;
 
   const troubles = [
-    sync_ms && `has a slow disk, ${seconds(sync_ms)} a sync`,
+    sync_ms && `has a slow disk, ${seconds(sync_ms)} per sync`,
     lag_ms && `is ${seconds(lag_ms)} behind`,
-    unsent_ms && `has data unsent for ${seconds(unsent_ms)}`,
+    unsent_ms && `has had unsent data for ${seconds(unsent_ms)}`,
   ];
   return fact(`${address} ${troubles.filter(Boolean).join(' and ')}`, 'suspect');
 }
@@ -88,8 +88,8 @@ function refusalOf({ code, message }) {
  */
 function degradationOf({ seeds_reachable: reached, of }) {
   const losses = reached - quorumOf(of) + 1;
-  const margin = losses === 1 ? 'one more loss ends' : `${losses} more losses end`;
-  return `${count(of - reached, 'seed does', 'seeds do')} not answer; ${margin} the quorum`;
+  const margin = losses === 1 ? 'one more failure breaks' : `${losses} more failures break`;
+  return `${count(of - reached, 'seed is', 'seeds are')} not responding; ${margin} the quorum`;
 }
 
 /**
@@ -117,14 +117,14 @@ function quorumNotice({ seeds_reachable: reached, of }) {
   const addresses = missing.map(({ address }) => address).join(', ');
 
   const stopped = `This ${isSeed ? 'seed' : 'peer'} reaches ${reached} of ${count(of, 'seed')}, \
-and a decision needs ${quorumOf(of)}. No peer joins or is removed, and no lock is granted or \
-renewed. So a member that is listed as alive may have died.`;
-  const remedy = `Start the missing seeds (${addresses}), or repair the network to them. If they \
-are lost for good, follow “When seeds are lost” in docs/operating.md.`;
+and a decision needs ${quorumOf(of)}. Peers cannot join or be removed, and locks cannot be \
+granted or renewed. A member that is listed as alive may have died.`;
+  const remedy = `Start the missing seeds (${addresses}), or fix the network to them. If they \
+are permanently lost, follow “When seeds are lost” in docs/operating.md.`;
 
   return [
-    el('p', {}, el('b', {}, 'Nothing can be decided here. '), stopped),
-    el('p', {}, el('b', {}, 'What still works: '), 'members exchange messages, and use the store.'),
+    el('p', {}, el('b', {}, 'No decisions are possible. '), stopped),
+    el('p', {}, el('b', {}, 'What still works: '), 'messages between members, and the store.'),
     el('p', {}, el('b', {}, 'What to do: '), remedy),
   ];
 }

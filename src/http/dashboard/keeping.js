@@ -14,7 +14,7 @@ import { hasExactNumbers, loadVersions, pathOf, versionsPathOf } from './stored.
  * has aimed it before the change, and has not seen the new value that it would delete.
  */
 const REACTION = 2000;
-const CHANGED = 'The key has changed meanwhile, so nothing was written.';
+const CHANGED = 'The key has just changed, so nothing was written.';
 /** The codes of the errors if another client has deleted the key, or was faster with its write. */
 const CHANGE_CODES = new Set(['key_not_found', 'condition_failed']);
 
@@ -90,7 +90,7 @@ export function keepButton(key, stored, { id, rank, text }) {
 function noticeOf({ replaced, versions }) {
   if (!replaced) return undefined;
   if (replaced === kept?.replaced) {
-    return kept.hasOneCopy && '▲ Kept with one copy: no other peer has confirmed the write.';
+    return kept.hasOneCopy && '▲ Kept with one copy: no other peer acknowledged the write.';
   }
 
   // The buttons may have vanished under a click, which the page then never gets.

@@ -94,7 +94,7 @@ function rowOf(message) {
 /** @param {Message[]} messages */
 function listOf(messages) {
   const page = messages.slice(0, PAGE);
-  return page.length > 0 ? el('ol', { class: 'rows' }, page.map(rowOf)) : note('No message.');
+  return page.length > 0 ? el('ol', { class: 'rows' }, page.map(rowOf)) : note('No messages.');
 }
 
 /** @param {string} id */
@@ -109,7 +109,7 @@ function detailsOf(id) {
     el('h2', {}, topicOf(message), 'From ', memberLink(message.origin)),
     longText(message.message, urlOf(path)),
     note(`Received here ${dateAndTime(message.received)}.`),
-    el('h3', {}, 'Its spread'),
+    el('h3', {}, 'Spread'),
     spreadOf(path, message),
   ]);
 }
@@ -132,7 +132,7 @@ export function drawMessages() {
   drawDetails(
     'message',
     'message',
-    'Choose a message to read it, and to see its spread.',
+    'Select a message to read it and see how it spread.',
     detailsOf,
   );
 }

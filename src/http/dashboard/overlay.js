@@ -91,13 +91,13 @@ function memberTable(members, links) {
 
 /** @param {number} found */
 function searchResult(found) {
-  if (found > MAX_ROWS) return `${MAX_ROWS} of ${found}; find shows others`;
+  if (found > MAX_ROWS) return `${MAX_ROWS} of ${found}; use Find to see others`;
   return chosen('find') && `${found} found`;
 }
 
 /** @param {Seed} seed */
 function seedItem({ address, reachable }) {
-  if (reachable === false) return el('li', { class: 'dead' }, `✕ seed ${address} does not answer`);
+  if (reachable === false) return el('li', { class: 'dead' }, `✕ seed ${address} unreachable`);
   return el('li', {}, `■ seed ${address}`, address === ownAddress && ' (this one)');
 }
 
@@ -114,7 +114,7 @@ function drawPicture(members, links, found) {
   const present = members.filter(isPresent);
   const size = `${count(present.length, 'member')}, ${count(links.length, 'link')}`;
   const legend = [
-    isSeed ? size : `${size} of this peer`,
+    isSeed ? size : `${size} on this peer`,
     '● alive',
     '▲ suspect',
     '✕ dead',
@@ -128,7 +128,7 @@ function drawPicture(members, links, found) {
   );
 
   const degrees = present.map(degreesOf(links));
-  patch('degrees', isSeed && [el('h2', {}, 'Links of a member'), degreeChart(degrees)]);
+  patch('degrees', isSeed && [el('h2', {}, 'Links per member'), degreeChart(degrees)]);
 }
 
 export function drawOverlay() {
@@ -146,7 +146,7 @@ export function drawOverlay() {
   if (members && links) drawPicture(members, links, found);
   patch('seed-row', readSeeds().data?.seeds.map(seedItem));
 
-  drawDetails('card', 'member', 'Choose a member to see what became of it.', cardOf);
+  drawDetails('card', 'member', 'Select a member to see its history.', cardOf);
 }
 
 // Enter in the search chooses the first member that it has found.

@@ -71,7 +71,7 @@ function stateOf({ clock, error }, ours) {
   for (const [writer, writes] of Object.entries(ours)) {
     lacking += Math.max(0, writes - (clock[writer] ?? 0));
   }
-  return lacking > 0 ? el('b', { class: 'suspect' }, `▲ lacks ${lacking}`) : '✓ has all';
+  return lacking > 0 ? el('b', { class: 'suspect' }, `▲ missing ${lacking}`) : '✓ up to date';
 }
 
 export function replicaTable() {
@@ -83,6 +83,6 @@ export function replicaTable() {
       cells: [memberLink(one.address), stateOf(one, ours)],
     }));
     const sample = total > replicas.length && `${replicas.length} of ${total} replicas. `;
-    return [table(['replica', 'our writes'], rows), note(sample, `Asked ${ago(reading.at)}.`)];
+    return [table(['replica', 'our writes'], rows), note(sample, `Checked ${ago(reading.at)}.`)];
   });
 }

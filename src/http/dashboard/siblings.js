@@ -56,7 +56,7 @@ export function differenceOf({ text }, all) {
   // The part must not begin with the second half of a character.
   const rest = text.slice(start - BEFORE).replace(/^\p{Surrogate}/u, '');
   const part = `…${shorten(rest, BEFORE + AFTER)}`;
-  return [note('It differs here:'), el('pre', { class: 'difference', tabindex: 0 }, part)];
+  return [note('First difference:'), el('pre', { class: 'difference', tabindex: 0 }, part)];
 }
 
 /**

@@ -49,15 +49,15 @@ function reportOf({ members, arrivals, origin_missing, missing, silent }, origin
 
   const times = delays.map((delay) => delay / 1000);
   const reasons = silent.map(({ address, reason }) => `${address} (${reason})`);
-  const warning = `▲ The origin ${origin} is missing from these times. They count from the first \
-receiver, not from the publication.`;
+  const warning = `▲ The origin ${origin} is missing from these times. They start at the first \
+receiver, not at publication.`;
   return [
     origin_missing && delays.length > 0 && el('p', { class: 'suspect' }, warning),
     el('p', {}, sentences),
     times.length > 0 && spreadChart(times, asked - fetchers),
     silent.length > 0 && problem(`No answer: ${reasons.join(', ')}`),
-    missing.length > 0 && problem(`Without it: ${missing.join(', ')}`),
-    table(['member', 'had it'], arrivals.map(rowOf)),
+    missing.length > 0 && problem(`Missing on: ${missing.join(', ')}`),
+    table(['member', 'received'], arrivals.map(rowOf)),
   ];
 }
 
@@ -76,6 +76,6 @@ export function spreadOf(path, { origin, received }) {
   const reading = read(`${path}/spread`, { pause, showsOwnAge: true });
   return whenKnown(reading, (spread) => [
     reportOf(spread, origin),
-    note(`Asked ${ago(reading.at)}.`),
+    note(`Checked ${ago(reading.at)}.`),
   ]);
 }

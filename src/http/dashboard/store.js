@@ -38,7 +38,7 @@ function listOf({ keys, conflicts }) {
     return el('li', { 'data-key': key }, choiceLink('key', key, distinct(key)), mark);
   });
 
-  return rows.length > 0 ? el('ol', { class: 'rows' }, rows) : note('No key.');
+  return rows.length > 0 ? el('ol', { class: 'rows' }, rows) : note('No keys.');
 }
 
 export function drawStore() {
@@ -48,5 +48,5 @@ export function drawStore() {
   patch('keys', pager('after', last), whenKnown(page, listOf), pager('after', last));
 
   patch('replicas', replicaTable());
-  drawDetails('versions', 'key', 'Choose a key to see its value.', versionsOf);
+  drawDetails('versions', 'key', 'Select a key to see its value.', versionsOf);
 }

@@ -42,7 +42,7 @@ function boxOf(key, stored, version) {
     longText(text, href, Math.floor(LONG_TEXT / stored.versions.length)),
     differenceOf(version, stored.versions),
     note(`written ${dateAndTime(Number(ts) * 1000)} at ${node_id}, Lamport time ${lamport}`),
-    left && el('p', {}, `${left} left, of the ttl ${ttl}`),
+    left && el('p', {}, `${left} left (ttl ${ttl})`),
     hasSiblings && keepButton(key, stored, version),
     hasSiblings && version.rank === 0 && note('Clients get this one.'),
   );
@@ -56,13 +56,13 @@ export function versionsOf(key) {
 
   const versions = whenKnown(reading, (stored) => {
     const boxes = stored.versions.map((version) => boxOf(key, stored, version));
-    const conflict = `▲ ${boxes.length} values were written at the same time. They stay until one \
-is kept.`;
+    const conflict = `▲ ${boxes.length} values were written concurrently. They remain until you \
+keep one.`;
 
     return [
       boxes.length > 1 && el('p', { class: 'suspect' }, conflict),
       !hasExactNumbers &&
-        note('This old browser may show numbers rounded, and keeps no sibling with digits.'),
+        note('This old browser may round numbers, so it cannot keep a sibling with digits.'),
       el('div', { class: 'siblings' }, boxes),
     ];
   });

@@ -23,7 +23,7 @@ function shortHex(digits) {
  * @param {Registry | undefined} registry
  */
 function rowOf({ address, reachable, number, identity }, registry) {
-  const state = reachable ? el('b', {}, '✓ reachable') : el('b', { class: 'no' }, '✕ not reached');
+  const state = reachable ? el('b', {}, '✓ reachable') : el('b', { class: 'no' }, '✕ unreachable');
   const held = [registry?.records, shortHex(registry?.digest)];
   return { key: address, cells: [address, state, number ?? '–', ...held, shortHex(identity)] };
 }
@@ -40,11 +40,11 @@ function seedTable({ number, seeds }, registries) {
   const agree = new Set(digests).size === 1;
 
   const summary = note(
-    `List ${number || 'of CONFIG'} is in force: ${count(seeds.length, 'seed')}, `,
-    `of which ${quorumOf(seeds.length)} decide. `,
-    digests.length > 1 && (agree ? 'Those compared hold the same registry.' : 'Registries differ.'),
+    `List ${number || 'from CONFIG'} is active: ${count(seeds.length, 'seed')}, `,
+    `quorum ${quorumOf(seeds.length)}. `,
+    digests.length > 1 && (agree ? 'The compared registries match.' : 'Registries differ.'),
   );
-  const head = ['seed', 'state', 'list', 'records', 'digest of them', 'identity'];
+  const head = ['seed', 'state', 'list', 'records', 'digest', 'identity'];
   const rows = seeds.map((seed) => rowOf(seed, registryOf.get(seed.address)));
   return [summary, table(head, rows)];
 }
@@ -54,7 +54,7 @@ function cardsOf(decisions) {
   const cards = decisionCards(decisions);
   if (cards.length === 0) return note('None.');
 
-  const rest = note('Earlier decisions are on the cards of their members.');
+  const rest = note('Select a member in Overlay to see earlier decisions.');
   return [cards.slice(0, MAX_CARDS), cards.length > MAX_CARDS && rest];
 }
 

@@ -32,7 +32,7 @@ export function problem(...children) {
  */
 export function whenKnown({ data, error }, drawData) {
   if (data !== undefined) return drawData(data);
-  return error ? problem(error.message) : note('Waiting for the answer.');
+  return error ? problem(error.message) : note('Loading…');
 }
 
 /**
@@ -67,10 +67,10 @@ export function brief(kind, text) {
  * @param {string | undefined} href The URL of the whole text.
  */
 export function longText(text, href, limit = LONG_TEXT) {
-  const whole = el('a', { href, target: '_blank' }, 'Open the whole text');
+  const whole = el('a', { href, target: '_blank' }, 'Open the full text');
   return [
     el('pre', { tabindex: 0 }, shorten(text, limit)),
-    text.length > limit && note('This is only the beginning. ', whole),
+    text.length > limit && note('Truncated. ', whole),
   ];
 }
 

@@ -46,9 +46,9 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// Creates the access rules. Without a token all requests that reach `listen` are allowed. On a
-    /// loopback address, though, `Host` has to be an IP address or `localhost`. Otherwise a page
-    /// could point its own name to 127.0.0.1 (DNS rebinding) and count as the same site.
+    /// Creates the access rules. Without a token, all requests that reach `listen` are allowed,
+    /// except that on a loopback address `Host` must be an IP address or `localhost`. Otherwise a
+    /// web page could point its own name at 127.0.0.1 (DNS rebinding) and count as the same site.
     pub fn new(token: Option<&str>, listen: IpAddr) -> Self {
         let token = token.map(|token| Sha256::digest(token).into());
         let checks_host_name = token.is_none() && listen.to_canonical().is_loopback();

@@ -20,7 +20,7 @@ pub(crate) fn usual_port(scheme: &str) -> Option<&'static str> {
     }
 }
 
-/// A web origin: `https://name` or `http://name:port`. `*` stands for any site.
+/// A web origin: `https://name` or `http://name:port`. `*` matches any site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin(String);
 

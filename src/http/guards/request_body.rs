@@ -35,6 +35,8 @@ pub(crate) const MAX_BODY: usize = 1 << 20;
 const AROUND_VALUE: usize = 16 << 10;
 /// Bytes of a body that are read at most.
 const MAX_READ_BODY: usize = MAX_BODY + AROUND_VALUE;
+/// The same for `POST /gossip`, whose payload may be in Base64.
+const MAX_READ_MESSAGE: usize = MAX_BODY.div_ceil(3) * 4 + AROUND_VALUE;
 /// Byte and time limits for draining an oversized body before the error is sent.
 const MAX_DRAINED: usize = 32 << 20;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -126,7 +128,8 @@ async fn read_body(request: Request, charge: &mut BodyCharge) -> Result<Buffered
         return Err(too_long());
     }
 
-    let length = body.size_hint().exact().map(|length| length.min(MAX_READ_BODY as u64) as usize);
+    let most = if parts.uri.path().ends_with("/gossip") { MAX_READ_MESSAGE } else { MAX_READ_BODY };
+    let length = body.size_hint().exact().map(|length| length.min(most as u64) as usize);
     let mut body = body.into_data_stream();
 
     // The first read sends `100 Continue` to a client that waits for it. If the budget is nearly
@@ -137,7 +140,7 @@ async fn read_body(request: Request, charge: &mut BodyCharge) -> Result<Buffered
         reserve(0).await?;
     }
 
-    match read_parts(&mut body, length, parts.extensions.get(), charge).await {
+    match read_parts(&mut body, length, most, parts.extensions.get(), charge).await {
         Ok(bytes) => {
             let request = Request::from_parts(parts, Body::from(bytes.clone()));
             Ok(BufferedRequest { request, body: bytes })
@@ -158,11 +161,13 @@ async fn read_body(request: Request, charge: &mut BodyCharge) -> Result<Buffered
 /// Collects the parts of a body within the limits on its size and time. `charge`, its share of the
 /// clients' budget of memory, grows with them.
 ///
-/// `length` is that of the whole body, if it is known. `lane` is set if the request runs on the
-/// threads that are reserved for locks or health checks, which take only short bodies.
+/// `length` is that of the whole body, if it is known, and `most` its limit. `lane` is set if the
+/// request runs on the threads that are reserved for locks or health checks, which take only short
+/// bodies.
 async fn read_parts(
     body: &mut BodyDataStream,
     length: Option<usize>,
+    most: usize,
     lane: Option<&Arc<WantedLane>>,
     charge: &mut BodyCharge,
 ) -> Result<Bytes, ApiError> {
@@ -174,7 +179,7 @@ async fn read_parts(
         let part = part.map_err(|_| bad("the body ends too early"))?;
         let arrived = bytes.len() + part.len();
         let paused = Instant::now();
-        if arrived > MAX_READ_BODY {
+        if arrived > most {
             return Err(too_long());
         }
 
@@ -190,7 +195,7 @@ async fn read_parts(
         {
             lane.enter(Lane::Bulk).await;
         }
-        charge.raise_to(arrived, BODY_COPIES * length.unwrap_or(MAX_READ_BODY)).await?;
+        charge.raise_to(arrived, BODY_COPIES * length.unwrap_or(most)).await?;
 
         // Those waits do not count against the client, and each part earns it more time.
         deadline += paused.elapsed() + Duration::from_secs_f64(part.len() as f64 / SLOWEST_RATE);
@@ -335,7 +340,9 @@ impl Tree {
         // the text.
         let Structure { objects, bytes } = Structure::of(text);
         if objects > MAX_OBJECTS || bytes > MAX_STRUCTURE_BYTES {
-            return Err(bad(format!("{what} has too many objects or items outside of a value")));
+            return Err(bad(format!(
+                "{what} has too many objects or items outside of a value; split a long list into several requests"
+            )));
         }
 
         let tree_bytes = TREE_BYTES * bytes;

@@ -22,7 +22,7 @@ pub(crate) enum NotExactly {
     #[error("is not JSON: {0}")]
     NotJson(serde_json::Error),
     /// A number would change in a round trip.
-    #[error("has the number {0}, which would come back as {1}; write it as a text")]
+    #[error("has the number {0}, which would come back as {1}; write it as a string")]
     Number(String, String),
 }
 

@@ -61,14 +61,14 @@ impl EncodeMetric for Histogram {
 
 /// The metrics of the HTTP clients: their budget of memory, and the refusals because of the load.
 fn of_clients() -> impl Iterator<Item = Metric> {
-    let help = "Bytes that HTTP clients take of their budget";
+    let help = "Bytes of memory used by HTTP clients";
     let used = MetricKind::Gauge.metric("client_memory_bytes", help, BUDGET.used() as u64);
 
-    let help = "Bytes of that budget; from three quarters on, new work waits";
+    let help = "Memory budget for HTTP clients in bytes; new work waits once 75% is used";
     let limit =
         MetricKind::Gauge.metric("client_memory_limit_bytes", help, MAX_CLIENT_BYTES as u64);
 
-    let help = "HTTP clients that were refused or disconnected because of the load, by reason";
+    let help = "HTTP clients rejected or disconnected because of load, by reason";
     let counts = Overload::LABELS.map(|(why, label)| (label, BUDGET.refusals(why)));
     let refused = MetricKind::Counter.family("clients_refused", help, "reason", counts);
 
@@ -88,9 +88,9 @@ pub(crate) fn answer(mut metrics: Vec<Metric>, syncs: &Timings) -> Response {
         }
     }
 
-    let help = "Time of each commit to the disk, with its sync";
+    let help = "Duration of disk commits, including the sync";
     registry.register("disk_sync_seconds", help, syncs.read());
-    let help = "Time until the answer to an HTTP request begins, without those that wait on purpose: claims, watches, queries, imports and writes with copies";
+    let help = "Time until an HTTP response starts, excluding requests that wait by design: locks, watches, queries, imports and writes with copies";
     registry.register("request_seconds", help, REQUEST_TIMES.read());
 
     let mut text = String::new();

@@ -41,18 +41,17 @@ use crate::{http::json, http::views};
 
 type PathOf<T> = Result<Path<T>, PathRejection>;
 
-/// Returns all routes of a peer. A program may `nest` them below a path of its own, such as
-/// `/cluster`.
+/// Returns all routes of a peer. You can `nest` them under your own path, such as `/cluster`.
 ///
-/// That path should have none of the segments `kvs`, `claims`, `queries`, `answers`, `view`,
-/// `gossip` and `replica`. The server recognises a route by the first such segment, so it would
-/// take `/gossip/health` for an ordinary request below `/gossip`. Health checks and lock renewals
-/// would then lose the capacity that is reserved for them, and could be refused under load like any
-/// other request.
+/// That path should not contain the segments `kvs`, `claims`, `queries`, `answers`, `view`,
+/// `gossip` or `replica`. The server recognises a route by the first such segment, so it would
+/// treat `/gossip/health` as an ordinary request under `/gossip`. Health checks and lock renewals
+/// would then lose their reserved capacity, and could be rejected under load like any other
+/// request.
 ///
-/// **The routes check no access.** [`serve`](crate::http::serve) does that, also for the program's
-/// own routes. With another server, each client and each web page can use them, unless the program
-/// guards them.
+/// **The routes have no access control.** [`serve`](crate::http::serve) adds it, and covers your
+/// own routes too. With another server, any client or web page can use the routes unless you
+/// protect them.
 pub fn routes(peer: PeerHandle, log: EventLog) -> Router {
     let long_requests = LongRequests::new(&peer);
     // The commands of clients wait behind the peer's own work, unless a handler makes them urgent.

@@ -112,7 +112,7 @@ fn payload_of(body: &[u8]) -> Result<String, ApiError> {
         Value::Null => Ok(String::new()),
         Value::Object(mut fields) => match fields.remove("payload") {
             Some(Value::String(text)) => Ok(text),
-            Some(other) if !is_unset(&other) => Err(bad("payload has to be a text")),
+            Some(other) if !is_unset(&other) => Err(bad("payload must be a string")),
             _ => Ok(String::new()),
         },
         _ => Err(bad("the body has to be an object, such as {\"payload\": \"text\"}")),

@@ -28,12 +28,12 @@ use crate::proto::message::Role;
 use crate::proto::seed::{Outcome, SeedMachine};
 use crate::{http::json, http::views};
 
-/// Returns all routes of a seed. A program may `nest` them below a path of its own, chosen as for
-/// [`peer_routes`](crate::http::peer_routes).
+/// Returns all routes of a seed. You can `nest` them under your own path, with the same rules as
+/// for [`peer_routes`](crate::http::peer_routes).
 ///
-/// **The routes check no access.** [`serve`](crate::http::serve) does that, also for the program's
-/// own routes. With another server, each client and each web page can use them, unless the program
-/// guards them.
+/// **The routes have no access control.** [`serve`](crate::http::serve) adds it, and covers your
+/// own routes too. With another server, any client or web page can use the routes unless you
+/// protect them.
 pub fn routes(seed: SeedHandle, log: EventLog) -> Router {
     let long_requests = LongRequests::new(&seed);
     let page = dashboard::routes(Role::Seed, &seed.address());

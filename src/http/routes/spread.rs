@@ -142,12 +142,12 @@ pub(crate) async fn answer(
     let id = id_of(&path_of(id)?)?;
 
     let found = peer.look(move |machine| {
-        let entry = machine.rumors().list().find(&id)?;
+        let (entry, index) = machine.rumors().list().find(&id)?;
         let published = machine.by_wall(entry.published_by_age());
         let members = machine.members().members();
         let members: Vec<_> =
             members.map(|(address, record)| Member::of(address, record)).collect();
-        Some((MessageView::of(machine, entry), published, members))
+        Some((MessageView::of(machine, id, entry, index), published, members))
     });
     let (message, published, members) = found.await?.ok_or_else(no_such_message)?;
 

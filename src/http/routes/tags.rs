@@ -77,7 +77,7 @@ async fn show(State(peer): State<PeerHandle>) -> Served {
 /// The tags of a body by name. None stands for null.
 type Fields = BTreeMap<Arc<str>, Option<Arc<str>>>;
 
-/// Parses a body that is an object of texts and nulls. `wrong` makes the error for any other body.
+/// Parses a body that is an object of strings and nulls. `wrong` makes the error for any other body.
 fn fields_of(body: &[u8], wrong: fn() -> ApiError) -> Result<Fields, ApiError> {
     let _charge = Tree::charge(Lane::Bulk, body, "the body")?;
     let fields: Map<String, Value> =
@@ -90,7 +90,7 @@ fn fields_of(body: &[u8], wrong: fn() -> ApiError) -> Result<Fields, ApiError> {
 
 /// Answers `PUT /tags`: replaces all tags of this peer. A field that is null counts as left out.
 async fn replace(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served {
-    let wrong = || bad("the body has to be an object of texts, such as {\"role\": \"web\"}");
+    let wrong = || bad("the body must be an object of strings, such as {\"role\": \"web\"}");
     let fields = fields_of(&body, wrong)?.into_iter();
     let new: TagMap = fields.filter_map(|(name, value)| Some((name, value?))).collect();
     for (name, value) in new.iter() {
@@ -105,7 +105,7 @@ async fn replace(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Serve
 async fn merge(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served {
     let wrong = || {
         bad(
-            "the body has to be an object of texts and nulls, such as {\"role\": \"web\", \"old\": null}",
+            "the body must be an object of strings and nulls, such as {\"role\": \"web\", \"old\": null}",
         )
     };
     let patch = fields_of(&body, wrong)?;

@@ -190,7 +190,8 @@ fn parse(line: &[u8]) -> Result<ImportLine, String> {
 /// Reads the key and its values from one line of a backup. With the field `add`, the values will
 /// be kept beside the key's present ones. Values whose deadline has passed are only counted.
 fn key_line_of(fields: &Fields<'_>) -> Result<KeyLine, String> {
-    let key: Arc<str> = fields.tree("key")?.as_str().ok_or("it has no key that is a text")?.into();
+    let key: Arc<str> =
+        fields.tree("key")?.as_str().ok_or("it has no key that is a string")?.into();
     let texts = fields.values()?;
     let ttls = fields.times(TTL, texts.len())?;
     let deadlines = fields.times(EXPIRES, texts.len())?;

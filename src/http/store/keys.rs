@@ -164,7 +164,7 @@ fn edit_of(write: &Value, value: Option<&[u8]>) -> Result<(Edit, Condition), Str
     }
 
     let key = fields.get("key").and_then(Value::as_str).filter(|key| !key.is_empty());
-    let key = key.ok_or("has no key that is a text")?;
+    let key = key.ok_or("has no key that is a string")?;
 
     // A delete is an edit without a value.
     let text = value.filter(|text| *text != b"null");

@@ -22,9 +22,9 @@ const FINGERPRINT: usize = 8;
 /// key adds one hash per unauthenticated connection.
 pub(crate) const MAX_KEYS: usize = 16;
 
-/// One pre-shared key. It grants access to the network, so `Debug` hides it.
+/// A pre-shared key. It grants access to the network, so `Debug` hides it.
 ///
-/// Needs the feature `encryption`.
+/// Requires the `encryption` feature.
 #[derive(Clone, PartialEq, Eq)]
 pub struct NetworkKey([u8; KEY]);
 
@@ -35,18 +35,18 @@ impl fmt::Debug for NetworkKey {
 }
 
 impl NetworkKey {
-    /// A fresh key from the system's randomness.
+    /// Generates a new key with the system's random number generator.
     ///
     /// # Errors
     ///
-    /// If the system's random number generator fails.
+    /// Fails if the system's random number generator fails.
     pub fn fresh() -> Result<Self, rand::rngs::SysError> {
         let mut key = [0; KEY];
         SysRng.try_fill_bytes(&mut key)?;
         Ok(Self(key))
     }
 
-    /// The key as a line of a key file: 64 hexadecimal digits.
+    /// Returns the key as a line for a key file: 64 hexadecimal digits.
     pub fn line(&self) -> String {
         const_hex::encode(self.0)
     }
@@ -76,18 +76,18 @@ impl NetworkKey {
     }
 }
 
-/// The text is not a list of keys.
+/// The string is not a valid list of keys.
 ///
-/// Needs the feature `encryption`.
+/// Requires the `encryption` feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadKeys {
-    /// A line is not a key. The line itself is not shown, because it may be a key with a typing
-    /// error.
+    /// A line is not a valid key. The error omits the line, because it may be a real key with a
+    /// typo.
     #[error(
         "line {0} is no key; a key has 64 hexadecimal digits, and `peer --generate-key` makes one"
     )]
     Line(usize),
-    /// There is no key.
+    /// The list is empty.
     #[error("it has no key; add one, which `peer --generate-key` makes")]
     Empty,
     /// There are more keys than `MAX_KEYS`.
@@ -95,24 +95,24 @@ pub enum BadKeys {
     TooMany,
 }
 
-/// The keys of a network: all are accepted, and a caller tries them in order.
+/// The keys of a network. All of them are accepted, and an outgoing connection tries them in order.
 ///
-/// Needs the feature `encryption`.
+/// Requires the `encryption` feature.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetworkKeys(Vec<NetworkKey>);
 
 impl NetworkKeys {
-    /// A short text for each key, in the order of the file. Equal keys have equal fingerprints, and
+    /// Returns a short string for each key, in file order. Equal keys have equal fingerprints, and
     /// a fingerprint does not reveal its key.
     pub fn fingerprints(&self) -> Vec<String> {
         self.0.iter().map(NetworkKey::fingerprint).collect()
     }
 
-    /// Reads keys, one per line. Blank lines are skipped, and `#` starts a comment.
+    /// Parses keys, one per line. Blank lines are skipped, and `#` starts a comment.
     ///
     /// # Errors
     ///
-    /// If a line is not a valid key, or there are no keys or too many.
+    /// Fails if a line is not a valid key, or there are no keys or too many.
     pub fn parse(text: &str) -> Result<Self, BadKeys> {
         let mut keys = Vec::new();
         for (number, line) in (1..).zip(lines(text)) {
@@ -130,12 +130,12 @@ impl NetworkKeys {
         if keys.is_empty() { Err(BadKeys::Empty) } else { Ok(Self(keys)) }
     }
 
-    /// A list with one key.
+    /// Creates a list with one key.
     pub fn of(key: NetworkKey) -> Self {
         Self(vec![key])
     }
 
-    /// Number of keys, at least 1.
+    /// Returns the number of keys, which is at least 1.
     pub fn count(&self) -> usize {
         self.0.len()
     }

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use ed25519_dalek::{Signer, SigningKey};
+use ed25519_dalek::{Signer, SigningKey, Verifier, VerifyingKey};
 use snow::resolvers::{BoxedCryptoResolver, DefaultResolver};
 
 /// Bytes of an authentication tag.
@@ -46,6 +46,36 @@ impl FastKey {
             #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
             Self::Graviola(key) => key.sign(message),
             Self::Portable(key) => key.sign(message).to_bytes(),
+        }
+    }
+}
+
+/// A public key, in the form that is fastest on this processor.
+#[derive(Clone, Debug)]
+pub(super) enum FastPublicKey {
+    #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+    Graviola(Arc<graviola::signing::eddsa::Ed25519VerifyingKey>),
+    Portable(Arc<VerifyingKey>),
+}
+
+impl FastPublicKey {
+    pub(crate) fn new(key: VerifyingKey) -> Self {
+        #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+        if graviola::util::is_cpu_supported()
+            && let Ok(key) =
+                graviola::signing::eddsa::Ed25519VerifyingKey::from_bytes(key.as_bytes())
+        {
+            return Self::Graviola(Arc::new(key));
+        }
+        Self::Portable(Arc::new(key))
+    }
+
+    /// Checks the equation without the cofactor (RFC 8032, section 5.1.7), as both libraries do.
+    pub(crate) fn verifies(&self, message: &[u8], signature: &[u8; 64]) -> bool {
+        match self {
+            #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+            Self::Graviola(key) => key.verify(signature, message).is_ok(),
+            Self::Portable(key) => key.verify(message, &signature.into()).is_ok(),
         }
     }
 }

@@ -6,14 +6,15 @@
 
 use std::fmt;
 use std::future::poll_fn;
+use std::ops::Range;
 use std::str::FromStr;
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 
 use super::mailbox::{
-    Clocks, KeptMessage, Listed, Mail, Outline, Portion, Positioned, Reading, Resumed, Resumption,
-    Selector, Subscriber, SubscriberId,
+    Clocks, KeptRun, Listed, Mail, Outline, Piece, Portion, Reading, Resumed, Resumption, Selector,
+    Subscriber, SubscriberId,
 };
 use super::read_marks::{ReadMarks, WasRead, hex};
 use super::recent::Missed;
@@ -22,8 +23,7 @@ use crate::node::library::handle::Stopped;
 use crate::node::library::peer::PeerHandle;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::{AGE_ERROR, MAX_AGE};
-use crate::proto::machine::delivery::{Audience, Delivered, Delivery, Incomplete};
-use crate::proto::message::topic::TopicFilter;
+use crate::proto::machine::delivery::{Audience, Delivered, DeliveredGossip, Incomplete};
 use crate::proto::peer::PeerMachine;
 
 /// The feeds that may wait in the host's inbox to begin in the past. Each may want the whole
@@ -161,29 +161,23 @@ impl Beginning {
     }
 }
 
-/// The outline of the message at a position, if the message list still has it.
+/// The outline of the delivery that includes a position, if the peer remembers it.
 fn listed_outline(machine: &PeerMachine, position: u64) -> Option<Outline<'_>> {
-    let (message, _) = machine.rumors().deliveries().get(machine.rumors().list(), position)?;
-    Some(Outline {
-        whole_payload: message.borrowed_payload(),
-        published: message.published_by_age(),
-    })
+    let delivery = machine.rumors().deliveries().get(machine.rumors().list(), position)?;
+    let held = delivery.held.map(|held| (held.messages(), held.published_by_age()));
+    Some(Outline { positions: delivery.numbers, audience: delivery.audience, held })
 }
 
-/// The delivery at a position, if the message list still has its message.
+/// The delivery that includes a position, if the message list still has its messages.
 fn listed_delivery(machine: &PeerMachine, position: u64) -> Option<Delivered> {
-    let deliveries = machine.rumors().deliveries();
-    let (message, mark) = deliveries.get(machine.rumors().list(), position)?;
-    let arrived = message.received();
+    let delivery = machine.rumors().deliveries().get(machine.rumors().list(), position)?;
+    let held = delivery.held?;
+    let arrived = held.received();
 
     // The list does not keep the neighbour that has passed a message on, and no stream shows that.
-    let message = Delivery {
-        id: *message.id,
-        gossip: message.outgoing(arrived),
-        from: None,
-        incomplete: mark,
-    };
-    Some(Delivered { message, at: arrived, arrived, audience: deliveries.audience(position) })
+    let gossip = held.outgoing(arrived);
+    let message = DeliveredGossip { id: *held.id, gossip, from: None, incomplete: delivery.mark };
+    Some(Delivered { message, at: arrived, arrived, audience: delivery.audience })
 }
 
 /// A gap before the first message of a feed.
@@ -200,15 +194,27 @@ struct Opening {
     end: u64,
 }
 
-/// A message of a feed.
-pub(crate) struct FedMessage<'a> {
-    pub message: &'a KeptMessage,
-    /// The time of its arrival by the wall clock.
+/// Consecutive messages of a feed, which have all in common but their ids, topics and payloads.
+pub(crate) struct FedMessages<'a> {
+    pub run: &'a KeptRun,
+    /// Their indices in `run`.
+    pub indices: Range<usize>,
+    /// The time of their arrival by the wall clock.
     pub received: Time,
-    /// Why it is incomplete for this client, if it is.
+    /// Why they are incomplete for this client, if they are.
     pub incomplete: Option<Incomplete>,
-    /// The cursor behind it.
-    pub cursor: &'a Cursor,
+    /// The position of the first message of `run`.
+    position: u64,
+    cursor: &'a mut Cursor,
+}
+
+impl FedMessages<'_> {
+    /// Moves the cursor behind the message at an index, and returns it.
+    pub(crate) fn cursor_after(&mut self, index: usize) -> &Cursor {
+        self.cursor.position = self.position + index as u64 + 1;
+        self.cursor.read.add(self.run.tag(), self.run.published(), self.run.number(index));
+        self.cursor
+    }
 }
 
 /// The messages of a peer for one client.
@@ -227,16 +233,14 @@ pub(crate) struct MessageFeed {
 }
 
 impl MessageFeed {
-    /// Opens a client's stream of the messages that match the filter, or of all, from `start` on.
+    /// Opens a client's stream of the messages that match the selectors, from `start` on.
     /// `room` returns the bytes that the HTTP clients leave of their budget.
     pub(crate) async fn open(
         peer: &PeerHandle,
         start: Start,
-        filter: Option<&TopicFilter>,
+        selectors: Vec<Selector>,
         room: fn() -> usize,
     ) -> Result<Self, Stopped> {
-        let selectors = filter.map_or_else(|| vec![Selector::All], Selector::all_of);
-
         let _turn = match start {
             Start::Now => None,
             Start::Oldest | Start::After { .. } => OPENING_IN_PAST.acquire().await.ok(),
@@ -264,7 +268,6 @@ impl MessageFeed {
             positions: deliveries.numbers(),
             outline: &|position| listed_outline(machine, position),
             get: &|position| listed_delivery(machine, position),
-            audience: &|position| deliveries.audience(position),
         };
 
         let wants_added_past = matches!(start, Start::After { wants_added_past: true, .. });
@@ -333,7 +336,7 @@ impl MessageFeed {
     pub(crate) fn take(
         &mut self,
         portion: Portion,
-        show: &mut dyn FnMut(FedMessage<'_>),
+        show: &mut dyn FnMut(&mut FedMessages<'_>),
     ) -> Missed {
         if let Some(FirstGap { missed, unfetched }) = self.first_gap.take() {
             self.cursor.unfetched = unfetched;
@@ -347,14 +350,9 @@ impl MessageFeed {
                 self.cursor.unfetched = self.cursor.unfetched.saturating_add(count);
                 Missed::Some(count)
             }
-            Mail::Messages(messages) => {
-                for item in &messages {
-                    if self.pass(item) {
-                        let received = clocks.by_wall(item.message.arrived);
-                        let incomplete = self.mark_of(&item.message);
-                        let cursor = &self.cursor;
-                        show(FedMessage { message: &item.message, received, incomplete, cursor });
-                    }
+            Mail::Messages(pieces) => {
+                for piece in pieces {
+                    self.pass(piece, clocks, show);
                 }
                 Missed::Nothing
             }
@@ -364,43 +362,61 @@ impl MessageFeed {
         missed
     }
 
-    /// Moves the cursor past a message. Returns whether the client gets it.
-    fn pass(&mut self, Positioned { position, message }: &Positioned) -> bool {
-        self.cursor.position = position + 1;
+    /// Passes those messages of a piece to `show` that the client gets, and marks them as read.
+    fn pass(&mut self, piece: Piece, clocks: Clocks, show: &mut dyn FnMut(&mut FedMessages<'_>)) {
+        let Piece { position, run, mut indices } = piece;
+        if !run.is_for(self.cursor.began) {
+            return;
+        }
 
         // `read_before` recognises the messages that the client has had before a restart of the
         // peer. It had them all by the time it `reached` this run. Once they are too old to arrive
         // again, `read_before` is cleared. That shortens the cursor, which is sent with each
         // message.
-        if message.arrived.since(self.cursor.reached) > MAX_AGE + AGE_ERROR {
+        if run.arrived.since(self.cursor.reached) > MAX_AGE + AGE_ERROR {
             self.cursor.read_before = ReadMarks::default();
         }
 
-        let is_wanted = message.is_for(self.cursor.began) && self.is_new(message);
-        if is_wanted {
-            self.cursor.read.add(message.tag(), message.published(), message.number());
+        // The client may have had only the first messages of a batch.
+        while !indices.is_empty() {
+            let read_before = &self.cursor.read_before;
+            let was_read_at =
+                |index| read_before.was_read(run.tag(), run.published(), run.number(index));
+            let was_read = was_read_at(indices.start);
+            let end = indices.clone().find(|index| was_read_at(*index) != was_read);
+            let alike = indices.start..end.unwrap_or(indices.end);
+            indices.start = alike.end;
+            if !self.is_new(&run, &was_read) {
+                continue;
+            }
+
+            // A message that is in turn in this run of the peer is still out of turn if the client
+            // may have had a later one of its publisher in another run.
+            let mut fed = FedMessages {
+                run: &run,
+                indices: alike,
+                received: clocks.by_wall(run.arrived),
+                incomplete: run
+                    .mark()
+                    .or((was_read != WasRead::No).then_some(Incomplete::OutOfTurn)),
+                position,
+                cursor: &mut self.cursor,
+            };
+            show(&mut fed);
+            fed.cursor_after(indices.start - 1);
         }
-        is_wanted
     }
 
-    /// Whether a message is new to the client. Its age alone does not show that, because a copy may
-    /// have waited on a link.
-    fn is_new(&self, message: &KeptMessage) -> bool {
-        let Cursor { began, reached, read_before, .. } = &self.cursor;
-        match read_before.was_read(message.tag(), message.published(), message.number()) {
-            WasRead::No => message.published_by_age() >= *began,
-            _ if self.may_repeat => message.published_by_age() >= *began,
+    /// Whether messages are new to the client. Their age alone does not show that, because a copy
+    /// may have waited on a link.
+    fn is_new(&self, run: &KeptRun, was_read: &WasRead) -> bool {
+        let Cursor { began, reached, .. } = &self.cursor;
+        match was_read {
+            WasRead::No => run.published_by_age() >= *began,
+            _ if self.may_repeat => run.published_by_age() >= *began,
             WasRead::Yes => false,
-            WasRead::Unknown => message.published_by_age() >= *reached,
+            WasRead::Unknown => run.published_by_age() >= *reached,
         }
-    }
-
-    /// Why a message is incomplete for the client. One that is in turn in this run of the peer is
-    /// still out of turn if the client may have had a later one of its publisher in another run.
-    fn mark_of(&self, message: &KeptMessage) -> Option<Incomplete> {
-        let was_read =
-            self.cursor.read_before.was_read(message.tag(), message.published(), message.number());
-        message.mark().or((was_read != WasRead::No).then_some(Incomplete::OutOfTurn))
     }
 }
 
@@ -425,14 +441,14 @@ mod tests {
     }
 
     async fn open_quiet_topic(peer: &Peer, start: Start) -> MessageFeed {
-        let filter = TopicFilter::new(&["quiet"], &[]);
-        MessageFeed::open(&peer.handle(), start, Some(&filter), || usize::MAX).await.unwrap()
+        let selectors = vec![Selector::Topic("quiet".into())];
+        MessageFeed::open(&peer.handle(), start, selectors, || usize::MAX).await.unwrap()
     }
 
     #[tokio::test]
     async fn a_feed_that_begins_with_a_gap_is_synced_without_a_further_message() {
         let peer = start_alone().await;
-        peer.publish_to("other", "unwanted").await.unwrap();
+        peer.publish("other", "unwanted").await.unwrap();
         let of_another_run = Start::After { last: Some(Cursor::default()), wants_added_past: true };
         let mut feed = open_quiet_topic(&peer, of_another_run).await;
 

@@ -35,10 +35,10 @@ impl Accepted {
 /// The bound on a publisher's stay in the line.
 pub(crate) enum WaitLimit {
     /// It gets `Busy` once none of its payloads was accepted for this time.
-    #[cfg_attr(not(feature = "http"), allow(dead_code))]
     Patience(Duration),
-    /// It may wait for ever, so it holds a share of the bytes for such publishers.
-    Bytes { _share: OwnedSemaphorePermit },
+    /// It may wait for ever, so it holds a share of the bytes for such publishers, unless it is
+    /// unordered.
+    Bytes { _share: Option<OwnedSemaphorePermit> },
 }
 
 /// A publisher with its payloads: one message, or a part of a list.
@@ -95,10 +95,9 @@ impl Drop for Waiting {
 /// So only the first publisher is served, and the others wait while room gathers for it. A list
 /// takes the room that there is at its turn, and goes to the end of the line with its rest.
 ///
-/// Two kinds of message pass the line if they fit: an unordered one, and one of a caller that does
-/// not wait. An unordered message that does not fit waits in front of the ordered ones. A flood of
-/// either kind soon uses up the room. The next room is then *reserved* for the first ordered
-/// publisher, so that the line still moves.
+/// An unordered message passes the line if it fits, and otherwise waits in front of the ordered
+/// ones. A flood of them soon uses up the room. The next room is then *reserved* for the first
+/// ordered publisher, so that the line still moves.
 ///
 /// The host calls [`Self::serve_next`] after each input, and at [`Self::wake_at`]. It gives the
 /// payloads to the machine, and passes the machine's reply to [`Self::on_accepted`].
@@ -121,13 +120,8 @@ impl PublishLine {
     }
 
     /// Whether the next room is reserved for the first ordered publisher.
-    pub(crate) fn is_room_reserved(&self) -> bool {
+    fn is_room_reserved(&self) -> bool {
         self.was_passed && !self.ordered.is_empty()
-    }
-
-    /// Reserves the next room for the first ordered publisher, if there is one.
-    pub(crate) fn reserve_room(&mut self) {
-        self.was_passed = !self.ordered.is_empty();
     }
 
     /// Refuses the publishers that wait for a result, because the peer stops. Returns the number of
@@ -152,7 +146,7 @@ impl PublishLine {
         &mut self,
         now: Time,
         fits: &dyn Fn(&Waiting) -> bool,
-    ) -> Option<&Waiting> {
+    ) -> Option<&mut Waiting> {
         while let Some(publisher) = self.arrived.pop_front() {
             if !publisher.is_ordered && !publisher.is_abandoned() && fits(&publisher) {
                 return Some(self.served.insert(publisher));
@@ -182,11 +176,17 @@ impl PublishLine {
         self.served.as_ref().is_some_and(|publisher| publisher.caller.is_some())
     }
 
-    /// Handles the machine's reply to the payloads of the publisher that was served last.
-    pub(crate) fn on_accepted(&mut self, now: Time, Accepted { ids, rest }: Accepted) {
+    /// Handles the machine's reply to the payloads of the publisher that was served last. Those
+    /// that were not accepted are `left`.
+    pub(crate) fn on_accepted(
+        &mut self,
+        now: Time,
+        Accepted { ids, rest }: Accepted,
+        left: Vec<Bytes>,
+    ) {
         let Some(mut publisher) = self.served.take() else { return };
         let has_progress = !ids.is_empty();
-        publisher.payloads.drain(..ids.len());
+        publisher.payloads = left;
         publisher.ids.extend(ids);
 
         // The first payload had room. If it is refused all the same, another turn would not help.
@@ -266,7 +266,8 @@ mod tests {
                     self.published.push(payload.len());
                     accepted.ids.push(MessageId([0; 32]));
                 }
-                self.line.on_accepted(now, accepted);
+                let left = publisher.payloads.split_off(accepted.ids.len());
+                self.line.on_accepted(now, accepted, left);
             }
         }
     }
@@ -303,17 +304,16 @@ mod tests {
     }
 
     #[test]
-    fn room_is_reserved_for_one_turn_and_only_while_a_publisher_waits() {
+    fn an_ordered_publisher_that_was_passed_gets_the_next_room() {
         let mut host = Host::default();
-        host.line.reserve_room();
         let _waiting = [100, 100].map(|length| host.publish(&[length], true));
         assert!(!host.line.is_room_reserved());
 
-        host.line.reserve_room();
+        let _passing = [1, 1].map(|length| host.publish(&[length], false));
         host.add_room(99);
-        assert!(host.line.is_room_reserved());
-        host.add_room(1);
-        assert!(!host.line.is_room_reserved());
+        assert_eq!(host.published, [1]);
+        host.add_room(3);
+        assert_eq!(host.published, [1, 100, 1]);
     }
 
     #[test]

@@ -195,21 +195,22 @@ impl<T> Recent<T> {
 /// The number of items that a follower has missed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Missed {
-    /// No item.
+    /// Nothing was missed.
     Nothing,
-    /// This many items, which are no longer kept.
+    /// This many items were missed, and are no longer kept.
     Some(u64),
-    /// The follower resumes with a number from another run of the node, so the count is unknown.
+    /// The count is unknown, because the follower resumed with a number from another run of the
+    /// node.
     Unknown,
 }
 
-/// The items that a follower gets at once.
+/// The items that a follower receives together.
 #[derive(Debug)]
 pub struct News<T> {
     /// The number of items missed just before these.
     pub missed: Missed,
-    /// Items and their numbers, in order. Changes of the store include all keys of a batch of
-    /// writes, or none.
+    /// The items with their numbers, in order. Store changes include either all keys of a batch or
+    /// none.
     pub items: Vec<(u64, Arc<T>)>,
 }
 
@@ -224,7 +225,7 @@ pub(crate) struct SizedNews<T> {
     pub ends_step: Vec<bool>,
 }
 
-/// A [`Stream`] of the log lines or store changes of a node, in batches.
+/// A [`Stream`] of a node's log lines or store changes, several at a time.
 ///
 /// ```
 #[doc = include_str!("../../example_setup.txt")]
@@ -255,7 +256,7 @@ impl<T> Follower<T> {
         Self { _guard: Some(Mutex::new(Box::new(guard))), ..self }
     }
 
-    /// The number of the next item.
+    /// Returns the number of the next item.
     pub fn number(&self) -> u64 {
         self.next
     }
@@ -272,8 +273,8 @@ impl<T> Follower<T> {
         self.is_lost
     }
 
-    /// Waits for new items. None once the node has stopped. Cancel safe: dropping the future loses
-    /// nothing.
+    /// Waits for new items. Returns `None` once the node has stopped. Cancel safe: dropping the
+    /// future loses nothing.
     pub async fn next(&mut self) -> Option<News<T>> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }

@@ -36,9 +36,10 @@ pub(crate) struct QueuedRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Reply {
-    /// Its content.
+    /// The contents of the reply.
     pub payload: Bytes,
-    /// Whether this peer's store may lack writes that the other member had made before its reply.
+    /// Whether this peer's store may be missing writes that the other member made before it
+    /// replied.
     pub is_incomplete: bool,
 }
 

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::claim_waiters::ClaimWaiters;
@@ -27,13 +26,10 @@ use crate::node::library::members::MemberValues;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::earliest;
-use crate::proto::gossip::MAX_PAYLOAD;
 use crate::proto::kv::request::{KeyChange, Reply};
 use crate::proto::machine::RequestId;
 use crate::proto::machine::calls::{CallError, CallReply};
-use crate::proto::machine::commands::{
-    LeaveReport, MemberEvent, PeerCommand, PublishError, ToHost,
-};
+use crate::proto::machine::commands::{LeaveReport, MemberEvent, PeerCommand, ToHost};
 use crate::proto::machine::delivery::Delivered;
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::members::MemberDiff;
@@ -42,17 +38,12 @@ use crate::proto::machine::operator::OperatorReply;
 use crate::proto::membership::tags::TagMap;
 use crate::proto::message::Role;
 use crate::proto::message::call::CallKind;
-use crate::proto::message::id::MessageId;
 use crate::proto::peer::PeerMachine;
-
-/// The result of publishing.
-type Published = Result<MessageId, PublishError>;
 
 /// Callers that wait for answers of a peer, by their request, and the subscribers.
 #[derive(Default)]
 pub struct PeerWaiters {
     requests_made: u64,
-    pub published: BTreeMap<RequestId, oneshot::Sender<Published>>,
     /// The publishers that wait until the peer has room.
     pub(in crate::node) publishers: PublishLine,
     /// Whether the peer has got the command to stop, so that no publisher joins the line.
@@ -103,31 +94,6 @@ impl PeerWaiters {
         self.new_subscribers.push((began, Arc::downgrade(&subscriber)));
         self.new_since = self.new_subscribers.iter().map(|(began, _)| *began).min();
         subscriber
-    }
-
-    /// The command to publish a message without a wait. `answer` gets the result. None if the
-    /// message is refused, because the room is reserved for a publisher that waits.
-    pub fn publish(
-        &mut self,
-        payload: Bytes,
-        is_ordered: bool,
-        answer: oneshot::Sender<Published>,
-    ) -> Option<PeerCommand> {
-        // The machine refuses a payload that is too long, and that caller must not try again.
-        if is_ordered && self.publishers.is_room_reserved() && payload.len() <= MAX_PAYLOAD {
-            let _ = answer.send(Err(PublishError::Busy));
-            return None;
-        }
-
-        let request = self.next_request();
-        self.published.insert(request, answer);
-
-        let RequestId(token) = request;
-        if is_ordered {
-            Some(PeerCommand::Publish { token, payload })
-        } else {
-            Some(PeerCommand::PublishUnordered { token, payload })
-        }
     }
 
     /// The queue for the direct requests of this kind.
@@ -192,6 +158,10 @@ impl Hosted for PeerMachine {
         earliest([for_publishers, waiting.member_values.wake_at(), waiting.mailbox.wake_at()])
     }
 
+    fn before_look(&self) -> Option<PeerCommand> {
+        self.has_open_batch().then_some(PeerCommand::SendBatch)
+    }
+
     fn end_turn(&self, waiting: &mut PeerWaiters, log: &mut HostLog, now: Time) {
         if waiting.ready_since.is_none() && self.is_ready() {
             waiting.ready_since = Some(now);
@@ -221,7 +191,7 @@ impl Hosted for PeerMachine {
 
         let fits = |next: &Waiting| self.can_publish(now, &next.payloads, next.is_ordered);
         let publisher = waiting.publishers.serve_next(now, &fits)?;
-        let payloads = publisher.payloads.clone();
+        let payloads = std::mem::take(&mut publisher.payloads);
         let is_ordered = publisher.is_ordered;
         Some(PeerCommand::PublishAll { request: waiting.next_request(), payloads, is_ordered })
     }
@@ -231,13 +201,8 @@ impl Hosted for PeerMachine {
     /// Those for `Called`, `Left` and `Missed` do not.
     fn on_reply(waiting: &mut PeerWaiters, log: &mut HostLog, clock: Clock, reply: ToHost) {
         match reply {
-            ToHost::Published { token, result } => {
-                // The caller may repeat its call at once, and would take each piece of room.
-                if result == Err(PublishError::Busy) {
-                    waiting.publishers.reserve_room();
-                }
-                answer(&mut waiting.published, log, RequestId(token), result)
-            }
+            // The host publishes with `PublishAll`.
+            ToHost::Published { .. } => {}
             ToHost::Stored { token, reply } => {
                 answer(&mut waiting.stored, log, RequestId(token), reply)
             }
@@ -259,11 +224,11 @@ impl Hosted for PeerMachine {
                     queue.offer(reply_to, from, payload, is_incomplete);
                 }
             }
-            ToHost::Accepted { ids, rest, .. } => {
+            ToHost::Accepted { ids, rest, left, .. } => {
                 if waiting.publishers.is_result_awaited() {
                     log.flush();
                 }
-                waiting.publishers.on_accepted(clock.now(), Accepted { ids, rest });
+                waiting.publishers.on_accepted(clock.now(), Accepted { ids, rest }, left);
             }
             ToHost::Left(report) => {
                 if let Some(left) = waiting.left.take() {

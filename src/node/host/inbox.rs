@@ -118,6 +118,12 @@ pub trait Hosted:
         None
     }
 
+    /// The command that the machine needs before a caller reads it, so that it shows all that the
+    /// callers have done.
+    fn before_look(&self) -> Option<Self::Command> {
+        None
+    }
+
     /// Called after each turn.
     fn end_turn(&self, _waiting: &mut Self::Waiters, _log: &mut HostLog, _now: Time) {}
 

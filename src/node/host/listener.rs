@@ -83,7 +83,7 @@ const LIMITS: MaxConnections = MaxConnections {
     in_all: MAX_CONNECTIONS,
 };
 
-/// The port at which a node listens, for [`Setup::on`](crate::Setup::on).
+/// The port that a node listens on, for [`Setup::on`](crate::Setup::on).
 #[derive(Debug)]
 pub struct Port {
     listener: Listener,
@@ -130,16 +130,16 @@ impl Port {
         }
     }
 
-    /// Writes the node's log to this sink instead of the logger of the process. The sink also gets
-    /// the events that show the payload of a message.
+    /// Writes the node's log to this sink instead of the global logger. The sink also receives the
+    /// events that contain message payloads.
     #[must_use]
     pub fn with_sink(mut self, sink: Arc<dyn Sink>) -> Self {
         self.log.sink = sink;
         self
     }
 
-    /// A port for links and another protocol, which are distinguished by their first bytes. The
-    /// receiver returns the connections that are not links.
+    /// Creates a port that links share with another protocol. Connections are told apart by their
+    /// first bytes, and the receiver yields those that are not links.
     pub fn shared(listener: TcpListener) -> (Self, mpsc::Receiver<TcpStream>) {
         let (other, streams) = mpsc::channel(MAX_CLIENTS);
         (Self { other: Some(other), ..Self::from(listener) }, streams)

@@ -72,7 +72,10 @@ impl Default for Log {
             followed: None,
             dropped: Dropped::default(),
             is_of_program: false,
-            costly_lines: CostlyLines::default(),
+            costly_lines: CostlyLines {
+                has_batched_topics: log::max_level() >= log::Level::Debug,
+                ..CostlyLines::default()
+            },
             clock: Clock::start(),
         }
     }

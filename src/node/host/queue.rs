@@ -81,16 +81,6 @@ impl Unsent {
         })
     }
 
-    /// Writes some of the first `most` bytes. Returns their number.
-    fn write_to(&self, write: &WriteHalf, most: usize) -> io::Result<usize> {
-        if self.pieces.is_empty() {
-            return write.try_write(&[IoSlice::new(self.first(most).next().unwrap_or_default())]);
-        }
-        let slices: Vec<IoSlice<'_>> =
-            self.first(most).take(MAX_PIECES).map(IoSlice::new).collect();
-        write.try_write(&slices)
-    }
-
     /// Removes `written` bytes from the front of the queue, after the socket has accepted them. The
     /// queue is the finished buffers in `pieces`, and then the buffer `last`, which is still being
     /// filled. An emptied buffer gives back its spare memory.
@@ -140,9 +130,9 @@ pub(super) struct SendQueue {
     lengths: VecDeque<usize>,
     /// Encrypts the bytes, if the link is encrypted.
     sealer: Option<Sealer>,
-    /// The encrypted record that is being written.
+    /// The encrypted records that are being written. Together they are about as long as one may be.
     record: Vec<u8>,
-    /// Number of its bytes that were sent.
+    /// Number of their bytes that were sent.
     record_sent: usize,
 }
 
@@ -221,40 +211,46 @@ impl SendQueue {
             self.record.clear();
             self.record_sent = 0;
 
-            let Some((priority, most)) = self.next() else {
+            // Both bands share a write, so that the receiver wakes up once for them.
+            while self.record.len() < MAX_RECORD
+                && let Some((priority, most)) = self.next()
+            {
+                self.seal_record(priority, most.min(MAX_RECORD - self.record.len()))?;
+            }
+            if self.record.is_empty() {
                 self.record.shrink_to(KEPT_CAPACITY);
                 return Ok(());
-            };
-            self.seal_record(priority, most)?;
+            }
         }
     }
 
-    /// Encrypts the next bytes, up to the size of one record. This happens as late as possible. So
-    /// many small frames share one record, and waiting pieces can be shared with other queues.
-    fn seal_record(&mut self, priority: Priority, most: usize) -> io::Result<()> {
+    /// Encrypts the next `bytes` of a band as one record. This happens as late as possible. So many
+    /// small frames share one record, and waiting pieces can be shared with other queues.
+    fn seal_record(&mut self, priority: Priority, bytes: usize) -> io::Result<()> {
         let Some(sealer) = &mut self.sealer else { return Ok(()) };
         let band = if priority == Priority::Urgent { &self.urgent } else { &self.data };
-        let most = most.min(MAX_RECORD);
 
         // The sealer takes one slice, so several pieces have to be copied together.
-        let taken = if band.pieces.is_empty() {
-            let next = band.first(most).next().unwrap_or_default();
-            sealer.seal(next, &mut self.record).map_err(io::Error::other)?;
-            next.len()
-        } else {
-            let next: Vec<u8> = band.first(most).collect::<Vec<_>>().concat();
-            sealer.seal(&next, &mut self.record).map_err(io::Error::other)?;
-            next.len()
+        let sealed = match band.first(bytes).next() {
+            Some(piece) if piece.len() == bytes => sealer.seal(piece, &mut self.record),
+            _ => sealer.seal(&band.first(bytes).collect::<Vec<_>>().concat(), &mut self.record),
         };
+        sealed.map_err(io::Error::other)?;
 
-        self.advance(priority, taken);
+        self.advance(priority, bytes);
         Ok(())
     }
 
     fn write_plain(&mut self, write: &WriteHalf) -> io::Result<()> {
         while let Some((priority, most)) = self.next() {
-            let written = self.band(priority).write_to(write, most)?;
-            self.advance(priority, written);
+            // The data follows the urgent frames in one write, so that the receiver wakes up once.
+            let data_bytes = if priority == Priority::Urgent { self.data.len } else { 0 };
+            let pieces = self.band(priority).first(most).chain(self.data.first(data_bytes));
+            let slices: Vec<IoSlice<'_>> = pieces.take(MAX_PIECES).map(IoSlice::new).collect();
+            let written = write.try_write(&slices)?;
+
+            self.advance(priority, written.min(most));
+            self.advance(Priority::Data, written.saturating_sub(most));
         }
         Ok(())
     }

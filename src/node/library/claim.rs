@@ -29,15 +29,15 @@ const FOR_EVER: Duration = Duration::from_secs(u32::MAX as u64);
 /// sleeps.
 const CLOCK_CHECK: Duration = Duration::from_secs(1);
 
-/// A lock that this peer holds, identified by its name. No other member holds it, until the claim
-/// is released or lost.
+/// A guard for a named lock that this peer holds. No other member holds the lock until it is
+/// released or lost.
 ///
-/// The name is released when this value is dropped. The peer loses it if no quorum of seeds has
-/// answered for most of the lease, or if it leaves.
+/// Dropping the guard releases the lock. The peer loses the lock if it leaves the network, or if it
+/// gets no response from a quorum of seeds for most of the lease.
 ///
-/// A name is granted once this peer's store has what the last holders wrote, unless the claim [is
-/// incomplete](Self::is_incomplete). [`Claim::store`] checks that, and the claim itself, at each
-/// request.
+/// A lock is granted once this peer's store has the previous holders' writes, unless the grant
+/// [is incomplete](Self::is_incomplete). On every request, [`Claim::store`] checks that the writes
+/// are there and that the lock is still held.
 ///
 /// ```
 #[doc = include_str!("../../example_setup.txt")]
@@ -130,46 +130,47 @@ impl Drop for CancelOnDrop {
 }
 
 impl Claim {
-    /// The name.
+    /// Returns the name of the lock.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The fencing token. It is greater than that of any earlier holder. Pass it on with each write
-    /// to another system, and let that system refuse a token lower than the last one. Then a former
-    /// holder that was asleep can do no harm.
+    /// Returns the fencing token, which is greater than that of any earlier holder. Include it in
+    /// every write to another system, and have that system reject a token lower than the last one
+    /// it saw. A former holder that was paused can then do no harm.
     pub fn token(&self) -> u64 {
         self.token.0
     }
 
-    /// Whether the last holder has released the name, or has lost it and may have left its work
+    /// Returns whether the previous holder released the lock, or lost it and may have left its work
     /// half done.
     pub fn last_holder(&self) -> LastHolder {
         self.inherited.last_holder
     }
 
-    /// Whether the name was granted although this peer's store may lack writes of the last holders.
-    /// The grant has waited for those until they stopped arriving
+    /// Returns whether the lock was granted even though this peer's store may be missing writes of
+    /// previous holders. The peer waited for those writes until they stopped arriving
     /// ([`PeerConfig::delivery_wait`](crate::PeerConfig::delivery_wait)). The next holder needs
-    /// them too, unless this one [gives them up](Self::give_up_lost_writes).
+    /// them too, unless this holder [abandons them](Self::give_up_lost_writes).
     pub fn is_incomplete(&self) -> bool {
         self.inherited.is_incomplete
     }
 
-    /// Gives the name up without having done any work. The next holder gets the same
-    /// [`last_holder`](Self::last_holder) as this one. After a drop it would get
+    /// Releases the lock without having done any work. The next holder gets the same
+    /// [`last_holder`](Self::last_holder) as this one, whereas after a drop it would get
     /// [`LastHolder::Released`].
     pub fn decline(mut self) {
         self.guard.is_granted = false;
     }
 
-    /// The store, for the holder of this name. Its requests fail with [`StoreError::Behind`] while
-    /// writes of the last holders may be missing, and with [`StoreError::ClaimLost`] once the claim
-    /// is lost or dropped. So a read finds each write of the last holders that a member still has,
-    /// and no write follows the next holder's grant.
+    /// Returns the fenced store for this lock. Its requests fail with [`StoreError::Behind`] while
+    /// writes of previous holders may be missing, and with [`StoreError::ClaimLost`] once the lock
+    /// is lost or the guard is dropped. So a read sees every write of previous holders that some
+    /// member still has, and no acknowledged write takes effect after a request from the next
+    /// holder.
     ///
     /// A write needs two copies whenever the network has a second member, and fails with
-    /// [`StoreError::FewCopies`] if no other peer takes it. [`Store::copies`] changes that.
+    /// [`StoreError::FewCopies`] if no other peer accepts it. Use [`Store::copies`] to change that.
     ///
     /// ```
     #[doc = include_str!("../../example_setup.txt")]
@@ -185,17 +186,17 @@ impl Claim {
         self.guard.peer.store().for_holder(held)
     }
 
-    /// The writes for lack of which [`Claim::store`] has refused its last request with
-    /// [`StoreError::Behind`]. None if they have arrived, or the claim is lost. If they
-    /// [are lost](MissingWrites::are_lost), the store keeps refusing until a holder
-    /// [gives them up](Self::give_up_lost_writes).
+    /// Returns the missing writes that made [`Claim::store`] reject its last request with
+    /// [`StoreError::Behind`]. Returns `None` if they have arrived, or the lock is lost. If the
+    /// writes [are lost](MissingWrites::are_lost), the store keeps rejecting requests until a
+    /// holder [abandons them](Self::give_up_lost_writes).
     pub async fn missing_writes(&self) -> Option<MissingWrites> {
         self.store().missing_for_holder().await.map(|(_, missing)| missing)
     }
 
-    /// Goes on without the writes of the last holders that no member has. This holder and the later
-    /// ones need only what the members have, so [`Claim::store`] may show older values. It does
-    /// nothing if no write is missing.
+    /// Abandons the writes of previous holders that no member has. This holder and later ones then
+    /// need only what the members have, so [`Claim::store`] may return older values. Does nothing
+    /// if no write is missing.
     ///
     /// ```
     #[doc = include_str!("../../example_setup.txt")]
@@ -212,13 +213,13 @@ impl Claim {
     ///
     /// # Errors
     ///
-    /// If the claim is lost, or the peer has stopped.
+    /// Fails if the lock is lost, or the peer has stopped.
     pub async fn give_up_lost_writes(&self) -> Result<(), StoreError> {
         self.store().give_up_lost_writes().await
     }
 
-    /// Waits until the peer no longer holds the name. It ends with the lease also if the peer's
-    /// runtime is blocked, provided that another thread polls it.
+    /// Waits until the peer no longer holds the lock. The future completes when the lease expires
+    /// even if the peer's runtime is blocked, as long as another thread polls it.
     pub async fn lost(&self) {
         let mut validity = self.validity.clone();
         while !self.is_lost() {
@@ -236,15 +237,15 @@ impl Claim {
         }
     }
 
-    /// Whether the peer no longer holds the name. It reads the clock, so it is right also in a
-    /// program that has blocked the peer's runtime, or was suspended. Once it is true, it stays
-    /// true.
+    /// Returns whether the peer no longer holds the lock. This reads the clock, so it is correct
+    /// even if the program has blocked the peer's runtime or was suspended. Once it is true, it
+    /// stays true.
     pub fn is_lost(&self) -> bool {
         self.time_left().is_zero()
     }
 
-    /// The time for which no other member gets the name, even if no seed answers any more. Each
-    /// renewal extends it, and [`Peer::leave`] ends it. Zero once the claim is lost.
+    /// Returns how long no other member can get the lock, even if all seeds stop responding. Each
+    /// renewal extends this time, and [`Peer::leave`] ends it. Returns zero once the lock is lost.
     pub fn time_left(&self) -> Duration {
         let is_loss_reported = self.validity.is_closed();
         let left = self.validity.get().left();
@@ -256,9 +257,10 @@ impl Claim {
         left
     }
 
-    /// The moment at which [`Claim::time_left`] runs out, unless a renewal extends it. An `Instant`
-    /// may stand still while the machine sleeps, so read it again before each piece of work. Once
-    /// the claim is lost, it is in the past, also for a test that has paused tokio's clock.
+    /// Returns the instant at which [`Claim::time_left`] runs out, unless a renewal extends it. An
+    /// `Instant` may not advance while the machine is suspended, so call this again before each
+    /// piece of work. Once the lock is lost, the result is in the past, even in a test that has
+    /// paused tokio's clock.
     pub fn valid_until(&self) -> Instant {
         let now = tokio::time::Instant::now().into_std();
         match self.time_left() {
@@ -297,31 +299,31 @@ pub(crate) struct HolderWatch {
 also_on_node!(
     #[node(Peer)]
     impl PeerHandle {
-        /// Waits until this peer holds the lock with this name. At most one member holds it at any
-        /// time, so this also elects a leader. Claims are granted in the order in which they began
-        /// to wait, also those at one peer.
+        /// Waits until this peer holds the lock with this name. At most one member holds it at a
+        /// time, so you can also use this to elect a leader. Lock requests are granted in the order
+        /// in which they started waiting, even if they come from the same peer.
         ///
         /// # Errors
         ///
-        /// If the network has no seeds, the name is too long, too many names are held, or the peer
-        /// leaves.
+        /// Fails if the network has no seeds, the name is too long, too many locks are held, or the
+        /// peer leaves.
         #[doc(alias("lock", "leader"))]
         pub async fn claim(&self, name: impl Into<Arc<str>>) -> Result<Claim, ClaimError> {
             let request = ClaimRequest { name: name.into(), lease: DEFAULT_LEASE, wait: FOR_EVER };
             self.claim_with(request).await
         }
 
-        /// As [`Peer::claim`], with a lease and a limited wait.
+        /// Like [`Peer::claim`], but with a custom lease and a timeout.
         ///
         /// # Errors
         ///
-        /// If somebody else holds the name for the whole wait, or no quorum of seeds answers.
+        /// Fails if someone else holds the lock until the timeout, or no quorum of seeds responds.
         pub async fn claim_with(&self, request: ClaimRequest) -> Result<Claim, ClaimError> {
             self.claim_with_data(request, DataWait::default()).await
         }
 
-        /// As [`Peer::claim_with`], with a rule for the wait for the writes of the last holders.
-        /// Other claims may get the name during that wait.
+        /// Like [`Peer::claim_with`], but also sets how to wait for the previous holders' writes.
+        /// Other lock requests may be granted during that wait.
         ///
         /// ```
         #[doc = include_str!("../../example_setup.txt")]
@@ -340,7 +342,8 @@ also_on_node!(
         ///
         /// # Errors
         ///
-        /// As [`Peer::claim_with`], and [`ClaimError::Behind`] with the writes that are missing.
+        /// Same as [`Peer::claim_with`]. Also fails with [`ClaimError::Behind`], which describes
+        /// the missing writes.
         pub async fn claim_with_data(
             &self,
             request: ClaimRequest,
@@ -349,31 +352,31 @@ also_on_node!(
             self.claim_for(request, ClaimTerm::Program, data).await
         }
 
-        /// As [`Claim::give_up_lost_writes`], for all names and all their holders so far. Call it
-        /// once after a restore of the store. It reaches the other peers like a write. A write that
-        /// is lost later is still reported.
+        /// Like [`Claim::give_up_lost_writes`], but for all locks and all their holders so far.
+        /// Call it once after restoring the store. It is replicated to the other peers like a
+        /// write. A write that is lost later is still reported.
         ///
         /// # Errors
         ///
-        /// If this peer takes no writes now, or has stopped.
+        /// Fails if this peer is not accepting writes, or has stopped.
         pub async fn give_up_all_lost_writes(&self) -> Result<(), StoreError> {
             self.store().give_up_all_lost_writes().await
         }
 
-        /// The names that are held in the network, in order.
+        /// Lists the locks that are held in the network, sorted by name.
         ///
         /// # Errors
         ///
-        /// If no quorum of seeds answers, or the peer has stopped.
+        /// Fails if no quorum of seeds responds, or the peer has stopped.
         pub async fn claims(&self) -> Result<Vec<NamedClaim>, ClaimError> {
             self.look_up(None).await.map(|(claims, _)| claims)
         }
 
-        /// The claim that holds a name. None if the name is free.
+        /// Returns the current holder of a lock, or `None` if the lock is free.
         ///
         /// # Errors
         ///
-        /// If no quorum of seeds answers, the name is too long, or the peer has stopped.
+        /// Fails if no quorum of seeds responds, the name is too long, or the peer has stopped.
         pub async fn holder_of(
             &self,
             name: impl Into<Arc<str>>,

@@ -11,20 +11,20 @@ use crate::proto::message::Role;
 /// Number of lines that are kept for followers that resume.
 const KEPT: usize = 1_024;
 
-/// One line of the log, as data.
+/// A structured log line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Logged {
     /// Wall-clock time at which it was logged.
     pub at: Time,
     /// The kind of process that logged it.
     pub role: Role,
-    /// The address at which that process listens.
+    /// The address of that process.
     pub me: Addr,
     /// The event.
     pub event: Event,
 }
 
-/// The latest lines of a node's log, numbered. Cheap to clone.
+/// The most recent lines of a node's log, each with a number. Cheap to clone.
 ///
 /// ```
 #[doc = include_str!("../../example_setup.txt")]
@@ -52,7 +52,7 @@ impl Default for EventLog {
 }
 
 impl EventLog {
-    /// An empty log for lines of at least this severity.
+    /// Creates an empty log for lines of at least this severity.
     pub fn new(least: Severity) -> Self {
         Self { lines: Recent::new(KEPT, usize::MAX), least }
     }
@@ -65,17 +65,17 @@ impl EventLog {
         }
     }
 
-    /// The number of the next line.
+    /// Returns the number of the next line.
     pub fn next(&self) -> u64 {
         self.lines.next()
     }
 
-    /// The lines that are still kept, from this number on.
+    /// Returns the lines that are still kept, starting at number `first`.
     pub fn from(&self, first: u64) -> Vec<(u64, Arc<Logged>)> {
         self.lines.from(first)
     }
 
-    /// Follows the log from now on, or from after the line with the number `last`.
+    /// Follows the log, starting now or after the line numbered `last`.
     pub fn follow(&self, last: Option<u64>) -> Follower<Logged> {
         self.lines.follow(last)
     }

@@ -75,18 +75,18 @@ type BoxedLook<M> = Box<dyn FnOnce(&M, Time) -> Box<dyn Any + Send> + Send>;
 #[error("the node has stopped")]
 pub struct Stopped;
 
-/// Why a node cannot be started.
+/// Why a node failed to start.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// Its settings cannot be used.
+    /// The settings are invalid.
     #[error(transparent)]
     Config(#[from] InvalidConfig),
-    /// Its disk cannot be used. Needs the feature `durable`.
+    /// The node's disk cannot be used. Requires the `durable` feature.
     #[cfg(feature = "durable")]
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// An address, the port or the keys of a `Setup` cannot be used, for this reason.
+    /// An address, the port or the keys of a `Setup` cannot be used. Contains the reason.
     #[error("{0}")]
     Setup(String),
 }
@@ -140,13 +140,13 @@ impl<M: Hosted> fmt::Debug for Handle<M> {
 }
 
 impl<M: Hosted> Handle<M> {
-    /// The address at which the node listens.
+    /// Returns the node's advertised address, which other nodes connect to.
     pub fn address(&self) -> Addr {
         self.address
     }
 
-    /// The fingerprints of the node's network keys, that of outgoing connections first. Empty if
-    /// its links are not encrypted.
+    /// Returns the fingerprints of the node's network keys, starting with the key for outgoing
+    /// connections. Empty if its links are not encrypted.
     pub fn key_fingerprints(&self) -> Vec<String> {
         self.security().map(Security::fingerprints).unwrap_or_default()
     }
@@ -352,7 +352,7 @@ impl<M: Hosted> Handle<M> {
 
 /// The type behind [`Peer`](crate::Peer) and [`Seed`](crate::Seed).
 ///
-/// If this value is dropped, the node continues until its runtime ends.
+/// Dropping this value does not stop the node, which runs until its runtime shuts down.
 pub struct Node<M: Hosted> {
     pub(in crate::node) handle: Handle<M>,
     task: JoinHandle<Result<(), String>>,
@@ -469,18 +469,18 @@ impl<M: Hosted> Node<M> {
         Ok(Self::spawn(host, handle))
     }
 
-    /// The address at which the node listens.
+    /// Returns the node's advertised address, which other nodes connect to.
     pub fn address(&self) -> Addr {
         self.handle.address
     }
 
-    /// The fingerprints of the node's network keys, that of outgoing connections first. Empty if
-    /// its links are not encrypted.
+    /// Returns the fingerprints of the node's network keys, starting with the key for outgoing
+    /// connections. Empty if its links are not encrypted.
     pub fn key_fingerprints(&self) -> Vec<String> {
         self.handle.key_fingerprints()
     }
 
-    /// A handle, which queries the node from any task.
+    /// Returns a handle for using the node from any task.
     pub fn handle(&self) -> Handle<M> {
         self.handle.clone()
     }
@@ -530,12 +530,12 @@ impl<M: Hosted> Node<M> {
         seen
     }
 
-    /// Ends the node at once, as a crash would. Other processes are not notified.
+    /// Stops the node immediately, as if it had crashed. Other processes are not notified.
     pub fn kill(self) {
         self.task.abort();
     }
 
-    /// As [`kill`](Self::kill), and waits until the port and the data directory are free.
+    /// Like [`kill`](Self::kill), but also waits until the port and the data directory are free.
     pub async fn kill_and_wait(self) {
         let writer = self.heir.ask_for_writer();
         let platform = self.handle.platform().clone();
@@ -551,22 +551,22 @@ impl<M: Hosted> Node<M> {
         let _ = self.ending(closed).await;
     }
 
-    /// As [`ended`](Self::ended), with an error that `?` converts to any common error type.
+    /// Like [`ended`](Self::ended), but with an error that `?` converts to any common error type.
     ///
     /// # Errors
     ///
-    /// The reason, if it has failed.
+    /// Returns the reason if the node failed.
     pub async fn wait(&mut self) -> std::io::Result<()> {
         self.ended().await.map_err(std::io::Error::other)
     }
 
-    /// Waits until the node has ended by itself. A seed does that when it is no longer in the seed
-    /// list. Afterwards the port is free. Further calls return the same result.
-    /// [`wait`](Self::wait) is the same with an error that implements `Error`, as anyhow needs.
+    /// Waits until the node stops on its own, as a seed does when it is no longer in the seed list.
+    /// The port is then free. Later calls return the same result. [`wait`](Self::wait) does the
+    /// same, but its error implements `Error`, which anyhow requires.
     ///
     /// # Errors
     ///
-    /// The reason, if it has failed.
+    /// Returns the reason if the node failed.
     pub async fn ended(&mut self) -> Result<(), String> {
         let outcome = match &self.outcome {
             Some(outcome) => outcome.clone(),

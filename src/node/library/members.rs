@@ -26,10 +26,10 @@ const TAGS_DELAY: Duration = Duration::from_secs(2);
 /// Interval at which the round trips are copied. Pings measure them about as often.
 const ROUND_TRIP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A [`Stream`] of the members with their tags, this peer included. Cheap to clone.
+/// A [`Stream`] of the members and their tags, including this peer. Cheap to clone.
 ///
-/// Once the peer is [ready](crate::Peer::ready), the value has all members that the peer knows. A
-/// member that joins later appears together with the tags of its start, or after 2 s if none have
+/// Once the peer is [ready](crate::Peer::ready), the list contains all members that the peer knows.
+/// A member that joins later appears together with its initial tags, or after 2 s if none have
 /// arrived.
 ///
 /// ```
@@ -45,18 +45,18 @@ const ROUND_TRIP_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub struct Members(latest::Receiver<Listed>);
 
-/// One member, as [`Members::details`] shows it.
+/// A member, as returned by [`Members::details`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Member {
-    /// It rises with each restart of the member, however quick. So a cache or a scheduler can tell
-    /// that the member has lost its memory. It also rises if the member has to refute a suspicion
-    /// or its death.
+    /// Increases every time the member restarts, however quickly, so a cache or scheduler can tell
+    /// that the member has lost its in-memory state. It also increases when the member has to
+    /// refute a suspicion or a report of its death.
     pub incarnation: Incarnation,
-    /// Its tags.
+    /// The member's tags.
     pub tags: TagMap,
-    /// The time of a message to it and back, without waits in queues. It is known only for the
-    /// neighbours of this peer.
+    /// The round-trip time to the member, excluding time spent in queues. Known only for this
+    /// peer's neighbours.
     pub round_trip: Option<Duration>,
 }
 
@@ -68,18 +68,19 @@ struct Listed {
 }
 
 impl Members {
-    /// The latest state. This neither waits nor copies.
+    /// Returns the current members, without waiting or copying.
     pub fn now(&self) -> Arc<BTreeMap<Addr, TagMap>> {
         self.0.get().tags
     }
 
-    /// As [`now`](Self::now), with the incarnation and the round trip of each member.
+    /// Like [`now`](Self::now), but includes each member's incarnation and round-trip time.
     pub fn details(&self) -> Arc<BTreeMap<Addr, Member>> {
         self.0.get().details
     }
 
-    /// The latest state, once a member has come, gone, restarted or changed its tags since the last
-    /// call. The first call does not wait. None once the peer has stopped. Cancel safe.
+    /// Waits until a member has joined, gone, restarted or changed its tags since the last call,
+    /// and returns the current members. The first call does not wait. Returns `None` once the peer
+    /// has stopped. Cancel safe.
     pub async fn next(&mut self) -> Option<Arc<BTreeMap<Addr, TagMap>>> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
@@ -295,12 +296,12 @@ impl MemberValue {
 also_on_node!(
     #[node(Peer)]
     impl PeerHandle {
-        /// The members with their tags, as a value that stays up to date. Keep it, and call
-        /// [`Members::now`] at each use.
+        /// Returns a live view of the members and their tags. Keep it, and call [`Members::now`]
+        /// whenever you need the list.
         ///
         /// # Errors
         ///
-        /// If the peer has stopped.
+        /// Fails if the peer has stopped.
         pub async fn members(&self) -> Result<Members, Stopped> {
             self.ask(|waiting, caller| {
                 waiting.member_values.callers.push(caller);

@@ -18,7 +18,7 @@ use crate::proto::membership::registry::Status;
 use crate::proto::peer::PeerMachine;
 use crate::proto::seed::SeedMachine;
 
-/// One value of a node, for the registry of an application.
+/// One of a node's metrics, for your application's registry.
 ///
 /// The programs serve the same values at `GET /metrics` (docs/reference/metrics.md).
 ///
@@ -33,16 +33,16 @@ use crate::proto::seed::SeedMachine;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Metric {
-    /// The name, without the prefix `rumormill_` and without the `_total` of a counter.
+    /// The name, without the `rumormill_` prefix or a counter's `_total` suffix.
     pub name: &'static str,
     /// A short description of the metric.
     pub help: &'static str,
-    /// Whether it only rises.
+    /// Whether this is a counter or a gauge.
     pub kind: MetricKind,
-    /// The name and the value of its label. All values of one label follow each other, and are
-    /// present from the start.
+    /// The name and value of the metric's label. All values of a label are listed consecutively,
+    /// and exist from startup.
     pub label: Option<(&'static str, &'static str)>,
-    /// The present value.
+    /// The current value.
     pub value: u64,
 }
 
@@ -50,9 +50,9 @@ pub struct Metric {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MetricKind {
-    /// It counts from the start of the node.
+    /// A count since the node started.
     Counter,
-    /// It rises and falls.
+    /// A value that can go up and down.
     Gauge,
 }
 
@@ -106,71 +106,67 @@ fn of_peer(peer: &PeerMachine, mailbox: &Mailbox, now: Time) -> Sample {
         counters: vec![
             Counter.metric(
                 "gossip_published",
-                "Messages that this peer has published",
+                "Messages published by this peer",
                 peer.rumors().author.last_number(),
             ),
-            Counter.metric("gossip_received", "Messages accepted from others", gossip.received),
             Counter.metric(
-                "gossip_duplicates",
-                "Messages that this peer has received again",
-                gossip.duplicates,
+                "gossip_received",
+                "Messages accepted from other peers",
+                gossip.received,
             ),
+            Counter.metric("gossip_duplicates", "Duplicate messages received", gossip.duplicates),
             Counter.metric(
                 "gossip_payloads_sent",
                 "Payloads pushed or sent on request",
                 gossip.payloads_sent,
             ),
-            Counter.metric(
-                "gossip_wanted",
-                "Messages that this peer has requested from others",
-                gossip.wants,
-            ),
+            Counter.metric("gossip_wanted", "Messages requested from other peers", gossip.wants),
             Counter.metric(
                 "gossip_missed",
-                "Messages lost to this peer: others dropped them before it fetched them",
+                "Messages missed because other peers dropped them before this peer fetched them",
                 peer.rumors().missed(),
             ),
             Counter.metric(
                 "gossip_refused",
-                "Received messages that were too old, too long or beyond a limit",
+                "Received messages that were too old, too large or over a limit",
                 gossip.refused,
             ),
             Counter.metric(
                 "gossip_forged",
-                "Messages that their origin has not signed",
+                "Messages without a valid signature from their origin",
                 gossip.forged,
             ),
-            Counter.metric("sync_rounds", "Anti-entropy rounds begun", gossip.sync.rounds),
+            Counter.metric("sync_rounds", "Anti-entropy rounds started", gossip.sync.rounds),
             Counter.metric(
                 "sync_digests_matched",
-                "Anti-entropy digests of other peers that showed the same messages",
+                "Anti-entropy digests from other peers that matched this peer's messages",
                 gossip.sync.matched,
             ),
+            Counter.metric("sync_messages_sent", "Messages sent by anti-entropy", gossip.sync.sent),
+            Counter.metric("store_writes", "Client writes on this replica", store.written),
             Counter.metric(
-                "sync_messages_sent",
-                "Messages sent because of anti-entropy",
-                gossip.sync.sent,
+                "store_writes_received",
+                "Writes received from other peers",
+                store.received,
             ),
-            Counter.metric("store_writes", "Writes of clients of this replica", store.written),
-            Counter.metric("store_writes_received", "Writes taken from others", store.received),
             Counter.metric(
                 "store_writes_repaired",
-                "Writes sent to replicas that turned out to lack them",
+                "Writes sent to repair replicas that were missing them",
                 store.repaired,
             ),
             Counter.metric(
                 "store_writes_refused",
-                "Writes from other replicas that were invalid or beyond a limit",
+                "Writes from other replicas that were invalid or over a limit",
                 store.refused,
             ),
             Counter.metric(
                 "store_snapshots",
-                "Snapshots of another replica's store that this one has merged",
+                "Store snapshots merged from other replicas",
                 store.snapshots,
             ),
             Counter.metric(
                 "store_requests_behind",
-                "Requests refused because this replica lacked writes that they needed",
+                "Requests rejected because this replica was missing writes that they needed",
                 store.behind,
             ),
         ],
@@ -192,50 +188,50 @@ fn gauges_of_peer(peer: &PeerMachine, mailbox: &Mailbox, now: Time) -> Vec<Metri
     vec![
         Gauge.metric(
             "registered",
-            "Whether a quorum of seeds has accepted it",
+            "Whether a quorum of seeds has accepted this peer",
             peer.is_registered().into(),
         ),
-        Gauge.metric("members", "Members as this peer knows them", number(peer.members().size())),
-        Gauge.metric("neighbours", "Links of the overlay", number(neighbours.len())),
+        Gauge.metric("members", "Members known to this peer", number(peer.members().size())),
+        Gauge.metric("neighbours", "Links to neighbours", number(neighbours.len())),
         // These are the contacts of a peer without seeds (`Membership::Open`).
         Gauge.metric(
             "contacts_apart",
-            "Peers given to this one as contacts that belong to another network",
+            "Contacts of this peer that belong to another network",
             number(peer.contacts_apart()),
         ),
         Gauge.metric(
             "lag_seconds",
-            "Time by which this peer is behind the writes or messages of its neighbours",
+            "How far this peer lags behind its neighbours' writes or messages",
             peer.lag().as_secs(),
         ),
-        Gauge.metric("messages", "Gossip messages held", number(peer.rumors().list().len())),
+        Gauge.metric(
+            "messages",
+            "Messages in the message list",
+            number(peer.rumors().list().message_count()),
+        ),
         Gauge.metric(
             "clock_skew_seconds",
-            "How far the clock that differs most is from this one's",
+            "Largest offset between this node's clock and another node's",
             skew.as_secs(),
         ),
         Gauge.metric("claims_held", "Locks that this peer holds", number(held)),
-        Gauge.metric(
-            "claims_waiting",
-            "Claims of this peer that wait for their lock",
-            number(waiting),
-        ),
+        Gauge.metric("claims_waiting", "Lock requests waiting on this peer", number(waiting)),
         Gauge.metric(
             "store_writes_only_here",
-            "Writes of this peer that no other replica is known to have",
+            "Writes on this peer that no other replica is known to have",
             peer.writes_only_here(),
         ),
         Gauge.metric(
             "deliveries_waiting_bytes",
-            "Bytes of the deliveries that wait for earlier writes or messages",
+            "Bytes of deliveries waiting for earlier writes or messages",
             number(peer.waiting_deliveries()),
         ),
         Gauge.metric(
             "subscriber_memory_bytes",
-            "Bytes of the messages that are kept for subscribers",
+            "Bytes of messages buffered for subscribers",
             number(mailbox.bytes()),
         ),
-        Gauge.metric("store_keys", "Keys of the store", number(store.keys().len())),
+        Gauge.metric("store_keys", "Keys in the store", number(store.keys().len())),
         Gauge.metric(
             "store_bytes",
             "Bytes of keys, values and metadata; at --max-store-bytes, clients cannot add more",
@@ -243,7 +239,7 @@ fn gauges_of_peer(peer: &PeerMachine, mailbox: &Mailbox, now: Time) -> Vec<Metri
         ),
         Gauge.metric(
             "store_siblings",
-            "Values beyond the first of their key",
+            "Sibling values, not counting the first value of each key",
             number(store.siblings()),
         ),
         Gauge.metric(
@@ -253,7 +249,7 @@ fn gauges_of_peer(peer: &PeerMachine, mailbox: &Mailbox, now: Time) -> Vec<Metri
         ),
         Gauge.metric(
             "store_expiry_lag_seconds",
-            "Time since the deadline of the oldest expired value that is not deleted yet",
+            "How long the oldest expired value has been waiting for deletion",
             peer.replica().expiry_lag(now).as_secs(),
         ),
         // The last three are about the store's version vector. It has an entry for each run of a
@@ -261,17 +257,17 @@ fn gauges_of_peer(peer: &PeerMachine, mailbox: &Mailbox, now: Time) -> Vec<Metri
         // exchange the vector whenever they compare their stores.
         Gauge.metric(
             "store_context_replicas",
-            "Entries of the store's version vector: the runs of replicas that have written",
+            "Entries in the store's version vector, one per run of a replica that has written",
             number(store.context().len()),
         ),
         Gauge.metric(
             "store_context_bytes",
-            "Bytes of the store's version vector, of 524288 at most",
+            "Size of the store's version vector in bytes, at most 524288",
             number(store.context().size()),
         ),
         Gauge.metric(
             "store_ended_lives",
-            "Ended runs of replicas whose entries were dropped from the version vector",
+            "Past runs of replicas whose entries were removed from the version vector",
             number(store.seals().lives()),
         ),
     ]
@@ -305,17 +301,17 @@ fn of_seed(seed: &SeedMachine, now: Time) -> Sample {
             Gauge.metric("members", "Members", number(seed.registry().size())),
             Gauge.metric(
                 "clock_skew_seconds",
-                "How far the clock that differs most is from this one's",
+                "Largest offset between this node's clock and another node's",
                 skew.as_secs(),
             ),
             Gauge.metric(
                 "claims_held",
-                "Locks for which this seed's vote stands at present",
+                "Locks for which this seed has an active vote",
                 number(held),
             ),
             Gauge.metric(
                 "claims_waiting",
-                "Peers that wait for a lock at this seed",
+                "Peers waiting for a lock on this seed",
                 number(waiting),
             ),
             Gauge.metric(
@@ -347,17 +343,17 @@ fn complete<M: Hosted>(
     counters.extend([
         Counter.metric(
             "log_lines_dropped",
-            "Lines that have not reached the log file",
+            "Log lines dropped before reaching the log file",
             node.log().dropped_lines(),
         ),
         Counter.metric(
             "sent_bytes",
-            "Bytes sent to other nodes, without the headers of TCP",
+            "Bytes sent to other nodes, excluding TCP headers",
             traffic.sent.load(Ordering::Relaxed),
         ),
         Counter.metric(
             "received_bytes",
-            "Bytes received from other nodes, without the headers of TCP",
+            "Bytes received from other nodes, excluding TCP headers",
             traffic.received.load(Ordering::Relaxed),
         ),
     ]);
@@ -368,18 +364,17 @@ fn complete<M: Hosted>(
     // These have a label, and one metric for each of its values.
     all.extend(Gauge.family(
         "not_ready",
-        "1 for the reason for which the node is not ready",
+        "1 for the reason why the node is not ready",
         "reason",
         ObstacleKind::LABELS.map(|(kind, label)| (label, u64::from(obstacle == Some(kind)))),
     ));
     all.extend(Counter.family(
         "dropped",
-        "What was dropped because of a limit, by limit",
+        "Items dropped because of a limit, by limit",
         "limit",
         node.log().dropped().into_iter().map(|(limit, times)| (limit.label(), times)),
     ));
-    let help =
-        "Deliveries that were made although earlier writes or messages were missing, by kind";
+    let help = "Deliveries made while earlier writes or messages were still missing, by kind";
     all.extend(Counter.family("deliveries_incomplete", help, "kind", incomplete));
     all
 }
@@ -387,11 +382,11 @@ fn complete<M: Hosted>(
 also_on_node!(
     #[node(Peer)]
     impl PeerHandle {
-        /// The present values of the peer's metrics.
+        /// Returns the current values of the peer's metrics.
         ///
         /// # Errors
         ///
-        /// If the peer has stopped.
+        /// Fails if the peer has stopped.
         pub async fn metrics(&self) -> Result<Vec<Metric>, Stopped> {
             Ok(complete(
                 self,
@@ -405,11 +400,11 @@ also_on_node!(
 also_on_node!(
     #[node(Seed)]
     impl SeedHandle {
-        /// The present values of the seed's metrics.
+        /// Returns the current values of the seed's metrics.
         ///
         /// # Errors
         ///
-        /// If the seed has stopped.
+        /// Fails if the seed has stopped.
         pub async fn metrics(&self) -> Result<Vec<Metric>, Stopped> {
             Ok(complete(self, self.look_now(of_seed).await?))
         }

@@ -7,6 +7,7 @@ pub(super) mod seed;
 
 pub(super) mod claim;
 pub(super) mod event_log;
+pub(super) mod filter;
 pub(super) mod handle;
 pub(super) mod in_flight;
 pub(super) mod members;
@@ -17,5 +18,4 @@ pub(super) mod publisher;
 pub(super) mod reconfigure;
 pub(super) mod requests;
 pub(super) mod store;
-pub(super) mod topic_messages;
 pub(super) mod typed;

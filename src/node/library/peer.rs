@@ -37,8 +37,8 @@ use crate::storage::{
 
 /// A running peer.
 ///
-/// It has all methods of a [`PeerHandle`], and those that end the peer. If it is dropped, the peer
-/// continues until its runtime ends.
+/// It has all the methods of a [`PeerHandle`], plus those that stop the peer. Dropping it does not
+/// stop the peer, which runs until its runtime shuts down.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -51,14 +51,14 @@ use crate::storage::{
 /// ```
 pub type Peer = Node<PeerMachine>;
 
-/// Uses a [`Peer`] from any task. Cheap to clone.
+/// A handle for using a [`Peer`] from any task. Cheap to clone.
 ///
-/// It has all methods of the peer, except those that start or end it.
+/// It has all the methods of the peer, except those that start or stop it.
 ///
 /// ```
 #[doc = include_str!("../../example_setup.txt")]
 /// let handle = peer.handle();
-/// let task = tokio::spawn(async move { handle.publish("from another task").await });
+/// let task = tokio::spawn(async move { handle.publish("news", "from another task").await });
 /// task.await??;
 /// # Ok(()) }
 /// ```
@@ -270,21 +270,21 @@ impl Peer {
         }))
     }
 
-    /// Passes this peer's writes and messages to a member that stays, leaves the network, and
-    /// stops. Afterwards the port is free.
+    /// Hands this peer's writes and messages to a member that is staying, leaves the network, and
+    /// stops. The port is then free.
     ///
-    /// With nothing to pass on, or nobody to take it, this takes up to 2 s. Otherwise it goes on
-    /// while the transfer makes progress, up to [`PeerConfig::drain_timeout`]. The log warns of
-    /// data that is left.
+    /// If there is nothing to hand over, or no member to take it, this takes up to 2 s. Otherwise
+    /// it continues while the transfer makes progress, up to [`PeerConfig::drain_timeout`]. The
+    /// peer logs a warning if any data is left.
     ///
-    /// Once this future has been polled, the peer leaves, also if the future is dropped. A
-    /// [`Setup`](crate::Setup) with the same data directory, or without one at the same address,
-    /// waits for that.
+    /// Once this future has been polled, the peer leaves even if the future is dropped. A
+    /// [`Setup`](crate::Setup) with the same data directory waits for the leave to finish. Without
+    /// a directory, the same applies to the address.
     pub async fn leave(self) {
         let _ = self.leave_with_report().await;
     }
 
-    /// As [`Peer::leave`], and returns how much was not passed on.
+    /// Like [`Peer::leave`], but returns how much could not be handed over.
     ///
     /// ```
     #[doc = include_str!("../../example_setup.txt")]
@@ -297,7 +297,7 @@ impl Peer {
     ///
     /// # Errors
     ///
-    /// If the peer has failed before the end of the hand-over. The log has the reason.
+    /// Fails if the peer failed before the hand-over finished. The reason is logged.
     pub async fn leave_with_report(self) -> Result<LeaveReport, Stopped> {
         let (report, ended) = self.begin_leave();
         let _ = ended.await;
@@ -346,26 +346,27 @@ impl Peer {
 }
 
 impl Peer {
-    /// As [`PeerHandle::unordered`].
+    /// Same as [`PeerHandle::unordered`].
     pub fn unordered(&self) -> PeerHandle {
         self.handle.unordered()
     }
 }
 
 impl PeerHandle {
-    /// A handle whose claims, messages, requests and changes of tags have nothing to do with the
-    /// store. They wait for no writes, so a transfer of other programs does not delay them.
+    /// Returns a handle whose lock requests, messages, requests and tag changes are independent of
+    /// the store. They do not wait for writes, so other programs' data transfers do not delay them.
     ///
-    /// - A message also passes the earlier ones of this peer.
-    /// - The reply to a request waits for no writes either.
-    /// - A claim passes on what earlier holders have written, but not the writes at this peer. It
-    ///   [is incomplete](crate::Claim::is_incomplete) while this peer may lack the former.
+    /// - A message can also overtake this peer's earlier messages.
+    /// - The reply to a request does not wait for writes either.
+    /// - A lock passes earlier holders' writes on to the next holder, but not the writes made at
+    ///   this peer. The grant [is incomplete](crate::Claim::is_incomplete) while this peer may be
+    ///   missing earlier holders' writes.
     ///
     /// ```
     #[doc = include_str!("../../example_setup.txt")]
     /// let prompt = peer.unordered();
     /// prompt.set_tag("state", "drained").await?;
-    /// prompt.publish_to("alarms", "disk full").await?;
+    /// prompt.publish("alarms", "disk full").await?;
     /// let leader = prompt.claim("leader").await?;
     /// # Ok(()) }
     /// ```

@@ -13,20 +13,20 @@ use crate::proto::machine::operator::{OperatorCommand, OperatorReply};
 use crate::proto::membership::tags::TagMap;
 use crate::proto::peer::{PeerMachine, Readiness};
 
-/// The state of a peer at one moment.
+/// A snapshot of a peer's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// Whether a quorum of seeds has accepted it.
+    /// Whether a quorum of seeds has accepted the peer.
     pub registered: bool,
-    /// Its incarnation.
+    /// The peer's incarnation.
     pub incarnation: Incarnation,
-    /// The members in the peer's list, including itself, by address.
+    /// The members that the peer knows, including itself, sorted by address.
     pub members: Vec<Addr>,
-    /// Its neighbours, by address.
+    /// The peer's neighbours, sorted by address.
     pub neighbours: Vec<Addr>,
-    /// Number of gossip messages that it holds.
+    /// The number of gossip messages that the peer holds.
     pub messages: usize,
-    /// Its gossip counters.
+    /// The peer's gossip counters.
     pub counters: Counters,
 }
 
@@ -37,7 +37,7 @@ impl PeerStatus {
             incarnation: machine.incarnation(),
             members: machine.members().members().map(|(addr, _)| *addr).collect(),
             neighbours: machine.neighbours(),
-            messages: machine.rumors().list().len(),
+            messages: machine.rumors().list().message_count(),
             counters: machine.counters().clone(),
         }
     }
@@ -48,48 +48,49 @@ also_on_node!(
     impl PeerHandle {
         /// Waits until the peer is ready: a quorum of seeds has registered it, it knows the members
         /// and their tags, and its store has the data that other peers had. Without seeds there is
-        /// no registration. No time limit ends the wait; [`Peer::readiness`] gives its reason.
+        /// no registration. This has no timeout. [`Peer::readiness`] reports what it is waiting
+        /// for.
         ///
         /// # Errors
         ///
-        /// If the peer has stopped. The log and [`Peer::wait`] have the reason.
+        /// Fails if the peer has stopped. The reason is logged, and returned by [`Peer::wait`].
         pub async fn ready(&self) -> Result<(), Stopped> {
             self.until(PeerMachine::is_ready).await
         }
 
-        /// Whether the peer is ready for use now, and why.
+        /// Returns whether the peer is currently ready, and why.
         ///
         /// # Errors
         ///
-        /// If the peer has stopped.
+        /// Fails if the peer has stopped.
         pub async fn readiness(&self) -> Result<Readiness, Stopped> {
             self.look(PeerMachine::readiness).await
         }
 
-        /// The present state of the peer.
+        /// Returns the current state of the peer.
         ///
         /// # Errors
         ///
-        /// If the peer has stopped.
+        /// Fails if the peer has stopped.
         pub async fn status(&self) -> Result<PeerStatus, Stopped> {
             self.look(PeerStatus::of).await
         }
 
-        /// Replaces the tags of this peer: short name-value pairs such as `role=web`. All members
-        /// get the change. Names and values together are limited to 512 bytes.
+        /// Replaces this peer's tags, which are short name-value pairs such as `role=web`. All
+        /// members receive the change. Names and values are limited to 512 bytes in total.
         ///
         /// # Errors
         ///
-        /// If the tags are too long, or the peer is leaving or has stopped.
+        /// Fails if the tags are too long, or the peer is leaving or has stopped.
         pub async fn set_tags(&self, tags: TagMap) -> Result<(), InvalidConfig> {
             self.change_tags(TagEdit::Replace(tags)).await
         }
 
-        /// Sets one tag of this peer, and keeps the others.
+        /// Sets one of this peer's tags, and keeps the others.
         ///
         /// # Errors
         ///
-        /// As [`Peer::set_tags`].
+        /// Same as [`Peer::set_tags`].
         pub async fn set_tag(
             &self,
             name: impl Into<Arc<str>>,
@@ -99,20 +100,20 @@ also_on_node!(
             self.change_tags(TagEdit::Patch { patch, ttl: None }).await
         }
 
-        /// The tags of a member. Empty if it has none.
+        /// Returns a member's tags. Empty if it has none.
         ///
         /// # Errors
         ///
-        /// If the peer has stopped.
+        /// Fails if the peer has stopped.
         pub async fn tags_of(&self, member: Addr) -> Result<TagMap, Stopped> {
             self.look(move |machine| machine.tags_of(&member).cloned().unwrap_or_default()).await
         }
 
-        /// Executes a command of an operator.
+        /// Executes an operator command.
         ///
         /// # Errors
         ///
-        /// If the peer has stopped.
+        /// Fails if the peer has stopped.
         pub async fn operate(&self, order: OperatorCommand) -> Result<OperatorReply, Stopped> {
             self.ask(|waiting, answer| {
                 let id = waiting.next_request();

@@ -5,14 +5,15 @@
 use std::future::poll_fn;
 use std::iter::from_fn;
 use std::pin::Pin;
+#[cfg(feature = "http")]
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_core::Stream;
 
+use super::filter::Filter;
 use super::handle::{Stopped, also_on_node};
 use super::peer::{Peer, PeerHandle};
-use crate::node::callers::mailbox::Selector;
 use crate::node::callers::message_reader::{MessageReader, Received};
 use crate::node::callers::subscription::Subscription;
 use crate::node::callers::waiters::PeerWaiters;
@@ -21,27 +22,26 @@ use crate::proto::machine::commands::{MemberEvent, PeerCommand};
 #[cfg(feature = "http")]
 use crate::proto::machine::members::MemberDiff;
 use crate::proto::membership::tags::TagMap;
-use crate::proto::message::topic::topic_of;
 
 /// A [`Stream`] of the messages that a peer delivers.
 ///
-/// The messages of one member come in the order in which it has published them, and after its
-/// earlier writes. So a read of the store finds those writes, unless the message [is
-/// incomplete](crate::Delivery::incomplete).
+/// Each member's messages arrive in the order it published them, and after its earlier writes. So
+/// you can read those writes from the store, unless the message
+/// [is incomplete](crate::Delivery::incomplete).
 ///
-/// The peer keeps each message until its subscriptions have read it, so a program may be at least
-/// 64 MiB behind. All subscriptions share that memory. When it runs out, the one that is furthest
-/// behind gets [`Received::Missed`] in place of its oldest messages. That never happens to one with
-/// at most 65,536 unread messages of 32 MiB in all.
+/// The peer keeps each message until its subscriptions have read it, so a program can fall at least
+/// 64 MiB behind. All subscriptions share that buffer. When it is full, the subscription that is
+/// furthest behind gets [`Received::Missed`] instead of its oldest messages. This never happens to
+/// a subscription with at most 65,536 unread messages that total at most 32 MiB.
 ///
 /// ```
 #[doc = include_str!("../../example_setup.txt")]
 /// use rumormill::Received;
 ///
-/// let mut alerts = peer.messages_of("alerts").await?;
-/// peer.publish_to("alerts", "disk full").await?;
+/// let mut alerts = peer.subscribe("alerts").await?;
+/// peer.publish("alerts", "disk full").await?;
 /// match alerts.next().await.ok_or("the peer has stopped")? {
-///     Received::Message(message) => assert_eq!(message.gossip.payload, "disk full"),
+///     Received::Message(message) => assert_eq!(message.payload, "disk full"),
 ///     Received::Missed(count) => println!("{count} messages were missed"),
 /// }
 /// # Ok(()) }
@@ -50,18 +50,18 @@ use crate::proto::message::topic::topic_of;
 pub struct Messages(MessageReader);
 
 impl Messages {
-    /// The next message. None once the peer has stopped.
+    /// Waits for the next message. Returns `None` once the peer has stopped.
     pub async fn next(&mut self) -> Option<Received> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 
-    /// Waits for one message, and takes all that have arrived by then, up to `limit`. Returns their
-    /// number. Zero means that the peer has stopped.
+    /// Waits for a message, and then takes all that have arrived, up to `limit`. Returns how many
+    /// it took. Zero means that the peer has stopped.
     pub async fn next_many(&mut self, into: &mut Vec<Received>, limit: usize) -> usize {
         let before = into.len();
         if limit > 0 {
             into.extend(self.next().await);
-            into.extend(from_fn(|| self.0.try_next()).take(limit - 1).map(without_topic));
+            into.extend(from_fn(|| self.0.try_next()).take(limit - 1));
         }
         into.len() - before
     }
@@ -71,28 +71,19 @@ impl Stream for Messages {
     type Item = Received;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_next(cx).map(|next| next.map(without_topic))
+        self.0.poll_next(cx)
     }
 }
 
-/// Removes the topic from the front of a message's payload.
-fn without_topic(mut received: Received) -> Received {
-    if let Received::Message(message) = &mut received
-        && let Some((_, payload)) = topic_of(&message.gossip.payload)
-    {
-        message.gossip.payload = payload;
-    }
-    received
-}
-
-/// A [`Stream`] of the membership events of a peer.
+/// A [`Stream`] of a peer's membership events.
 ///
-/// They follow the changes of the members in [`Peer::status`]. The peer's own first join is
-/// [`MemberEvent::Registered`]. If it is later listed as gone and returns, it gets the same events
-/// as for another member.
+/// The events track changes to the members in [`Peer::status`]. The peer's own first join is
+/// [`MemberEvent::Registered`]. If it is later listed as gone and then returns, it gets the same
+/// events for itself as for any other member.
 ///
-/// Once 4,096 events are unread, a new one replaces the previous one of its kind about the same
-/// member. So the last events still show the present state. Beyond 32 MiB the oldest are dropped.
+/// Once 4,096 events are unread, a new event replaces the previous one of the same kind for the
+/// same member, so the latest events still reflect the current state. Beyond 32 MiB, the oldest
+/// events are dropped.
 ///
 /// ```
 #[doc = include_str!("../../example_setup.txt")]
@@ -111,13 +102,13 @@ fn without_topic(mut received: Received) -> Received {
 pub struct MemberEvents(Subscription<MemberEvent>);
 
 impl MemberEvents {
-    /// The next event. None once the peer has stopped.
+    /// Waits for the next event. Returns `None` once the peer has stopped.
     pub async fn next(&mut self) -> Option<MemberEvent> {
         self.0.next().await
     }
 
-    /// Number of events that were replaced or dropped so far. [`Peer::status`] has the present
-    /// members.
+    /// Returns how many events have been replaced or dropped so far. Use [`Peer::status`] to get
+    /// the current members.
     pub fn missed(&self) -> u64 {
         self.0.with_backlog(|backlog| backlog.missed)
     }
@@ -131,7 +122,8 @@ impl Stream for MemberEvents {
     }
 }
 
-/// A [`Stream`] of the changes of members' tags. Unread ones are bounded like [`MemberEvents`].
+/// A [`Stream`] of changes to members' tags. Unread changes have the same limits as
+/// [`MemberEvents`].
 ///
 /// ```
 #[doc = include_str!("../../example_setup.txt")]
@@ -145,14 +137,15 @@ impl Stream for MemberEvents {
 pub struct TagChanges(Subscription<(Addr, TagMap)>);
 
 impl TagChanges {
-    /// The next member whose tags have changed, with its present tags. It may be this peer. A
-    /// member that has left or died has no tags. None once the peer has stopped.
+    /// Waits for a member's tags to change, and returns the member with its current tags. The
+    /// member may be this peer. A member that has left or died has no tags. Returns `None` once the
+    /// peer has stopped.
     pub async fn next(&mut self) -> Option<(Addr, TagMap)> {
         self.0.next().await
     }
 
-    /// Number of changes that were replaced or dropped so far. [`PeerHandle::tags_of`] has the
-    /// present tags.
+    /// Returns how many changes have been replaced or dropped so far. Use [`PeerHandle::tags_of`]
+    /// to get the current tags.
     pub fn missed(&self) -> u64 {
         self.0.with_backlog(|backlog| backlog.missed)
     }
@@ -192,66 +185,51 @@ impl MemberDiffs {
 also_on_node!(
     #[node(Peer)]
     impl PeerHandle {
-        /// Subscribes to the messages without a topic that arrive from now on. A peer that joins
-        /// fetches those of the last hour from its neighbours. The first subscription gets them,
-        /// also if it is made after [`Peer::ready`]. Its earliest messages then name their
-        /// publisher in [`Delivery::from`](crate::Delivery::from).
+        /// Subscribes to a topic, or to the messages that match a [`Filter`].
+        ///
+        /// The subscription yields the messages published from now on, unless the filter
+        /// [includes history](Filter::with_history). This does not need synchronised clocks. In
+        /// exchange, a message that was published slightly earlier may count as new. The margin is
+        /// less than the time that its publisher's fastest recent message took to reach this peer.
+        ///
+        /// ```
+        #[doc = include_str!("../../example_setup.txt")]
+        /// use rumormill::{Filter, Received};
+        ///
+        /// let mut chat = peer.subscribe(Filter::topic("news").or_prefix("room/")).await?;
+        /// for topic in ["newsletter", "room/7", "news"] {
+        ///     peer.publish(topic, "hello").await?;
+        /// }
+        /// for expected in ["room/7", "news"] {
+        ///     let received = chat.next().await.ok_or("the peer has stopped")?;
+        ///     assert!(matches!(received, Received::Message(message) if message.topic == expected));
+        /// }
+        /// # Ok(()) }
+        /// ```
         ///
         /// # Errors
         ///
-        /// If the peer has stopped.
-        pub async fn messages(&self) -> Result<Messages, Stopped> {
-            self.subscribe(None).await
+        /// Fails if the peer has stopped.
+        pub async fn subscribe(&self, filter: impl Into<Filter>) -> Result<Messages, Stopped> {
+            self.subscribe_to(filter.into()).await
         }
 
-        /// Subscribes to the messages with this topic. Otherwise it is as [`Peer::messages`].
+        /// Subscribes to future membership events, including suspicions and link changes. To just
+        /// track the members, use [`Peer::members`].
         ///
         /// # Errors
         ///
-        /// If the peer has stopped.
-        pub async fn messages_of(&self, topic: impl Into<Arc<str>>) -> Result<Messages, Stopped> {
-            self.subscribe(Some(topic.into())).await
-        }
-
-        /// As [`Peer::messages`], but only for messages that are published from now on. No two
-        /// clocks have to agree for that. So a message may count as new if it was published earlier
-        /// by less than the time that its origin's quickest recent message has taken to this peer.
-        ///
-        /// # Errors
-        ///
-        /// If the peer has stopped.
-        pub async fn new_messages(&self) -> Result<Messages, Stopped> {
-            self.subscribe_to_new(None).await
-        }
-
-        /// As [`Peer::new_messages`], for the messages with this topic.
-        ///
-        /// # Errors
-        ///
-        /// If the peer has stopped.
-        pub async fn new_messages_of(
-            &self,
-            topic: impl Into<Arc<str>>,
-        ) -> Result<Messages, Stopped> {
-            self.subscribe_to_new(Some(topic.into())).await
-        }
-
-        /// Subscribes to future membership events, with suspicions and links. The usual way to
-        /// follow the members is [`Peer::members`].
-        ///
-        /// # Errors
-        ///
-        /// If the peer has stopped.
+        /// Fails if the peer has stopped.
         pub async fn member_events(&self) -> Result<MemberEvents, Stopped> {
             self.follow_members(|waiting| MemberEvents(waiting.watchers.subscribe())).await
         }
 
-        /// Subscribes to future changes of members' tags. The usual way to follow them is
+        /// Subscribes to future changes to members' tags. To just track the current tags, use
         /// [`Peer::members`].
         ///
         /// # Errors
         ///
-        /// If the peer has stopped.
+        /// Fails if the peer has stopped.
         pub async fn tag_changes(&self) -> Result<TagChanges, Stopped> {
             self.follow_members(|waiting| TagChanges(waiting.tag_watchers.subscribe())).await
         }
@@ -276,21 +254,16 @@ impl PeerHandle {
         .await
     }
 
-    async fn subscribe_to_new(&self, topic: Option<Arc<str>>) -> Result<Messages, Stopped> {
-        self.with_machine(move |_, waiting, now| {
-            let selector = topic.map_or(Selector::WithoutTopic, Selector::Topic);
-            Messages(MessageReader::of_new(waiting, vec![selector], now))
-        })
-        .await
-    }
-
-    /// Subscribes to a topic. Its first subscription begins with the messages that the peer has
-    /// fetched when it joined.
-    async fn subscribe(&self, topic: Option<Arc<str>>) -> Result<Messages, Stopped> {
+    async fn subscribe_to(&self, filter: Filter) -> Result<Messages, Stopped> {
+        let has_history = filter.has_history;
+        let selectors = filter.into_selectors();
         self.with_machine(move |machine, waiting, now| {
-            let earlier = waiting.history.take(machine, &topic, waiting.ready_since, now);
-            let selector = topic.map_or(Selector::WithoutTopic, Selector::Topic);
-            Messages(MessageReader::of_all(waiting, selector, earlier))
+            if !has_history {
+                return Messages(MessageReader::of_new(waiting, selectors, now));
+            }
+
+            let earlier = waiting.history.take(machine, &selectors, waiting.ready_since, now);
+            Messages(MessageReader::of_all(waiting, selectors, earlier))
         })
         .await
     }

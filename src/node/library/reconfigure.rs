@@ -9,11 +9,11 @@ use crate::proto::base::identity::Identity;
 use crate::proto::machine::commands::{AboutSeeds, ConfiguredSeeds};
 use crate::proto::machine::network::listed::parse_seed_list;
 
-/// Why a running node has not taken new seeds or keys. It keeps its present ones.
+/// Why a running node did not accept new seeds or keys. It keeps its current ones.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangeError {
-    /// They cannot be used or stored, for this reason.
+    /// The seeds or keys cannot be used or saved. Contains the reason.
     #[error("{0}")]
     Invalid(String),
     /// The node has stopped.
@@ -22,26 +22,27 @@ pub enum ChangeError {
 }
 
 impl<M: Hosted> Handle<M> {
-    /// The identity of the node. None if its links are not encrypted.
+    /// Returns the node's identity, or `None` if its links are not encrypted.
     ///
-    /// A seed that has lost its data directory has a new one. The other nodes refuse it until they
-    /// get that with [`set_seeds`](Self::set_seeds).
+    /// A seed that has lost its data directory gets a new identity. The other nodes reject the seed
+    /// until you give them that identity with [`set_seeds`](Self::set_seeds).
     pub fn identity(&self) -> Option<Identity> {
         self.security().map(Security::identity)
     }
 
-    /// Replaces the list of [`Setup::seeds`](crate::Setup::seeds), in the same form. With a data
-    /// directory the new list outlasts a restart, unless the list of the `Setup` has changed since.
-    /// Without a data directory, pass the new list to the next `Setup` too: the seeds take the old
-    /// list for a request to undo the change.
+    /// Replaces the list from [`Setup::seeds`](crate::Setup::seeds), and takes the same format.
+    /// With a data directory, the new list survives a restart unless the list in the `Setup` has
+    /// changed since. Without a data directory, pass the new list to the next `Setup` too, because
+    /// the seeds treat the old list as a request to undo the change.
     ///
-    /// The seeds agree on a new list once a quorum of them has got it, and peers learn it from
-    /// them. With keys, a seed that has lost its disk has a new identity. Write that behind its
-    /// address in the list, and give this list to a quorum of the other seeds as well.
+    /// The seeds agree on a new list once a quorum of them has received it, and peers learn it from
+    /// the seeds. With keys, a seed that has lost its disk has a new identity. Add the identity
+    /// after the seed's address in the list, and give this list to a quorum of the other seeds as
+    /// well.
     ///
     /// # Errors
     ///
-    /// If the list is empty or has a mistake, the network has no seeds, or the node has stopped.
+    /// Fails if the list is empty or invalid, the network has no seeds, or the node has stopped.
     pub async fn set_seeds(
         &self,
         seeds: impl IntoIterator<Item = impl ToString>,
@@ -67,13 +68,13 @@ impl<M: Hosted> Handle<M> {
         Ok(self.command_about_seeds(AboutSeeds::listing(&listed, written)).await?)
     }
 
-    /// Replaces the network keys. Links stay open as long as their two ends have a key in common.
-    /// So give all nodes the old and the new key first, and then the new one alone. Needs the
-    /// feature `encryption`.
+    /// Replaces the network keys. A link stays open as long as its two ends have a key in common.
+    /// So first give all nodes both the old and the new key, and then only the new one. Requires
+    /// the `encryption` feature.
     ///
     /// # Errors
     ///
-    /// If the node was started without keys, or has stopped.
+    /// Fails if the node was started without keys, or has stopped.
     #[cfg(feature = "encryption")]
     pub fn set_keys(&self, keys: NetworkKeys) -> Result<(), ChangeError> {
         let why = "this node was started without keys; start it again with keys()";
@@ -85,11 +86,12 @@ impl<M: Hosted> Handle<M> {
         Ok(())
     }
 
-    /// As [`set_seeds`](Self::set_seeds), with the time of a file and without identities.
+    /// Like [`set_seeds`](Self::set_seeds), but with a file's modification time and without
+    /// identities.
     ///
     /// # Errors
     ///
-    /// If the node has stopped.
+    /// Fails if the node has stopped.
     pub async fn configure(&self, read: ConfiguredSeeds) -> Result<(), Stopped> {
         self.command_about_seeds(AboutSeeds::Config { read, identities: None }).await
     }
@@ -102,16 +104,16 @@ impl<M: Hosted> Handle<M> {
 }
 
 impl<M: Hosted> Node<M> {
-    /// As [`Handle::identity`].
+    /// Same as [`Handle::identity`].
     pub fn identity(&self) -> Option<Identity> {
         self.handle.identity()
     }
 
-    /// As [`Handle::set_seeds`].
+    /// Same as [`Handle::set_seeds`].
     ///
     /// # Errors
     ///
-    /// If the list is empty or has a mistake, the network has no seeds, or the node has stopped.
+    /// Fails if the list is empty or invalid, the network has no seeds, or the node has stopped.
     pub async fn set_seeds(
         &self,
         seeds: impl IntoIterator<Item = impl ToString>,
@@ -119,21 +121,21 @@ impl<M: Hosted> Node<M> {
         self.handle.set_seeds(seeds).await
     }
 
-    /// As [`Handle::set_keys`]. Needs the feature `encryption`.
+    /// Same as [`Handle::set_keys`]. Requires the `encryption` feature.
     ///
     /// # Errors
     ///
-    /// If the node was started without keys, or has stopped.
+    /// Fails if the node was started without keys, or has stopped.
     #[cfg(feature = "encryption")]
     pub fn set_keys(&self, keys: NetworkKeys) -> Result<(), ChangeError> {
         self.handle.set_keys(keys)
     }
 
-    /// As [`Handle::configure`].
+    /// Same as [`Handle::configure`].
     ///
     /// # Errors
     ///
-    /// If the node has stopped.
+    /// Fails if the node has stopped.
     pub async fn configure(&self, read: ConfiguredSeeds) -> Result<(), Stopped> {
         self.handle.configure(read).await
     }

@@ -27,17 +27,18 @@ use crate::proto::peer::PeerMachine;
 /// program that keeps up does not pay for that question.
 const RECHECK_AFTER: Duration = Duration::from_millis(10);
 
-/// Why a request has no reply.
+/// Why a request got no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
-    /// The request is longer than a message may be.
+    /// The request exceeds the maximum message size.
     #[error("a request has at most {MAX_PAYLOAD} bytes, and this one has {0}")]
     TooLong(usize),
-    /// The request was never sent, or it was refused, for this reason.
+    /// The request was never sent, or was rejected. Contains the reason.
     #[error("no reply: {0}; the request was not delivered")]
     Undelivered(String),
-    /// The member has not replied, for this reason. Its program may have acted on the request.
+    /// The member did not reply, but its program may have acted on the request. Contains the
+    /// reason.
     #[error("no reply: {0}")]
     NoReply(String),
     /// This peer has stopped.
@@ -46,8 +47,9 @@ pub enum RequestError {
 }
 
 impl RequestError {
-    /// Whether the request has certainly not reached the other program: it was never sent, or it
-    /// was refused. Then it is safe to send it again. Otherwise that program may have acted on it.
+    /// Returns whether the request definitely did not reach the other program, because it was never
+    /// sent or was rejected. If so, it is safe to send it again. Otherwise that program may have
+    /// acted on it.
     pub fn is_undelivered(&self) -> bool {
         matches!(self, Self::TooLong(_) | Self::Undelivered(_))
     }
@@ -95,7 +97,7 @@ impl Drop for SendOnDrop {
 pub struct Request {
     /// The member that sent it.
     pub from: Addr,
-    /// Its content.
+    /// The contents of the request.
     pub payload: Bytes,
     is_incomplete: bool,
     reply_to: ReplyTo,
@@ -117,23 +119,23 @@ impl Request {
         Self { from, payload, is_incomplete, reply_to, deadline, peer: peer.clone(), unanswered }
     }
 
-    /// Whether this peer's store may lack writes that the sender had made before. A request waits
-    /// for those, unless they stop arriving
+    /// Returns whether this peer's store may be missing the sender's earlier writes. A request
+    /// waits for those writes, unless they stop arriving
     /// ([`PeerConfig::delivery_wait`](crate::PeerConfig::delivery_wait)).
     pub fn is_incomplete(&self) -> bool {
         self.is_incomplete
     }
 
-    /// The time until the caller's time limit ends. A later reply is discarded.
+    /// Returns the time left until the caller's timeout. A later reply is discarded.
     pub fn time_left(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// Sends the reply. If the request is dropped without one, its caller gets an error.
+    /// Sends the reply. If you drop the request without replying, its caller gets an error.
     ///
     /// # Errors
     ///
-    /// If the reply is longer than a message may be, or this peer has stopped.
+    /// Fails if the reply exceeds the maximum message size, or this peer has stopped.
     pub async fn reply(mut self, payload: impl Into<Bytes>) -> Result<(), RequestError> {
         let payload = payload.into();
         let to = self.reply_to;
@@ -152,7 +154,7 @@ impl Request {
     }
 }
 
-/// A [`Stream`] of incoming requests. Once it is dropped, unread and further requests are refused.
+/// A [`Stream`] of incoming requests. Once it is dropped, unread and new requests are rejected.
 ///
 /// ```
 #[doc = include_str!("../../example_setup.txt")]
@@ -178,8 +180,9 @@ pub struct Requests {
 }
 
 impl Requests {
-    /// The next request. Requests whose callers have given up are left out. None once the peer has
-    /// stopped, or a later call to `requests` has replaced this stream. Cancel safe.
+    /// Waits for the next request, skipping those whose callers have stopped waiting. Returns
+    /// `None` once the peer has stopped, or a later call to `requests` has replaced this stream.
+    /// Cancel safe.
     pub async fn next(&mut self) -> Option<Request> {
         // The result of a check that a cancelled call has begun may be out of date.
         self.check.cancel();
@@ -242,8 +245,8 @@ impl Drop for Requests {
 also_on_node!(
     #[node(Peer)]
     impl PeerHandle {
-        /// Sends a request to the program at another member, and returns its reply. Each may be up
-        /// to 1 MiB. The log and `GET /events` do not mention them.
+        /// Sends a request to the program at another member, and returns its reply. The request and
+        /// the reply can each be up to 1 MiB. Neither appears in the log or in `GET /events`.
         ///
         /// Requests to one member share a connection, so a small one may wait behind large ones.
         /// They may arrive in any order, and none is sent twice. Dropping the future cancels the
@@ -251,9 +254,9 @@ also_on_node!(
         ///
         /// # Errors
         ///
-        /// If there is no reply within 5 s, or 1,024 other requests wait for replies from that
-        /// member. The other program may still have received the request, unless
-        /// [`RequestError::is_undelivered`].
+        /// Fails if there is no reply within 5 s, or 1,024 other requests are waiting for replies
+        /// from that member. The other program may still have received the request, unless
+        /// [`RequestError::is_undelivered`] returns `true`.
         pub async fn request(
             &self,
             to: Addr,
@@ -262,11 +265,11 @@ also_on_node!(
             self.request_within(to, payload, REPLY_TIMEOUT).await
         }
 
-        /// As [`Peer::request`], with another time limit. It is at most one hour.
+        /// Like [`Peer::request`], but with a custom timeout of at most one hour.
         ///
         /// # Errors
         ///
-        /// If there is no reply within `limit`, and otherwise as [`Peer::request`].
+        /// Fails if there is no reply within `limit`, and otherwise like [`Peer::request`].
         pub async fn request_within(
             &self,
             to: Addr,
@@ -276,12 +279,12 @@ also_on_node!(
             Ok(self.request_reply(to, payload, limit).await?.payload)
         }
 
-        /// As [`Peer::request_within`], and also shows whether the other member's earlier writes
-        /// have arrived.
+        /// Like [`Peer::request_within`], but also reports whether the other member's earlier
+        /// writes have arrived.
         ///
         /// # Errors
         ///
-        /// As [`Peer::request_within`].
+        /// Same as [`Peer::request_within`].
         pub async fn request_reply(
             &self,
             to: Addr,
@@ -300,7 +303,7 @@ also_on_node!(
         ///
         /// # Errors
         ///
-        /// If the peer has stopped.
+        /// Fails if the peer has stopped.
         pub async fn requests(&self) -> Result<Requests, Stopped> {
             self.take_requests(CallKind::Program).await
         }

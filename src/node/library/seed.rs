@@ -38,8 +38,8 @@ use crate::storage::{DataDisksFile, RegistryState, SeedNotesFile};
 
 /// A running seed.
 ///
-/// It has all methods of a [`SeedHandle`], and those that end the seed. If it is dropped, the seed
-/// continues until its runtime ends.
+/// It has all the methods of a [`SeedHandle`], plus those that stop the seed. Dropping it does not
+/// stop the seed, which runs until its runtime shuts down.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -53,9 +53,9 @@ use crate::storage::{DataDisksFile, RegistryState, SeedNotesFile};
 /// ```
 pub type Seed = Node<SeedMachine>;
 
-/// Queries a [`Seed`] from any task. Cheap to clone.
+/// A handle for querying a [`Seed`] from any task. Cheap to clone.
 ///
-/// It has all methods of the seed, except those that start or end it.
+/// It has all the methods of the seed, except those that start or stop it.
 ///
 /// ```
 #[doc = include_str!("../../example_setup.txt")]
@@ -66,14 +66,15 @@ pub type Seed = Node<SeedMachine>;
 /// ```
 pub type SeedHandle = Handle<SeedMachine>;
 
-/// The state of a seed at one moment.
+/// A snapshot of a seed's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SeedStatus {
-    /// Whether it is connected to a quorum of seeds whose disks answer, itself included.
+    /// Whether the seed is connected to a quorum of seeds whose disks are responding, counting
+    /// itself.
     pub has_quorum: bool,
-    /// How far its registry can be relied on to have every confirmed change.
+    /// To what extent the seed's registry is known to contain every acknowledged change.
     pub standing: BootstrapStage,
-    /// Whether it votes.
+    /// Whether the seed is voting.
     pub voting: bool,
     /// Number of members.
     pub members: usize,
@@ -175,8 +176,8 @@ impl Seed {
         }))
     }
 
-    /// Stops the seed. Queued messages are sent, then the connections close. Afterwards the port is
-    /// free.
+    /// Stops the seed. It sends its queued messages and then closes its connections. The port is
+    /// then free.
     pub async fn stop(self) {
         let _ = self.end().await;
     }
@@ -185,11 +186,11 @@ impl Seed {
 also_on_node!(
     #[node(Seed)]
     impl SeedHandle {
-        /// The present state of the seed.
+        /// Returns the current state of the seed.
         ///
         /// # Errors
         ///
-        /// If the seed has stopped.
+        /// Fails if the seed has stopped.
         pub async fn status(&self) -> Result<SeedStatus, Stopped> {
             self.look(|machine| SeedStatus {
                 has_quorum: machine.has_quorum(),
@@ -201,20 +202,20 @@ also_on_node!(
             .await
         }
 
-        /// Whether the seed is ready for use, and why.
+        /// Returns whether the seed is ready, and why.
         ///
         /// # Errors
         ///
-        /// If the seed has stopped.
+        /// Fails if the seed has stopped.
         pub async fn readiness(&self) -> Result<Readiness, Stopped> {
             self.look(SeedMachine::readiness).await
         }
 
-        /// All records by address, including those of members that are gone.
+        /// Returns all records, sorted by address, including those of members that are gone.
         ///
         /// # Errors
         ///
-        /// If the seed has stopped.
+        /// Fails if the seed has stopped.
         pub async fn records(&self) -> Result<Vec<(Addr, Record)>, Stopped> {
             self.look(|machine| {
                 machine.registry().iter().map(|(peer, record)| (*peer, record.clone())).collect()
@@ -222,12 +223,13 @@ also_on_node!(
             .await
         }
 
-        /// The record of one peer, and the decisions about it since this seed was started, oldest
-        /// first. A decision has its proposer, the reporters, and each vote with its reason.
+        /// Returns a peer's record, and the decisions about that peer since this seed started,
+        /// oldest first. Each decision lists its proposer, the reporters, and every vote with its
+        /// reason.
         ///
         /// # Errors
         ///
-        /// If the seed has stopped.
+        /// Fails if the seed has stopped.
         pub async fn member(&self, peer: Addr) -> Result<Option<(Record, Vec<Decision>)>, Stopped> {
             self.look(move |machine| {
                 let record = machine.registry().get(&peer)?.clone();
@@ -236,11 +238,12 @@ also_on_node!(
             .await
         }
 
-        /// The overlay as peers report it. A link counts if both of its ends report it.
+        /// Returns the overlay as the peers report it. A link is included if both of its ends
+        /// report it.
         ///
         /// # Errors
         ///
-        /// If the seed has stopped.
+        /// Fails if the seed has stopped.
         pub async fn topology(&self) -> Result<Topology, Stopped> {
             self.look(SeedMachine::topology).await
         }

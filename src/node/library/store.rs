@@ -33,21 +33,21 @@ const MAX_CHANGE_BYTES: usize = 16 << 20;
 /// it does not hold up the peer.
 const MAX_LISTED: usize = 1_000;
 
-/// The store at one peer. Cheap to clone.
+/// The key-value store at one peer. Cheap to clone.
 ///
-/// Each operation takes a `Seen`, the writes that the client has observed, and returns an updated
-/// one. The client passes that value to its next operation, at any peer. So it never reads an older
-/// state than before (causal consistency). `None` treats the client as having seen all of this
-/// peer's writes.
+/// Each operation takes a `Seen`, which records the writes that the client has observed, and
+/// returns an updated one. A client that passes it to its next operation, at any peer, never reads
+/// an older state than before (causal consistency). With `None`, the client is treated as having
+/// seen all of this peer's writes.
 ///
-/// A write is answered once this peer and a second one have it on disk. That peer is on another
-/// machine if the network has one, so the write survives the loss of this machine. While no such
-/// peer takes it, it is answered with one copy, which [`Written::copies`] shows. [`Store::copies`]
-/// chooses another rule.
+/// A write is acknowledged once this peer and a second peer have it on disk. The second peer is on
+/// another machine if the network has one, so the write survives the loss of this machine. If no
+/// such peer is accepting it, the write is acknowledged with one copy; check [`Written::copies`].
+/// Use [`Store::copies`] to choose a different rule.
 ///
-/// If the client has seen a write that has not reached this peer, the operation waits for it, at
-/// most for [`PeerConfig::causal_wait`](crate::proto::machine::config::PeerConfig::causal_wait).
-/// Then it fails with [`StoreError::Behind`].
+/// If the client has seen a write that has not reached this peer, the operation waits for it for up
+/// to [`PeerConfig::causal_wait`](crate::proto::machine::config::PeerConfig::causal_wait), and then
+/// fails with [`StoreError::Behind`].
 ///
 /// ```
 #[doc = include_str!("../../example_setup.txt")]
@@ -110,17 +110,17 @@ impl Drop for Watcher {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Written {
-    /// Whether the key did not exist before.
+    /// Whether the key is new.
     pub created: bool,
-    /// Whether the key also has values of other clients, which this client had not seen.
+    /// Whether the key also has values from other clients, which this client had not seen.
     pub siblings: bool,
-    /// Identifies the version that was written. A later write can use it as a condition: it then
-    /// fails if the key has changed.
+    /// Identifies the version that was written. Use it as the condition of a later write, which
+    /// then fails if the key has changed.
     pub tag: ETag,
-    /// Number of replicas that are known to have the write on disk, this one included. It is 1 if
-    /// they are all on this machine, and the network has another one.
+    /// The number of replicas that are known to have the write on disk, including this one. It is 1
+    /// if they are all on this machine while the network has another machine.
     pub copies: usize,
-    /// The client's updated causal context, to pass to its next operation.
+    /// The client's updated metadata, to pass to its next operation.
     pub seen: Seen,
 }
 
@@ -130,12 +130,12 @@ pub struct Found {
     /// At least one version. There are several if clients wrote them concurrently. Use the first if
     /// you need a single value.
     pub versions: Vec<Version>,
-    /// The client's updated causal context, to pass to its next operation.
+    /// The client's updated metadata, to pass to its next operation.
     pub seen: Seen,
 }
 
 impl PeerHandle {
-    /// The key-value store at this peer.
+    /// Returns the key-value store at this peer.
     pub fn store(&self) -> Store {
         Store {
             peer: self.clone(),
@@ -147,18 +147,18 @@ impl PeerHandle {
 }
 
 impl Peer {
-    /// The key-value store at this peer.
+    /// Returns the key-value store at this peer.
     pub fn store(&self) -> Store {
         self.handle.store()
     }
 }
 
 impl Store {
-    /// The same store, whose writes and deletes end only once `copies` replicas have them on disk,
-    /// this one included. 1 is the fast way for bulk writers. Only neighbours confirm a write, so
-    /// ask for at most 3.
+    /// Returns the same store, but with writes and deletes that wait until `copies` replicas have
+    /// them on disk, including this one. Use 1 for fast bulk writes. Only neighbours acknowledge a
+    /// write, so ask for at most 3.
     ///
-    /// After `within`, a write fails with [`StoreError::FewCopies`]. It is not taken back.
+    /// After `within`, a write fails with [`StoreError::FewCopies`], but is not rolled back.
     ///
     /// ```
     #[doc = include_str!("../../example_setup.txt")]
@@ -280,8 +280,8 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// If the key cannot be used, the store is full, or there are too many values or replicas. Also
-    /// if the client has seen more than the peer, or the peer has stopped.
+    /// Fails if the key is invalid, the store is full, or there are too many values or replicas.
+    /// Also fails if the peer is missing writes that the client has seen, or has stopped.
     pub async fn put(
         &self,
         key: impl Into<Arc<str>>,
@@ -291,12 +291,13 @@ impl Store {
         self.put_if(Condition::default(), key, value, seen).await
     }
 
-    /// Writes a value like [`Store::put`], if the condition holds for the versions that the key has
-    /// at this peer. If the condition names versions, the client counts as having seen them.
+    /// Like [`Store::put`], but writes only if the condition holds for the key's versions at this
+    /// peer. If the condition names versions, the client is treated as having seen them.
     ///
     /// # Errors
     ///
-    /// As [`Store::put`], and [`StoreError::Changed`] if the condition does not hold.
+    /// Same as [`Store::put`]. Also fails with [`StoreError::Changed`] if the condition does not
+    /// hold.
     pub async fn put_if(
         &self,
         condition: Condition,
@@ -317,11 +318,11 @@ impl Store {
         })
     }
 
-    /// Reads a key, or returns `None` if there is no such key.
+    /// Reads a key. Returns `None` if the key does not exist.
     ///
     /// # Errors
     ///
-    /// If the client has seen more than the peer, or the peer has stopped.
+    /// Fails if the peer is missing writes that the client has seen, or has stopped.
     pub async fn find(
         &self,
         key: impl Into<Arc<str>>,
@@ -338,7 +339,8 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// If there is no such key, the client has seen more than the peer, or the peer has stopped.
+    /// Fails if the key does not exist. Also fails if the peer is missing writes that the client
+    /// has seen, or has stopped.
     pub async fn get(
         &self,
         key: impl Into<Arc<str>>,
@@ -352,8 +354,9 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// If there is no such key, the client has seen none of its values, or there are too many
-    /// replicas. Also if the client has seen more than the peer, or the peer has stopped.
+    /// Fails if the key does not exist, the client has seen none of its values, or there are too
+    /// many replicas. Also fails if the peer is missing writes that the client has seen, or has
+    /// stopped.
     pub async fn delete(
         &self,
         key: impl Into<Arc<str>>,
@@ -362,11 +365,12 @@ impl Store {
         self.delete_if(Condition::default(), key, seen).await
     }
 
-    /// Deletes like [`Store::delete`], under a condition like that of [`Store::put_if`].
+    /// Like [`Store::delete`], but with a condition as in [`Store::put_if`].
     ///
     /// # Errors
     ///
-    /// As [`Store::delete`], and [`StoreError::Changed`] if the condition does not hold.
+    /// Same as [`Store::delete`]. Also fails with [`StoreError::Changed`] if the condition does not
+    /// hold.
     pub async fn delete_if(
         &self,
         condition: Condition,
@@ -380,12 +384,13 @@ impl Store {
     /// Writes and deletes several distinct keys atomically. Returns the result for each key, and
     /// the updated `Seen`.
     ///
-    /// The writes are a *batch*. Each read, list and watch at each peer shows all of them or none.
+    /// The writes form a *batch*. Every read, list and watch, at any peer, sees all of them or
+    /// none.
     ///
     /// # Errors
     ///
-    /// As [`Store::put`] and [`Store::delete`], for any of the writes. Deleting a key that does not
-    /// exist is not an error here.
+    /// Same as [`Store::put`] and [`Store::delete`], for any of the writes. Deleting a key that
+    /// does not exist is not an error here.
     pub async fn edit_all(
         &self,
         edits: Vec<Edit>,
@@ -395,12 +400,11 @@ impl Store {
         Ok((edited, seen))
     }
 
-    /// Lists keys in order, with their versions if they are requested. Also returns the updated
-    /// `Seen`.
+    /// Lists keys in order, with their versions if requested. Also returns the updated `Seen`.
     ///
     /// # Errors
     ///
-    /// If the client has seen more than the peer, or the peer has stopped.
+    /// Fails if the peer is missing writes that the client has seen, or has stopped.
     pub async fn list(
         &self,
         listing: Listing,
@@ -466,13 +470,13 @@ impl Store {
         seen.await.map_err(|_| StoreError::Stopped)
     }
 
-    /// Follows the changes of keys at this peer, including writes from other peers. It begins now,
-    /// or after the change with the number `last`. The changes of a [batch](Store::edit_all) come
-    /// in one [`News`](crate::node::News).
+    /// Follows the changes to keys at this peer, including writes from other peers. The stream
+    /// starts now, or after the change numbered `last`. The changes of a [batch](Store::edit_all)
+    /// arrive in one [`News`](crate::node::News).
     ///
     /// # Errors
     ///
-    /// If the peer has stopped.
+    /// Fails if the peer has stopped.
     pub async fn changes(&self, last: Option<u64>) -> Result<Follower<KeyChange>, Stopped> {
         self.changes_showing(Some("".into()), last).await
     }
@@ -540,8 +544,8 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// If the key cannot be used, there are too many replicas, or a write that this one depends on
-    /// is missing. Also if the peer has stopped.
+    /// Fails if the key is invalid, there are too many replicas, a write that this one depends on
+    /// is missing, or the peer has stopped.
     pub async fn relay(
         &self,
         key: impl Into<Arc<str>>,

@@ -40,7 +40,7 @@ fn read<T: DeserializeOwned>(key: &str, value: &Value) -> Result<T, StoreError> 
 /// These methods take no causal context. A write replaces all values that this peer has of its key,
 /// and a read takes the first of concurrent values, which is the same at each peer.
 impl Store {
-    /// Writes a value of any type that serde can write as JSON.
+    /// Writes a value of any type that serde can serialise as JSON.
     ///
     /// ```
     #[doc = include_str!("../../example_setup.txt")]
@@ -52,7 +52,7 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// As [`Store::put`], and if the value has no JSON or is null.
+    /// Same as [`Store::put`]. Also fails if the value cannot be serialised as JSON, or is null.
     pub async fn put_as<T: Serialize + ?Sized>(
         &self,
         key: impl Into<Arc<str>>,
@@ -61,12 +61,12 @@ impl Store {
         self.put(key, value_of(value)?, None).await
     }
 
-    /// As [`put_as`](Self::put_as), for a value that is deleted after `ttl`. Write it again before
-    /// then to keep it.
+    /// Like [`put_as`](Self::put_as), but the value expires after `ttl`. To keep the value, write
+    /// it again before it expires.
     ///
     /// # Errors
     ///
-    /// As [`Store::put_as`].
+    /// Same as [`Store::put_as`].
     pub async fn put_for<T: Serialize + ?Sized>(
         &self,
         key: impl Into<Arc<str>>,
@@ -76,11 +76,11 @@ impl Store {
         self.put(key, value_of(value)?.with_ttl(ttl), None).await
     }
 
-    /// Reads a value. None if there is no such key.
+    /// Reads a value. Returns `None` if the key does not exist.
     ///
     /// # Errors
     ///
-    /// As [`Store::find`], and [`StoreError::Type`] if the value is no `T`.
+    /// Same as [`Store::find`]. Also fails with [`StoreError::Type`] if the value is not a `T`.
     pub async fn get_as<T: DeserializeOwned>(
         &self,
         key: impl Into<Arc<str>>,
@@ -89,11 +89,11 @@ impl Store {
         self.first_value(&key).await?.map(|value| read(&key, &value)).transpose()
     }
 
-    /// Reads all keys that begin with `prefix`.
+    /// Reads all keys that start with `prefix`.
     ///
     /// # Errors
     ///
-    /// As [`Store::list`], and [`StoreError::Type`] if a value is no `T`.
+    /// Same as [`Store::list`]. Also fails with [`StoreError::Type`] if a value is not a `T`.
     pub async fn list_as<T: DeserializeOwned>(
         &self,
         prefix: &str,
@@ -105,11 +105,11 @@ impl Store {
         first.map(|(key, value)| Ok((Arc::clone(key), read(key, value)?))).collect()
     }
 
-    /// Follows one key. The first item is its present value, or its absence.
+    /// Watches one key. The first item is its current value, or `None` if it does not exist.
     ///
     /// # Errors
     ///
-    /// If the peer has stopped.
+    /// Fails if the peer has stopped.
     pub async fn watch_as<T: DeserializeOwned>(
         &self,
         key: impl Into<Arc<str>>,
@@ -117,11 +117,11 @@ impl Store {
         Ok(Values::of(self.watch(key.into(), false).await?))
     }
 
-    /// Follows all keys that begin with `prefix`. The first items are their present values.
+    /// Watches all keys that start with `prefix`. The first items are their current values.
     ///
     /// # Errors
     ///
-    /// If the peer has stopped.
+    /// Fails if the peer has stopped.
     pub async fn watch_prefix_as<T: DeserializeOwned>(
         &self,
         prefix: &str,
@@ -280,11 +280,11 @@ impl Watch {
     }
 }
 
-/// A [`Stream`] of keys with their values, or None once they are deleted.
+/// A [`Stream`] of keys and their values. A deleted key comes with `None`.
 ///
-/// A slow reader skips values, and always ends with the present ones. A value that is no `T` is an
-/// error, after which the stream goes on. A program whose keys belong together reads with
-/// [`Values::next_step`].
+/// A slow reader skips intermediate values, but always ends up with the current ones. A value that
+/// is not a `T` yields an error, and the stream continues. If several keys must be consistent with
+/// each other, use [`Values::next_step`].
 ///
 /// ```
 #[doc = include_str!("../../example_setup.txt")]
@@ -308,14 +308,14 @@ impl<T: DeserializeOwned> Values<T> {
         Self { steps, rest: VecDeque::new(), value_type: PhantomData }
     }
 
-    /// The next item. None once the peer has stopped. Cancel safe.
+    /// Waits for the next item. Returns `None` once the peer has stopped. Cancel safe.
     pub async fn next(&mut self) -> Option<Result<(Arc<str>, Option<T>), StoreError>> {
         std::future::poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 
-    /// The items of the next step, which has all keys of a [batch](Store::edit_all) or none. Apply
-    /// them together. The first step has all present values. None once the peer has stopped. Cancel
-    /// safe.
+    /// Waits for the next step: a set of items that includes either all keys of a
+    /// [batch](Store::edit_all) or none. Apply them together. The first step contains all current
+    /// values. Returns `None` once the peer has stopped. Cancel safe.
     pub async fn next_step(&mut self) -> Option<Vec<<Self as Stream>::Item>> {
         let first = self.next().await?;
         let rest = self.rest.drain(..).map(typed);

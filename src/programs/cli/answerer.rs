@@ -164,7 +164,7 @@ impl Answerer {
         let details = [
             ("QUERY", self.query_name.as_str()),
             ("ORIGIN", text_of(query, "from")),
-            incomplete(query),
+            incomplete(query["incomplete"] == true),
         ];
         let job = Job::start(&self.program, &Event { kind: "query", details: &details }, true)?;
         let output = job.finish(text_of(query, "payload").as_bytes(), MAX_PAYLOAD).await?;

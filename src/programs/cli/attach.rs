@@ -15,9 +15,10 @@ use crate::http::outer_lock::text_of;
 use crate::programs::config::attach_args::{AttachArgs, Command, ShellCommand};
 use crate::programs::config::syntax::{ESCAPE, Words};
 use crate::programs::config::{
-    CLAIM_FENCE, CLAIM_KEEPS_CHILDREN, CLAIM_OUTER, CLAIM_TOKEN, read_token, variable,
+    CLAIM_FENCE, CLAIM_KEEPS_CHILDREN, CLAIM_OUTER, CLAIM_TOKEN, variable,
 };
 use crate::programs::console::{self, Failure, Style, half_done};
+use crate::secret_files::read_token;
 
 /// How long `peer --attach` retries a failed request. Zero, because a user is waiting.
 const ATTACH_RETRY_TIME: Duration = Duration::ZERO;

@@ -33,16 +33,16 @@ const STACK: usize = 64 * 1024;
 
 static ALLOCATOR: OnceLock<Allocator> = OnceLock::new();
 
-/// The functions of an allocator that keeps freed memory.
+/// Hooks for an allocator that holds on to freed memory.
 #[derive(Clone, Copy, Debug)]
 pub struct Allocator {
-    /// Returns the allocated bytes, modulo 4 GiB.
+    /// Returns the number of allocated bytes, modulo 4 GiB.
     pub bytes_in_use: fn() -> u32,
-    /// Gives the free memory back.
+    /// Returns free memory to the operating system.
     pub trim: fn(),
 }
 
-/// Names the allocator of this program.
+/// Registers the hooks for this program's allocator.
 pub fn give_memory_back_with(allocator: Allocator) {
     let _ = ALLOCATOR.set(allocator);
 }

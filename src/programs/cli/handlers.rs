@@ -1,23 +1,15 @@
 //! `peer --attach ADDR on ...`: commands that run at the events of a peer
 //! (docs/reference/console.md).
 
-use std::collections::{HashSet, VecDeque};
-use std::sync::Arc;
-use std::time::Instant;
-
-use base64::prelude::{BASE64_STANDARD, Engine};
-use serde_json::Value;
-
 use super::exit_reason::ExitReason;
 use super::followed_state::Subject;
 use super::job::{self, Event};
 use super::state_handlers;
-use crate::client::{Client, encoded};
+use crate::client::Client;
 use crate::os::{Signal, SignalListener, collect_children};
-use crate::programs::config::attach_args::{Program, Trigger};
-use crate::programs::console::feed::{Feed, FeedEvent, text_of};
+use crate::programs::config::attach_args::{Program, Topics, Trigger};
+use crate::programs::console::message_feed::{Arrival, Batch, Message, MessageFeed, warn_of_gap};
 use crate::programs::warning::warn;
-use crate::proto::gossip::{AGE_ERROR, MAX_AGE};
 
 /// Runs `on` until a signal stops it.
 pub(super) async fn on(client: Client, trigger: &Trigger) -> Result<(), ExitReason> {
@@ -67,93 +59,42 @@ pub(super) async fn until_stopped(
     }
 }
 
-/// The ids of the messages that a handler has run, for as long as a restarted peer may fetch them
-/// again.
-#[derive(Default)]
-struct Handled {
-    ids: HashSet<Arc<str>>,
-    by_age: VecDeque<HandledMessage>,
-}
-
-struct HandledMessage {
-    id: Arc<str>,
-    at: Instant,
-}
-
-impl Handled {
-    /// Adds the id of a message. Returns whether it is new.
-    fn insert(&mut self, id: &str) -> bool {
-        // No peer keeps older messages, so they cannot arrive again.
-        while let Some(oldest) = self.by_age.front()
-            && oldest.at.elapsed() > MAX_AGE + AGE_ERROR
-        {
-            self.ids.remove(&oldest.id);
-            self.by_age.pop_front();
-        }
-
-        let id = Arc::from(id);
-        let is_new = self.ids.insert(Arc::clone(&id));
-        if is_new {
-            self.by_age.push_back(HandledMessage { id, at: Instant::now() });
-        }
-        is_new
-    }
-}
-
 /// `on topic`: runs the command for each message with this topic, one run at a time. Messages that
 /// arrive meanwhile wait at the peer.
 async fn on_topic(client: Client, topic: &str, program: &Program) -> Result<(), ExitReason> {
-    let path = format!("/gossip?watch=true&repeats=true&topic={}", encoded(topic));
-    let mut feed = Feed::new(client, path, format!("following the topic {topic}"));
-    let mut handled = Handled::default();
+    let topics = Topics { names: vec![topic.to_owned()], prefixes: Vec::new() };
+    let mut feed = MessageFeed::new(client, &topics);
     loop {
-        // A message has no kind. The kind `missed` reports a gap in the stream.
-        let FeedEvent { kind, data: message } = feed.next().await?;
-        if kind == "missed" {
-            warn_of_missed(&message);
-        }
-        if !kind.is_empty() {
-            continue;
-        }
-
-        // With `repeats=true` a stream that resumes after a restart of the peer misses no message,
-        // but may repeat some. Their ids show which.
-        let is_new = handled.insert(text_of(&message, "id"));
-        if is_new && let Err(error) = run_for_message(program, &message).await {
-            warn("peer", &error.to_string());
+        match feed.next().await? {
+            Arrival::Gap(missed) => warn_of_gap(missed),
+            Arrival::Batch(batch) => {
+                for message in &batch.messages {
+                    run_for_message(program, &batch, message).await;
+                }
+            }
         }
     }
 }
 
-/// Warns of a gap in the stream of messages. The event has their number, if the peer knows it.
-fn warn_of_missed(event: &Value) {
-    let text = match event["missed"].as_u64() {
-        Some(count) => format!(
-            "missed {count} messages, of any topic: the peer was down, or it or the command was too slow"
-        ),
-        None => "messages may be lost: the peer has restarted, or another one answers".to_owned(),
-    };
-    warn("peer", &text);
-}
-
-/// Runs the command with the payload of a message on stdin, and its other fields in variables.
-async fn run_for_message(program: &Program, message: &Value) -> std::io::Result<()> {
-    // A payload that is not text arrives in base64.
-    let binary = message["base64"].as_str().and_then(|text| BASE64_STANDARD.decode(text).ok());
-    let payload = binary.as_deref().unwrap_or(text_of(message, "message").as_bytes());
-
+/// Runs the command with the payload of a message on stdin, and its other fields in variables. A
+/// failure is reported on stderr.
+async fn run_for_message(program: &Program, batch: &Batch, message: &Message) {
     let details = [
-        ("TOPIC", text_of(message, "topic")),
-        ("ID", text_of(message, "id")),
-        ("ORIGIN", text_of(message, "origin")),
-        ("PUBLISHED", text_of(message, "published")),
-        ("REASON", text_of(message, "reason")),
-        incomplete(message),
+        ("TOPIC", message.topic.as_deref().unwrap_or_default()),
+        ("ID", message.id.as_str()),
+        ("ORIGIN", batch.origin.as_str()),
+        ("PUBLISHED", batch.published.as_str()),
+        ("REASON", batch.reason.as_deref().unwrap_or_default()),
+        incomplete(batch.is_incomplete),
     ];
-    job::run(program, &Event { kind: "message", details: &details }, payload).await
+
+    let event = Event { kind: "message", details: &details };
+    if let Err(error) = job::run(program, &event, &message.payload()).await {
+        warn("peer", &error.to_string());
+    }
 }
 
 /// The detail that shows whether earlier writes or messages of an event's sender are missing.
-pub(super) fn incomplete(event: &Value) -> (&'static str, &'static str) {
-    ("INCOMPLETE", if event["incomplete"] == true { "true" } else { "false" })
+pub(super) fn incomplete(is_incomplete: bool) -> (&'static str, &'static str) {
+    ("INCOMPLETE", if is_incomplete { "true" } else { "false" })
 }

@@ -10,21 +10,21 @@ A peer: registers with the seeds, links to other peers and gossips with them
 Examples:
   peer 127.0.0.1 6000 config.txt               join the seeds in config.txt
   peer 127.0.0.1 7001 --peers 127.0.0.1:7000   join a network without seeds
-  peer --attach 127.0.0.1:8000 members         ask a node that serves HTTP
+  peer --attach 127.0.0.1:8000 members         query a running node
 
 Usage: peer <IP> <PORT> <CONFIG> [OPTIONS]
 
-  --peers <IP:PORT,...>   Join through these peers, in place of CONFIG
-  --http <ADDR>           Serve the dashboard and the HTTP API there
-  --tag <NAME=VALUE>      Tell all members what this one is for
-  --gossip-count <N>      Messages to generate [default: 10]
+  --peers <IP:PORT,...>   Join through these peers instead of CONFIG
+  --http <ADDR>           Serve the dashboard and HTTP API on this address
+  --tag <NAME=VALUE>      Set a tag that all members can see
+  --gossip-count <N>      Sample messages to publish [default: 10]
   --key-file <FILE>       Encrypt links; --generate-key prints a key
-  --advertise <HOST>      Address for others, if IP is 0.0.0.0
-  --data-dir <DIR>        Where the data is kept [default: data]
-  --log-file <PATH>       The shared log [default: outputfile.txt]
+  --advertise <HOST>      Address to advertise if IP is 0.0.0.0
+  --data-dir <DIR>        Data directory [default: data]
+  --log-file <PATH>       Log file [default: outputfile.txt]
   --attach <HTTP-ADDR>    Open the console of a running node
   --maelstrom             Run as a Maelstrom node
-  --help                  All options
+  --help                  Show all options
 ";
 
 const SEED: &str = "\
@@ -32,16 +32,16 @@ A seed: keeps the registry of peers and votes on changes to it
 
 Examples:
   seed 127.0.0.1 5000 config.txt                 config.txt lists all seeds
-  seed 10.0.0.7 5000 config.txt --key-file key   beyond one machine
+  seed 10.0.0.7 5000 config.txt --key-file key   run across machines
 
 Usage: seed <IP> <PORT> <CONFIG> [OPTIONS]
 
-  --http <ADDR>        Serve the dashboard and the HTTP API there
+  --http <ADDR>        Serve the dashboard and HTTP API on this address
   --key-file <FILE>    Encrypt links; peer --generate-key prints a key
-  --advertise <HOST>   Address for others, if IP is 0.0.0.0
-  --data-dir <DIR>     Where the data is kept [default: data]
-  --log-file <PATH>    The shared log [default: outputfile.txt]
-  --help               All options
+  --advertise <HOST>   Address to advertise if IP is 0.0.0.0
+  --data-dir <DIR>     Data directory [default: data]
+  --log-file <PATH>    Log file [default: outputfile.txt]
+  --help               Show all options
 ";
 
 /// Options that `--help` shows under one heading.

@@ -9,7 +9,7 @@ use super::publish_lines;
 use crate::client::{Client, path_of};
 use crate::encoding::decoded;
 use crate::programs::config::attach_args::{Command, Keys};
-use crate::programs::console::{self, Failure, Output, Style};
+use crate::programs::console::{self, Failure, Output, Style, check_printed, subscribe};
 use crate::programs::warning::warn;
 use crate::proto::kv::value::{MAX_VALUE, ValueError};
 
@@ -27,8 +27,9 @@ pub(super) async fn run(
             return publish_lines::run(client, topic.as_deref(), *order, style).await;
         }
         Command::Put(put) if put.value == ["-"] => put.value = vec![input("value", put.text)?],
-        Command::Publish { text, .. } | Command::Query { text, .. } if *text == ["-"] => {
-            *text = vec![input("text", true)?];
+        Command::Query { text, .. } if *text == ["-"] => *text = vec![input("text", true)?],
+        Command::Publish { text, input, .. } if *text == ["-"] => {
+            *input = Some(read_all("message", &mut io::stdin())?);
         }
         Command::Publish { text, .. } => *text = vec![text.join(" ").trim().to_owned()],
         _ => {}
@@ -43,7 +44,12 @@ pub(super) async fn run(
 
     // A stream has no end of its own, so Ctrl-C ends it with success.
     let probed = client.clone();
-    let work = console::execute(&mut client, &command, &mut show);
+    let work = async {
+        match &command {
+            Command::Subscribe(topics) => subscribe::run(client.clone(), topics, style).await,
+            _ => console::execute(&mut client, &command, &mut show).await,
+        }
+    };
     tokio::select! {
         done = console::while_answering(probed, &command, work) => done?,
         _ = tokio::signal::ctrl_c(), if command.is_stream() => {}
@@ -64,19 +70,22 @@ pub(super) async fn run(
 /// the argument in an error.
 fn input(what: &str, is_text: bool) -> Result<String, Failure> {
     let stdin: &mut dyn Read = if is_text { &mut io::stdin() } else { &mut decoded(io::stdin()) };
+    String::from_utf8(read_all(what, stdin)?).map_err(|_| {
+        Failure::mistake(format!("cannot read the {what}: it is not valid UTF-8; save text as UTF-8, and encode binary data, as with base64"))
+    })
+}
 
-    // One byte beyond the limit shows that the value is too long.
+/// Reads an input to its end. Fails if it is longer than a value or a message may be.
+fn read_all(what: &str, input: &mut dyn Read) -> Result<Vec<u8>, Failure> {
+    // One byte beyond the limit shows that the input is too long.
     let mut bytes = Vec::new();
-    let read = stdin.take(MAX_VALUE as u64 + 1).read_to_end(&mut bytes);
+    let read = input.take(MAX_VALUE as u64 + 1).read_to_end(&mut bytes);
     read.map_err(|error| Failure::mistake(format!("cannot read the {what}: {error}")))?;
 
-    // The length comes first, because the limit may have cut a character in two.
     if bytes.len() > MAX_VALUE {
         return Err(Failure::mistake(ValueError::TooLong.to_string()));
     }
-    String::from_utf8(bytes).map_err(|_| {
-        Failure::mistake(format!("cannot read the {what}: it is not valid UTF-8; save text as UTF-8, and encode binary data, as with base64"))
-    })
+    Ok(bytes)
 }
 
 /// Prints the first value of a key: a text as it is, and anything else as JSON.
@@ -88,14 +97,4 @@ async fn print_raw(mut client: Client, key: &str) -> Result<(), Failure> {
 
     let text = found["value"].as_str().map_or_else(|| found["value"].to_string(), str::to_owned);
     check_printed(io::stdout().write_all(text.as_bytes()).and_then(|()| io::stdout().flush()))
-}
-
-/// A closed pipe is no failure, because a reader such as `head` closes it on purpose.
-fn check_printed(printed: io::Result<()>) -> Result<(), Failure> {
-    match printed {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(Failure::running(format!("cannot write the answer: {error}")))
-        }
-        _ => Ok(()),
-    }
 }

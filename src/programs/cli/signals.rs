@@ -11,12 +11,13 @@ use super::terminal::Terminal;
 use crate::net::secure::{NetworkKeys, Security};
 use crate::node::{self, NodeLog, Port};
 use crate::os::{Signal, SignalListener, notify};
-use crate::programs::config::{Common, read_keys, read_listed, written};
+use crate::programs::config::{Common, read_listed, written};
 use crate::programs::console::Foreground;
 use crate::programs::shared_log::LogHandle;
 use crate::proto::base::address::Addr;
 use crate::proto::machine::commands::{AboutSeeds, ConfiguredSeeds};
 use crate::proto::machine::event::Severity;
+use crate::secret_files::read_keys;
 
 /// Window in which a second stop signal is ignored as a duplicate. `timeout` and terminals signal
 /// both a process and its group, and the duplicate would abort the graceful leave.

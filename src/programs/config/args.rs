@@ -9,9 +9,8 @@ use clap::builder::{BoolishValueParser, RangedU64ValueParser};
 use clap::{Arg, ArgAction, Args, Parser, ValueEnum};
 
 use super::advertise::Advertise;
-use super::secret_files::{Token, TokenError, read_token};
 use super::words::{self, Tags};
-use super::{ConfigError, KeyFileError, read_keys, read_network, values, written};
+use super::{ConfigError, read_network, values, written};
 use crate::http::Origin;
 use crate::logging::level_of;
 use crate::net::secure::NetworkKeys;
@@ -23,6 +22,7 @@ use crate::proto::machine::config::{
 };
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::network::{DEFAULT_NETWORK, Network};
+use crate::secret_files::{KeyFileError, Token, TokenError, read_keys, read_token};
 use crate::{os, programs::maelstrom};
 
 /// A mistake in CONFIG, in another file, or in a combination of arguments.
@@ -118,15 +118,15 @@ impl From<LogLevel> for Severity {
 /// The options of both programs.
 #[derive(Args, Clone, Debug)]
 pub struct Common {
-    /// IP address to listen on, or localhost; IP:PORT stands for both arguments
+    /// IP address to listen on, or localhost. IP:PORT sets both arguments
     #[arg(value_name = "IP", value_parser = values::ip)]
     pub ip: IpAddr,
 
-    /// Port to listen on; a peer takes 0 for any free port
+    /// Port to listen on. A peer can use 0 to pick a free port
     #[arg(value_name = "PORT")]
     pub port: u16,
 
-    /// The shared log, to which every process appends
+    /// Log file to append to. Processes can share one file
     #[arg(long, env = "RUMORMILL_LOG_FILE", value_name = "PATH", default_value = "outputfile.txt")]
     pub log_file: PathBuf,
 
@@ -140,47 +140,47 @@ pub struct Common {
     )]
     pub log_level: LogLevel,
 
-    /// Directory for durable state: a seed keeps its registry in DIR/seed-IP-PORT/, a peer its
-    /// replica of the store in DIR/peer-IP-PORT/
+    /// Data directory. A seed stores its registry in DIR/seed-IP-PORT/, and a peer its replica in
+    /// DIR/peer-IP-PORT/
     #[arg(long, env = "RUMORMILL_DATA_DIR", value_name = "DIR", default_value = "data")]
     pub data_dir: PathBuf,
 
-    /// Keep nothing on disk
+    /// Store no data on disk
     #[arg(long, env = "RUMORMILL_EPHEMERAL")]
     pub ephemeral: bool,
 
-    /// File with the network's pre-shared keys, one a line, 64 hexadecimal digits each; encrypts
-    /// and authenticates every link. All keys are accepted, an outgoing connection tries them in
-    /// order, and SIGHUP rereads the file. It must not be readable by others
+    /// File of pre-shared keys that encrypt and authenticate all links, one key of 64 hexadecimal
+    /// digits per line. All keys are accepted, and outgoing connections try them in order. SIGHUP
+    /// reloads the file. It must not be readable by other users
     #[arg(long, env = "RUMORMILL_KEY_FILE", hide_env_values = true, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
 
-    /// Name of the network; processes of other networks are refused
+    /// Network name. Nodes with a different name are rejected
     #[arg(long, env = "RUMORMILL_NETWORK", value_name = "NAME", default_value = DEFAULT_NETWORK, value_parser = values::network)]
     pub network: String,
 
-    /// Address to which others connect, when IP is 0.0.0.0 or :: or a port is forwarded. HOST is an
-    /// IP, a name, auto for this machine's address on the way to the other nodes, interface:NAME,
+    /// Address that other nodes connect to, if IP is 0.0.0.0 or :: or a port is forwarded. HOST is
+    /// an IP, a host name, auto (the local address that routes to the other nodes), interface:NAME,
     /// or a subnet such as 10.8.0.0/24
     #[arg(long, env = "RUMORMILL_ADVERTISE", value_name = "HOST[:PORT]", value_parser = Advertise::parse)]
     advertise: Option<Advertise>,
 
-    /// Start although an IP other than loopback has no --key-file, or HTTP on such an IP has no
-    /// token. Without a key, links are not encrypted
+    /// Allow a non-loopback IP without --key-file, or HTTP on such an IP without a token. Without a
+    /// key, links are not encrypted
     #[arg(long, env = "RUMORMILL_INSECURE")]
     pub insecure: bool,
 
-    /// Serve the HTTP API and metrics on this IP:PORT; it may be the same as that of the node
+    /// Serve the HTTP API and metrics on this IP:PORT, which can be the node's own
     #[arg(long, env = "RUMORMILL_HTTP", value_name = "ADDR", value_parser = values::http)]
     pub http: Option<SocketAddr>,
 
-    /// File with the token that each HTTP request then needs, as Authorization: Bearer TOKEN; one
-    /// line of 16 to 1024 visible ASCII characters, not readable by others
+    /// File with the token that HTTP requests must send as Authorization: Bearer TOKEN. It must be
+    /// one line of 16 to 1024 visible ASCII characters, and not readable by other users
     #[arg(long, env = "RUMORMILL_HTTP_TOKEN_FILE", hide_env_values = true, value_name = "FILE")]
     pub http_token_file: Option<PathBuf>,
 
-    /// Sites whose pages may use the HTTP API, each as SCHEME://HOST, or * for any; set a token as
-    /// well, or any such page may write
+    /// Web origins that may use the HTTP API, as SCHEME://HOST, or * for all. Set a token too, or
+    /// any page from those origins can write
     #[arg(
         long,
         env = "RUMORMILL_HTTP_ALLOW_ORIGIN",
@@ -189,13 +189,12 @@ pub struct Common {
     )]
     pub http_allow_origin: Vec<Origin>,
 
-    /// Host names under which the HTTP API is reached; without a token, other names are then
-    /// refused
+    /// Host names that clients use for the HTTP API. Without a token, other names are then rejected
     #[arg(long, env = "RUMORMILL_HTTP_ALLOW_HOST", value_name = "NAME,...", value_delimiter = ',')]
     pub http_allow_host: Vec<String>,
 
-    /// Time limit for a liveness probe. The default grows with the round trip of a long link, and
-    /// any other value is fixed
+    /// Timeout for a liveness probe. The default grows with the round-trip time of a high-latency
+    /// link. Any other value is fixed
     #[arg(long, env = "RUMORMILL_PROBE_TIMEOUT", value_name = "DUR", default_value = "1s", allow_hyphen_values = true, value_parser = values::duration)]
     pub probe_timeout: Duration,
 }
@@ -303,31 +302,30 @@ pub struct SeedArgs {
     #[command(flatten)]
     pub common: Common,
 
-    /// File with the list of seeds, one IP:PORT or NAME:PORT a line; # starts a comment
+    /// File that lists the seeds, one IP:PORT or NAME:PORT per line. # starts a comment
     #[arg(value_name = "CONFIG", index = 3)]
     pub config: PathBuf,
 
-    /// The suspect timeout that the peers use; this does not set theirs. If more than a third of
-    /// all members are reported dead within it, the seed probes each of them twice
+    /// The peers' suspect timeout. Setting it here does not change theirs. If more than a third of
+    /// all members are reported dead within this time, the seed probes each of them twice
     #[arg(long, env = "RUMORMILL_SUSPECT_TIMEOUT", value_name = "DUR", default_value = values::SUSPECT_TIMEOUT.as_str(), allow_hyphen_values = true, value_parser = values::silence)]
     pub suspect_timeout: Duration,
 
-    /// Maximum number of members; this seed votes against further ones
+    /// Maximum number of members. This seed votes against admitting more
     #[arg(long, env = "RUMORMILL_MAX_MEMBERS", value_name = "N", default_value_t = MAX_MEMBERS, allow_negative_numbers = true, value_parser = members())]
     pub max_members: usize,
 
-    /// Maximum number of members with one IPv4 address, or with the same first 64 bits of an IPv6
-    /// address
+    /// Maximum number of members per IPv4 address or IPv6 /64
     #[arg(long, env = "RUMORMILL_MAX_MEMBERS_PER_SOURCE", value_name = "N", default_value_t = MAX_MEMBERS_PER_SOURCE, allow_negative_numbers = true, value_parser = members())]
     pub max_members_per_source: usize,
 
-    /// Last resort after a quorum of the seeds is lost for good: start a new list with the seeds in
-    /// CONFIG and the registry of this one
+    /// Last resort when a quorum of seeds is permanently lost: start a new seed list from CONFIG,
+    /// using this seed's registry
     #[arg(long, env = "RUMORMILL_FORCE_NEW_NETWORK", hide_env = true)]
     pub force_new_network: bool,
 
-    /// Print the identity of the seed with this IP, PORT and --data-dir, for CONFIG, and exit;
-    /// creates one if there is none
+    /// Print the identity for CONFIG of the seed with this IP, PORT and --data-dir, and exit.
+    /// Creates the identity if needed
     #[arg(long, env = "RUMORMILL_PRINT_IDENTITY", hide_env = true)]
     pub print_identity: bool,
 }
@@ -372,25 +370,26 @@ pub struct PeerArgs {
     #[command(flatten)]
     pub common: Common,
 
-    /// File with the list of seeds, one IP:PORT or NAME:PORT a line; # starts a comment; not with
-    /// --peers
+    /// File that lists the seeds, one IP:PORT or NAME:PORT per line. # starts a comment. Cannot be
+    /// used with --peers
     #[arg(value_name = "CONFIG", index = 3, required_unless_present = "peers")]
     pub config: Option<PathBuf>,
 
-    /// Join a network without seeds through these peers, by IP or host name; not with CONFIG. The
-    /// first peer of a network gives its own address
+    /// Join a network without seeds through these peers, given by IP or host name. The first peer
+    /// of a network lists its own address. Cannot be used with CONFIG
     #[arg(long, env = "RUMORMILL_PEERS", value_name = "IP:PORT,...", value_delimiter = ',', value_parser = values::peer)]
     pub peers: Option<Vec<Addr>>,
 
-    /// What this member is for, shown to all members; repeat it, or put a comma between several
+    /// Tag that all members can see, such as role=web. Repeat the option or separate tags with
+    /// commas
     #[arg(long = "tag", env = "RUMORMILL_TAG", value_name = "NAME=VALUE", value_parser = words::tags)]
     pub tags: Vec<Tags>,
 
-    /// Interval of the sample messages that this peer publishes by itself
+    /// Interval between the sample messages that this peer publishes
     #[arg(long, env = "RUMORMILL_GOSSIP_INTERVAL", value_name = "DUR", default_value = "5s", allow_hyphen_values = true, value_parser = values::duration)]
     pub gossip_interval: Duration,
 
-    /// Number of sample messages that this peer publishes by itself; 0 for none
+    /// Number of sample messages to publish; 0 disables them
     #[arg(
         long,
         env = "RUMORMILL_GOSSIP_COUNT",
@@ -400,85 +399,82 @@ pub struct PeerArgs {
     )]
     pub gossip_count: u64,
 
-    /// With --key-file: do not check the signatures of messages, and stop signing when no member
-    /// checks any more. This saves 40 to 70 µs a message at each peer, and lets any member publish
-    /// in another's name
+    /// With --key-file: skip verifying message signatures, and stop signing once no member verifies
+    /// them. Saves 40 to 70 µs per message batch on each peer, but lets any member publish as
+    /// another
     #[arg(long, env = "RUMORMILL_UNSIGNED_GOSSIP")]
     pub unsigned_gossip: bool,
 
-    /// Interval of pings to each neighbour, shorter than the suspect timeout [default: 5s, or a
-    /// third of the suspect timeout if that is shorter]
+    /// Interval between pings to each neighbour. Must be shorter than the suspect timeout [default:
+    /// 5s, or a third of the suspect timeout if that is shorter]
     #[arg(long, env = "RUMORMILL_PING_INTERVAL", value_name = "DUR", allow_hyphen_values = true, value_parser = values::ping)]
     pub ping_interval: Option<Duration>,
 
-    /// Silence after which a neighbour is suspected
+    /// How long a neighbour can be unresponsive before it is suspected
     #[arg(long, env = "RUMORMILL_SUSPECT_TIMEOUT", value_name = "DUR", default_value = values::SUSPECT_TIMEOUT.as_str(), allow_hyphen_values = true, value_parser = values::silence)]
     pub suspect_timeout: Duration,
 
-    /// Interval of anti-entropy rounds
+    /// Interval between anti-entropy rounds
     #[arg(long, env = "RUMORMILL_SYNC_INTERVAL", value_name = "DUR", default_value = "10s", allow_hyphen_values = true, value_parser = values::duration)]
     pub sync_interval: Duration,
 
-    /// Number of peers to compare with in one anti-entropy round
+    /// Number of peers to compare with in each anti-entropy round
     #[arg(long, env = "RUMORMILL_FANOUT", value_name = "K", default_value = "2", value_parser = few())]
     pub fanout: usize,
 
-    /// Maximum time that a request waits for the writes that its client has seen, as its
-    /// causal-metadata shows; with 0s it gets 503 at once
+    /// How long a request waits for the writes in its causal-metadata. With 0s, it fails with 503
+    /// instead of waiting
     #[arg(long, env = "RUMORMILL_CAUSAL_WAIT", value_name = "DUR", default_value = "1s", value_parser = values::wait)]
     pub causal_wait: Duration,
 
-    /// Maximum size of the store in bytes of keys, values and metadata, as 1000000, 512MiB or 2GiB.
-    /// Beyond it, this peer refuses writes of its clients that add to the store, but still stores
-    /// those of other peers
+    /// Maximum store size, counting keys, values and metadata, such as 1000000, 512MiB or 2GiB.
+    /// Above it, this peer rejects client writes that grow the store, but still stores writes from
+    /// other peers
     #[arg(long, env = "RUMORMILL_MAX_STORE_BYTES", value_name = "N", default_value = "1GiB", allow_hyphen_values = true, value_parser = values::bytes)]
     pub max_store_bytes: usize,
 
-    /// Maximum length of the store's keys that clients write, in characters despite the name; up to
-    /// 1024
+    /// Maximum key length for client writes, in characters despite the name; at most 1024
     #[arg(long, env = "RUMORMILL_MAX_KEY_BYTES", value_name = "N", default_value = "1024", allow_negative_numbers = true, value_parser = key_length())]
     pub max_key_bytes: usize,
 
-    /// Number of links that a joining peer opens
+    /// Number of links that a peer opens when it joins
     #[arg(long, env = "RUMORMILL_LINKS", value_name = "M", default_value = "3", value_parser = few())]
     pub links: usize,
 
-    /// Maximum number of links; further ones are refused
+    /// Maximum number of links. Extra links are rejected
     #[arg(long, env = "RUMORMILL_MAX_LINKS", value_name = "M", default_value = "64", value_parser = few())]
     pub max_links: usize,
 
-    /// Exponent of the degree distribution that the choice of neighbours aims at, over 2 and at
-    /// most 3
+    /// Target exponent of the degree distribution when choosing neighbours; above 2 and at most 3
     #[arg(long, env = "RUMORMILL_EXPONENT", value_name = "G", default_value = "2.5", allow_negative_numbers = true, value_parser = values::exponent)]
     pub exponent: f64,
 
-    /// Read commands from stdin; on if stdin is a terminal
+    /// Read commands from stdin. On by default if stdin is a terminal
     #[arg(long, env = "RUMORMILL_CONSOLE", value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
     pub console: Option<bool>,
 
-    /// Open the console of a peer or seed that runs elsewhere, instead of starting one; takes no
-    /// IP, PORT and CONFIG. Runs COMMAND if there is one, otherwise shows a prompt; see peer
-    /// --attach HTTP-ADDR --help
+    /// Open the console of a running peer or seed instead of starting one. Takes no IP, PORT or
+    /// CONFIG. Runs COMMAND if given, otherwise shows a prompt; see peer --attach HTTP-ADDR --help
     #[arg(long, env = "RUMORMILL_ATTACH", value_name = "HTTP-ADDR", hide_env = true)]
     pub attach: Option<String>,
 
-    /// With --attach: answer in JSON
+    /// With --attach: print JSON
     #[arg(long, env = "RUMORMILL_JSON", hide_env = true)]
     pub json: bool,
 
-    /// Print a new key for the key file, and exit; takes no other argument
+    /// Print a new key for the key file, and exit. Takes no other arguments
     #[arg(long, env = "RUMORMILL_GENERATE_KEY", hide_env = true)]
     pub generate_key: bool,
 
-    /// Run as a Maelstrom node on stdin and stdout; takes no IP, PORT and CONFIG. Maelstrom's links
-    /// are slow and its partitions short, so the defaults differ: --ping-interval 1s,
+    /// Run as a Maelstrom node on stdin and stdout. Takes no IP, PORT or CONFIG. The defaults
+    /// change to suit Maelstrom's slow links and short partitions: --ping-interval 1s,
     /// --suspect-timeout 6s, --sync-interval 3s and --probe-timeout 700ms
     #[arg(long, env = "RUMORMILL_MAELSTROM")]
     pub maelstrom: bool,
 
-    /// With --maelstrom: time for which a node gathers broadcasts before it forwards them; with 0ms
-    /// it sends each to all nodes at once
+    /// With --maelstrom: how long to collect broadcasts before forwarding them. With 0ms, each is
+    /// sent to all nodes immediately
     #[arg(long, env = "RUMORMILL_BATCH", value_name = "DUR", default_value = "170ms", value_parser = values::wait)]
     pub batch: Duration,
 
@@ -487,17 +483,17 @@ pub struct PeerArgs {
     #[arg(long, env = "RUMORMILL_WORKLOAD", value_name = "NAME", ignore_case = true)]
     pub workload: Option<maelstrom::Workload>,
 
-    /// Longest time for which a peer that stops passes its writes and messages to other members
+    /// Maximum time to spend handing off writes and messages to other members on shutdown
     #[arg(long, env = "RUMORMILL_DRAIN_TIMEOUT", value_name = "DUR", default_value = "25s", value_parser = values::wait)]
     pub drain_timeout: Duration,
 
-    /// A message, query, tag or grant of a lock waits for the writes or messages before it. After
-    /// this time without progress in fetching those, it is delivered anyway; with 0s nothing waits
+    /// How long a message, query, tag or lock grant waits for earlier writes or messages when
+    /// fetching them makes no progress. It is then delivered anyway. 0s disables waiting
     #[arg(long, env = "RUMORMILL_DELIVERY_WAIT", value_name = "DUR", default_value = "5s", value_parser = values::wait)]
     pub delivery_wait: Duration,
 
-    /// Time for which this peer keeps messages, and how far back it fetches them after a start or
-    /// an outage; at most 1h
+    /// How long this peer keeps messages, and how far back it fetches them after a start or an
+    /// outage; at most 1h
     #[arg(long, env = "RUMORMILL_HISTORY", value_name = "DUR", default_value = "1h", value_parser = values::history)]
     pub history: Duration,
 }
@@ -625,27 +621,27 @@ peer <IP> <PORT> <CONFIG> [OPTIONS]
        peer --generate-key";
 
 const PEER_AFTER_HELP: &str = "\
-Durations are written 500ms, 5s, 1m. The command line wins over the environment.
-With no argument at all, SOCKET_ADDRESS=IP:PORT and VIEW=IP:PORT,... in the environment make it
+Write durations as 500ms, 5s or 1m. The command line overrides environment variables.
+With no arguments, peer reads SOCKET_ADDRESS=IP:PORT and VIEW=IP:PORT,... and runs as
   peer IP PORT --peers VIEW --http IP:PORT --gossip-count 0 --ephemeral --insecure
        --max-key-bytes 50
-and RUMORMILL_EPHEMERAL=false keeps its data.
-A key file for the whole network is made by (umask 077; peer --generate-key > FILE).
-Exit codes: 0 after a clean stop, 1 for a failure while running, 2 for a mistake in the arguments,
-CONFIG, the key file or the file of the HTTP token.
+Set RUMORMILL_EPHEMERAL=false to keep its data.
+To create the network's key file, run (umask 077; peer --generate-key > FILE).
+Exit codes: 0 for a clean shutdown, 1 for a runtime failure, 2 for an error in the arguments,
+CONFIG, the key file or the HTTP token file.
 
 Examples:
-  peer 127.0.0.1 6000 config.txt --http 127.0.0.1:8000    with the seeds that config.txt lists
-  peer --attach 127.0.0.1:8000 members                    asks a peer or seed that runs already";
+  peer 127.0.0.1 6000 config.txt --http 127.0.0.1:8000    join the seeds in config.txt
+  peer --attach 127.0.0.1:8000 members                    list the members of a running node";
 
 const SEED_AFTER_HELP: &str = "\
-Durations are written 500ms, 5s, 1m. The command line wins over the environment.
-Exit codes: 0 after a clean stop, 1 for a failure while running, 2 for a mistake in the arguments,
-CONFIG, the key file or the file of the HTTP token.
+Write durations as 500ms, 5s or 1m. The command line overrides environment variables.
+Exit codes: 0 for a clean shutdown, 1 for a runtime failure, 2 for an error in the arguments,
+CONFIG, the key file or the HTTP token file.
 
 Examples:
-  seed 127.0.0.1 5000 config.txt    the only seed, or one of some; config.txt lists 127.0.0.1:5000
-  seed 10.0.0.7 5000 config.txt --key-file key    for others who have the key";
+  seed 127.0.0.1 5000 config.txt    config.txt lists 127.0.0.1:5000 and any other seeds
+  seed 10.0.0.7 5000 config.txt --key-file key    accept other machines that have the key";
 
 /// Parses `HOST:PORT`, or a URL of the form `http://HOST:PORT/`.
 pub(super) fn address(text: &str) -> Result<String, String> {

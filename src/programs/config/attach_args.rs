@@ -1,6 +1,7 @@
 //! The one grammar of the console's commands: after `peer --attach ADDR`, at a prompt and in a pipe.
 //! The doc comment of a command or an option is its help text.
 
+use std::convert::Infallible;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,8 +22,8 @@ use crate::proto::kv::store::MAX_KEY;
 pub(crate) const EVENT_VARIABLE: &str = "RUMORMILL_EVENT";
 
 const ATTACH_AFTER_HELP: &str = "\
-Without COMMAND it reads commands from a prompt, where Tab completes them, members and keys.
-Exit codes: 0 if it was done, 1 if not (a missing key too), 2 for a mistake.
+Without COMMAND, opens a prompt where Tab completes commands, members and keys.
+Exit codes: 0 on success, 1 on failure (including a missing key), 2 on a usage error.
 
 Examples:
   peer --attach 127.0.0.1:8000
@@ -30,24 +31,25 @@ Examples:
   peer --attach 127.0.0.1:8000 get colour --json
   peer --attach 127.0.0.1:8000 get --prefix app/              delete, export and import take --prefix too
   peer --attach 127.0.0.1:8000 members --tag role=web
-  peer --attach 127.0.0.1:8000 export > store.jsonl           import store.jsonl writes it back
+  peer --attach 127.0.0.1:8000 export > store.jsonl           import store.jsonl restores it
   peer --attach 127.0.0.1:8000 give-up --all                  after a restore, so that no lock waits for lost writes
   peer --attach 127.0.0.1:8000 publish --topic purge /index.html
-  peer --attach 127.0.0.1:8000 publish -- --this begins like an option
+  peer --attach 127.0.0.1:8000 publish -- --this looks like an option
+  peer --attach 127.0.0.1:8000 subscribe purge                prints each new message as a line
   peer --attach 127.0.0.1:8000 lock backup -- ./backup.sh     see lock --help
   peer --attach 127.0.0.1:8000 on members -- ./reload.sh      see on, answer, query and tag with --help";
 
-/// Opens the console of a peer or a seed that runs elsewhere or in the background.
+/// Opens the console of a running peer or seed.
 #[derive(Parser, Clone, Debug)]
 #[command(name = "peer", bin_name = "peer --attach <HTTP-ADDR>", version,
           disable_help_subcommand = true, after_help = ATTACH_AFTER_HELP, mut_args = switch,
           mut_subcommands = last_use_counts)]
 pub struct AttachArgs {
-    /// HOST:PORT at which the process serves HTTP, as in its --http
+    /// HTTP address of the process (its --http), as HOST:PORT
     #[arg(long, global = true, overrides_with = "attach", env = "RUMORMILL_ATTACH", value_name = "HTTP-ADDR", value_parser = address)]
     pub(crate) attach: Option<String>,
 
-    /// File with the token that the process requires
+    /// File with the process's HTTP token
     #[arg(
         long,
         global = true,
@@ -58,7 +60,7 @@ pub struct AttachArgs {
     )]
     pub(crate) http_token_file: Option<PathBuf>,
 
-    /// Answer in JSON, one line for each answer or event
+    /// Print JSON, one line per result or event
     #[arg(long, global = true, overrides_with = "json", env = "RUMORMILL_JSON")]
     pub(crate) json: bool,
 
@@ -68,9 +70,9 @@ pub struct AttachArgs {
 
 #[derive(Subcommand, Clone, Debug)]
 pub(crate) enum Command {
-    /// Writes a value: JSON, or with --text a text; --ttl DUR deletes it later
+    /// Writes a JSON value, or a string with --text; --ttl DUR makes it expire
     Put(Put),
-    /// Prints the value of a key; with --prefix all values below it as one JSON object
+    /// Prints a key's value, or with --prefix all matching values as one JSON object
     #[command(mut_arg("key", |key| key.required_unless_present("prefix")))]
     Get {
         #[command(flatten)]
@@ -78,24 +80,24 @@ pub(crate) enum Command {
         /// Print each version of the key and its metadata
         #[arg(long, conflicts_with = "prefix")]
         versions: bool,
-        /// On the command line: print a text as it is, without quotes and a newline
+        /// Command line only: print a string verbatim, without quotes or a newline
         #[arg(long, conflicts_with_all = ["versions", "prefix"])]
         raw: bool,
     },
-    /// Deletes a key, or with --prefix all keys that begin so
+    /// Deletes a key, or with --prefix all matching keys
     #[command(mut_arg("key", |key| key.required_unless_present_any(["prefix", "all"])))]
     Delete {
         #[command(flatten)]
         keys: Keys,
-        /// Without a prefix, delete every key of the store
+        /// Delete every key if no prefix is given
         #[arg(long, conflicts_with = "key")]
         all: bool,
         #[command(flatten)]
         confirmation: Confirmation,
     },
-    /// Prints the keys of this replica, or those that begin so
+    /// Lists this replica's keys, or those that start with PREFIX
     Keys(Prefix),
-    /// Prints the versions of a key at another peer, or the keys of that peer
+    /// Prints a key's versions on another peer, or lists that peer's keys
     #[command(name = "getpeer")]
     GetPeer {
         #[command(flatten)]
@@ -104,27 +106,30 @@ pub(crate) enum Command {
         #[arg(allow_negative_numbers = true, value_parser = key)]
         key: Option<String>,
     },
-    /// Prints the changes of keys as they come, until Ctrl-C
+    /// Prints key changes as they happen, until Ctrl-C
     Watch(Prefix),
-    /// Prints the members; with --tag NAME=VALUE the present ones with that tag
+    /// Lists the members; --tag NAME=VALUE selects current members with that tag
     #[command(visible_alias = "peers")]
     Members {
         #[command(flatten)]
         filter: Filter,
     },
-    /// Gossips a text to all peers; --topic NAME gives it a topic
+    /// Publishes a message to all peers; --topic NAME sets its topic
     Publish {
         /// The topic
         #[arg(long, value_name = "NAME", value_parser = name)]
         topic: Option<String>,
-        /// The text; on the command line, - reads it from stdin
+        /// The message; on the command line, - publishes all of stdin unchanged
         #[arg(
             id = FREE_TEXT, value_name = "TEXT",
             required_unless_present = "lines",
             allow_negative_numbers = true
         )]
         text: Vec<String>,
-        /// On the command line: publish each line of stdin as a message, in order, but no empty ones
+        /// The bytes of stdin, once they have been read for the TEXT `-`.
+        #[arg(skip)]
+        input: Option<Vec<u8>>,
+        /// Command line only: publish each non-empty line of stdin as a message, in order
         #[arg(long, conflicts_with_all = [FREE_TEXT, "wait"])]
         lines: bool,
         /// Fail unless another peer has the message within this time
@@ -133,78 +138,83 @@ pub(crate) enum Command {
         #[command(flatten)]
         order: Order,
     },
-    /// Prints the messages that the peer keeps, the newest last
+    /// Prints each new message on these topics as a line, until Ctrl-C; --prefix P selects more
+    ///
+    /// Without a topic or a prefix, it prints all messages. A pipe or a file gets each payload
+    /// unchanged, followed by a newline. Use --json for topics, and for payloads with line breaks.
+    Subscribe(Topics),
+    /// Lists the peer's stored messages, newest last
     Messages {
         /// Only the last N
         #[arg(value_name = "N")]
         last: Option<usize>,
     },
-    /// Prints the tags of the peer; tag set NAME=VALUE... and tag unset NAME... change them
+    /// Prints the peer's tags; tag set NAME=VALUE... and tag unset NAME... change them
     #[command(alias = "tags")]
     Tag {
         #[command(subcommand)]
         change: Option<TagChange>,
     },
-    /// Asks all matching members, and prints their answers; exits with 1 if one gave none
+    /// Queries all matching members and prints their answers; exits with 1 if any is missing
     Query {
         /// The name of the query
         #[arg(value_name = "NAME", value_parser = name)]
         query: String,
-        /// The text that each command gets on stdin; on the command line, - reads it from stdin
+        /// The payload that each command gets on stdin; on the command line, - reads it from stdin
         #[arg(id = FREE_TEXT, value_name = "TEXT", allow_negative_numbers = true)]
         text: Vec<String>,
         #[command(flatten)]
         filter: Filter,
-        /// Time for all answers
+        /// How long to wait for answers
         #[arg(long, value_name = "DUR", default_value = "5s", value_parser = values::duration)]
         timeout: Duration,
         #[command(flatten)]
         order: Order,
     },
-    /// Takes a lock while this prompt is open or for --ttl DUR, and prints its token
+    /// Acquires a lock until this prompt closes or for --ttl DUR, and prints its token
     Claim {
         /// The name of the lock
         #[arg(value_name = "NAME", allow_hyphen_values = true, value_parser = name)]
         name: String,
-        /// The time after which the lock ends, from 500ms to 10m; a prompt needs none
+        /// Time until the lock expires, from 500ms to 10m; optional at a prompt
         #[arg(long, value_name = "DUR", value_parser = values::duration)]
         ttl: Option<Duration>,
     },
-    /// Releases a lock that claim has taken; --force takes any lock of this peer
+    /// Releases a lock acquired with claim; --force revokes any lock on this peer
     Release {
         /// The name of the lock
         #[arg(value_name = "NAME", allow_hyphen_values = true, value_parser = name)]
         name: String,
-        /// The token that claim has printed; a prompt remembers it
+        /// The token that claim printed; a prompt remembers it
         #[arg(value_name = "TOKEN")]
         token: Option<u64>,
-        /// Take the lock from any holder, which loses it
+        /// Revoke the lock from whoever holds it
         #[arg(long, conflicts_with = "token")]
         force: bool,
     },
-    /// Prints who holds which lock, and which peers wait for it
+    /// Lists held locks, their holders and the waiting peers
     Claims,
-    /// Reports a living member as dead, to see that the seeds keep it
+    /// Reports a live member as dead, to show that the seeds keep it
     Accuse(Member),
     /// Runs one anti-entropy round now
     Sync,
-    /// Prints the log as it comes, until Ctrl-C
+    /// Follows the log until Ctrl-C
     Events,
-    /// Prints the seed list in force
+    /// Prints the active seed list
     Seeds,
-    /// Prints each link of the peer, with its mode and the data that waits for it
+    /// Lists the peer's links, with their mode and queued data
     Links,
-    /// Prints the fingerprints of the network keys that the node has
+    /// Prints the fingerprints of the node's network keys
     Fingerprints,
-    /// Prints whether the process is ready, and why; waits a moment until it is
+    /// Shows whether the process is ready, and why; waits briefly for it to become ready
     Ready,
-    /// At a seed: prints the record and the history of a member, with reasons
+    /// Seeds only: prints a member's record and history, with reasons
     Member(Member),
-    /// At a seed: prints the overlay as both ends of each link report it
+    /// Seeds only: prints the overlay, as reported by both ends of each link
     Topology,
     /// Lists the commands
     Help,
-    /// Ends the console
+    /// Closes the console
     #[command(visible_alias = "exit")]
     Quit,
     #[command(flatten)]
@@ -214,7 +224,7 @@ pub(crate) enum Command {
 impl Command {
     /// Whether the command runs until it is ended.
     pub(crate) fn is_stream(&self) -> bool {
-        matches!(self, Self::Watch(_) | Self::Events)
+        matches!(self, Self::Watch(_) | Self::Events | Self::Subscribe(_))
     }
 
     /// Whether the command changes the store in several batches, so that it can end half done.
@@ -230,15 +240,15 @@ impl Command {
 // The commands that need a process of their own, and so work only on the command line.
 #[derive(Subcommand, Clone, Debug)]
 pub(crate) enum ShellCommand {
-    /// Runs a command under a lock, which no other member holds at the same time
+    /// Runs a command while holding an exclusive lock
     Lock(LockArgs),
-    /// Runs a command at each event, one run at a time, until it is stopped
+    /// Runs a command on each event, one run at a time, until stopped
     #[command(subcommand, arg_required_else_help = false)]
     On(Trigger),
-    /// Answers the queries of this name with the output of a command, until it is stopped
+    /// Answers queries with this name using a command's output, until stopped
     ///
-    /// The text of the query arrives on stdin. RUMORMILL_EVENT_ORIGIN has the member that asks. A
-    /// command that fails gives no answer.
+    /// The command gets the payload on stdin and the sender in RUMORMILL_EVENT_ORIGIN. If it fails,
+    /// there is no answer.
     Answer {
         /// The name of the query
         #[arg(value_name = "NAME", value_parser = name)]
@@ -246,20 +256,21 @@ pub(crate) enum ShellCommand {
         #[command(flatten)]
         program: Program,
     },
-    /// Prints the store as lines of JSON, for a backup; exits with 1 unless all of it was printed
+    /// Prints the store as JSON lines, for a backup; exits with 1 if the output is incomplete
     Export {
-        /// Only the keys that begin so
+        /// Only keys that start with this prefix
         #[arg(long, default_value = "", hide_default_value = true, value_parser = prefix)]
         prefix: String,
     },
-    /// Writes the keys of an export that differ from the store's; exits with 1 if it is empty or
-    /// cut, or lines were left out
+    /// Imports an export, writing only keys that differ; exits with 1 if the file is empty or
+    /// truncated, or lines were rejected
     Import(Import),
-    /// Lets the holders of locks go on without the writes of their last holders that no member has
+    /// Abandons writes by a lock's previous holders that no member has, so that new holders can
+    /// continue
     ///
-    /// After a restore of the store, run it once with --all.
+    /// After restoring the store, run it once with --all.
     GiveUp {
-        /// The lock; inside lock it may be left out
+        /// The name of the lock; optional inside lock
         #[arg(value_name = "NAME", conflicts_with = "all", value_parser = name)]
         name: Option<String>,
         /// All locks, and all their holders so far
@@ -275,7 +286,7 @@ pub(crate) struct Put {
     /// The value; on the command line, - reads it from stdin
     #[arg(id = FREE_TEXT, value_name = "VALUE", required = true, allow_negative_numbers = true)]
     pub value: Vec<String>,
-    /// Store the value as a text, and not as JSON
+    /// Store the value as a string instead of parsing it as JSON
     #[arg(long)]
     pub text: bool,
     /// Delete the value after this time, unless it is written again
@@ -287,7 +298,7 @@ pub(crate) struct Put {
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Key {
-    /// The key; one with spaces is quoted as in JSON
+    /// The key; quote it as in JSON if it contains spaces
     #[arg(value_name = "KEY", allow_negative_numbers = true, value_parser = key)]
     pub name: String,
 }
@@ -295,10 +306,10 @@ pub(crate) struct Key {
 /// One key, or all keys with a prefix.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Keys {
-    /// The key; one with spaces is quoted as in JSON
+    /// The key; quote it as in JSON if it contains spaces
     #[arg(value_name = "KEY", allow_negative_numbers = true, value_parser = key)]
     pub key: Option<String>,
-    /// In place of KEY: all keys that begin so
+    /// Use all keys that start with this prefix instead of KEY
     #[arg(long, conflicts_with = "key", value_parser = prefix)]
     pub prefix: Option<String>,
 }
@@ -311,16 +322,16 @@ impl Keys {
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Import {
-    /// The output of export; without it, stdin
+    /// A file written by export; defaults to stdin
     #[arg(value_name = "FILE")]
     pub file: Option<PathBuf>,
-    /// Write and prune only those keys of the file that begin so; no key is renamed
+    /// Import and prune only keys that start with this prefix; keys are not renamed
     #[arg(long, value_parser = prefix)]
     pub prefix: Option<String>,
-    /// Delete the keys that the file lacks; it has to end with the closing line of an export
+    /// Delete keys that are not in the file, which must end with an export's closing line
     #[arg(long)]
     pub prune: bool,
-    /// Print the changes, and make none
+    /// Print the changes without making them
     #[arg(long)]
     pub dry_run: bool,
     #[command(flatten)]
@@ -329,9 +340,20 @@ pub(crate) struct Import {
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Prefix {
-    /// Only the keys that begin so
+    /// Only keys that start with this prefix
     #[arg(default_value = "", hide_default_value = true, allow_negative_numbers = true, value_parser = prefix)]
     pub prefix: String,
+}
+
+/// A selection of messages. If it is empty, it selects all.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Topics {
+    /// The topics
+    #[arg(value_name = "TOPIC", allow_negative_numbers = true, value_parser = name)]
+    pub names: Vec<String>,
+    /// Also all topics that start with this prefix; can be repeated
+    #[arg(long = "prefix", value_name = "PREFIX", value_parser = topic_prefix)]
+    pub prefixes: Vec<String>,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -343,32 +365,32 @@ pub(crate) struct Member {
 
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct Confirmation {
-    /// Fail unless this many peers have it on disk; 1 is the fastest
+    /// Fail unless this many peers have the write on disk; 1 is the fastest
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=3))]
     pub copies: Option<u8>,
-    /// Fail unless another peer has it within this time
+    /// Fail unless another peer has the write within this time
     #[arg(long, value_name = "DUR", value_parser = values::duration)]
     pub wait: Option<Duration>,
 }
 
 #[derive(Subcommand, Clone, Debug)]
 pub(crate) enum Trigger {
-    /// At the start, and when a member joins, leaves, dies or changes its tags
+    /// At startup, and when a member joins, leaves, dies or changes its tags
     ///
-    /// The answer of GET /members arrives on stdin. RUMORMILL_EVENT has the kind of the last
-    /// change, and RUMORMILL_EVENT_MEMBER its member. Changes during a run lead to one more run,
-    /// and a failed run is repeated.
+    /// The command gets the response of GET /members on stdin. RUMORMILL_EVENT is the kind of the
+    /// last change, and RUMORMILL_EVENT_MEMBER is the member. Changes during a run trigger one more
+    /// run, and a failed run is retried.
     Members {
         #[command(flatten)]
         filter: Filter,
         #[command(flatten)]
         run: StateRun,
     },
-    /// At the start, and when the value of a key changes
+    /// At startup, and when a key's value changes
     ///
-    /// The value arrives on stdin without a final newline, a JSON string as plain text; read it
-    /// with $(cat). RUMORMILL_EVENT is value, or absent if there is no such key. Changes during a
-    /// run lead to one more run, and a failed run is repeated.
+    /// The command gets the value on stdin without a trailing newline, as plain text if it is a
+    /// string; read it with $(cat). RUMORMILL_EVENT is value, or absent if there is no such key.
+    /// Changes during a run trigger one more run, and a failed run is retried.
     Key {
         /// The key
         #[arg(value_name = "KEY", value_parser = new_key)]
@@ -376,22 +398,22 @@ pub(crate) enum Trigger {
         #[command(flatten)]
         run: StateRun,
     },
-    /// At the start, and when a key with this prefix changes
+    /// At startup, and when a key with this prefix changes
     ///
-    /// All values arrive on stdin as one JSON object, by key. RUMORMILL_EVENT is value, or absent
-    /// if there is no such key. Changes during a run lead to one more run, and a failed run is
-    /// repeated.
+    /// The command gets all keys and values on stdin as one JSON object. RUMORMILL_EVENT is value,
+    /// or absent if there are no such keys. Changes during a run trigger one more run, and a failed
+    /// run is retried.
     Prefix {
-        /// The start of the keys
+        /// The key prefix
         #[arg(value_name = "PREFIX", value_parser = prefix)]
         prefix: String,
         #[command(flatten)]
         run: StateRun,
     },
-    /// For each message with this topic that is published from now on
+    /// For each new message on this topic
     ///
-    /// The payload arrives on stdin. RUMORMILL_EVENT_TOPIC, _ID, _ORIGIN and _PUBLISHED have the
-    /// rest.
+    /// The command gets the payload on stdin, and the details in RUMORMILL_EVENT_TOPIC, _ID,
+    /// _ORIGIN and _PUBLISHED.
     Topic {
         /// The topic
         #[arg(value_name = "NAME", value_parser = name)]
@@ -404,7 +426,7 @@ pub(crate) enum Trigger {
 /// The command of a handler that follows a state.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct StateRun {
-    /// Run only once nothing has changed for this time, but after ten such times at the latest
+    /// Wait until nothing has changed for this period, but no longer than ten periods
     #[arg(long, value_name = "DUR", value_parser = values::wait)]
     pub quiet_period: Option<Duration>,
     #[command(flatten)]
@@ -413,14 +435,14 @@ pub(crate) struct StateRun {
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Program {
-    /// The program and its arguments; no shell reads them
+    /// The program and its arguments, run without a shell
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub words: Vec<OsString>,
 }
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Filter {
-    /// Only members with this tag; several must all match
+    /// Only members with this tag; if repeated, all must match
     #[arg(long = "tag", value_name = "NAME=VALUE", value_parser = wanted_tags)]
     pub tags: Vec<Tags>,
 }
@@ -434,12 +456,12 @@ pub(crate) struct Order {
 
 #[derive(Subcommand, Clone, Debug)]
 pub(crate) enum TagChange {
-    /// Sets these tags, and leaves the others
+    /// Sets these tags and keeps the others
     Set {
         #[arg(value_name = "NAME=VALUE", required = true, value_parser = words::tags)]
         tags: Vec<Tags>,
-        /// Remove them after this time, unless they are set again; a lasting tag of that name then
-        /// returns
+        /// Remove the tags after this time unless they are set again; a permanent tag with the same
+        /// name is then restored
         #[arg(long, value_name = "DUR", value_parser = values::duration)]
         ttl: Option<Duration>,
         #[command(flatten)]
@@ -464,6 +486,11 @@ fn prefix(word: &str) -> Result<String, String> {
             "Key is too long: {length} characters, and no peer allows more than {MAX_KEY}"
         )),
     }
+}
+
+/// Parses the start of a topic. The peer checks its length.
+fn topic_prefix(word: &str) -> Result<String, Infallible> {
+    Ok(unquoted(word))
 }
 
 fn key(word: &str) -> Result<String, String> {

@@ -30,10 +30,10 @@ pub(crate) fn variable(name: &str) -> String {
 
 const AFTER_HELP: &str = "\
 COMMAND gets the fencing token in RUMORMILL_CLAIM_TOKEN. RUMORMILL_CLAIM_LAST_HOLDER is released, lost or unknown.
-RUMORMILL_CLAIM_INCOMPLETE is true if the peer may lack what the last holders wrote, and otherwise false.
-If the name is lost, COMMAND and its children get SIGTERM and then SIGKILL, before another member gets the name.
-Exit codes: that of COMMAND; 1 if the name was not granted or was lost, 2 for a mistake;
-that of --conflict-exit-code if another claim holds it.
+RUMORMILL_CLAIM_INCOMPLETE is true if previous holders' writes may be missing, and false otherwise.
+If the lock is lost, COMMAND and its children get SIGTERM and then SIGKILL before another member gets the lock.
+Exit codes: COMMAND's exit code; 1 if the lock was not granted or was lost; 2 on a usage error;
+--conflict-exit-code if the lock is already held.
 
 Examples:
   peer --attach 127.0.0.1:8000 lock migration --wait 10m -- ./migrate.sh
@@ -45,51 +45,51 @@ pub(crate) struct LockArgs {
     #[arg(from_global)]
     pub attach: String,
 
-    /// The name to hold
+    /// The name of the lock
     #[arg(value_name = "NAME", value_parser = words::name)]
     pub name: String,
 
-    /// How long to wait while another claim holds the name
+    /// How long to wait if the lock is already held
     #[arg(long, value_name = "DUR", default_value = "0s", value_parser = values::wait)]
     pub wait: Duration,
 
-    /// How long the name stays taken after a crash of the peer
+    /// How long the lock stays held after the peer crashes
     #[arg(long, value_name = "DUR", default_value = "5s", value_parser = lease)]
     lease: Duration,
 
-    /// Keep the name for this time from the grant, also if COMMAND ends earlier
+    /// Hold the lock for at least this long after the grant, even if COMMAND exits earlier
     #[arg(long, value_name = "DUR", default_value = "0s", value_parser = values::wait)]
     pub at_least: Duration,
 
-    /// Exit code if another claim holds the name; with 0 nothing is printed
+    /// Exit code if the lock is already held; with 0, nothing is printed
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub conflict_exit_code: u8,
 
-    /// Let the processes that COMMAND leaves behind go on, such as a server that it has started
+    /// Let processes that COMMAND leaves behind, such as a server, keep running
     #[arg(long)]
     pub keep_children: bool,
 
-    /// Run nothing, and exit with 1, if the peer may still lack what the last holders wrote when
-    /// --wait is over
+    /// Exit with 1 without running COMMAND if previous holders' writes may still be missing when
+    /// --wait runs out
     #[arg(long)]
     pub require_data: bool,
 
-    /// Run nothing, and exit with 1, if what the last holders wrote takes longer than this to
+    /// Exit with 1 without running COMMAND if previous holders' writes take longer than this to
     /// arrive
     #[arg(long, value_name = "DUR", value_parser = values::wait)]
     pub data_wait: Option<Duration>,
 
-    /// COMMAND does not use the store: wait for no writes, and let no later holder wait for those
-    /// at this peer
+    /// For commands that do not use the store: wait for no writes, and do not make later holders
+    /// wait for this peer's writes
     #[arg(long, conflicts_with_all = ["require_data", "data_wait"])]
     pub unordered: bool,
 
-    /// The default: the store refuses COMMAND once the name is lost, and while writes of the last
-    /// holders may be missing
+    /// The default: the store rejects COMMAND's requests once the lock is lost, and while previous
+    /// holders' writes may be missing
     #[arg(long)]
     fenced: bool,
 
-    /// The program and its arguments; no shell reads them
+    /// The program and its arguments, run without a shell
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
 

@@ -113,8 +113,14 @@ pub(super) fn messages(mut held: Value) -> Output {
     fields.extend(optional_column(&messages, "incomplete"));
     fields.extend(optional_column(&messages, "reason"));
     let text = table(all(&messages), &fields);
-    let warnings = Vec::from_iter(about_lost_bytes("the list of messages", &text));
+    let warnings = Vec::from_iter(about_binary_payloads(&messages));
     Output { warnings, ..Output::data(messages, text) }
+}
+
+/// The warning for a list of messages in which some payloads are not UTF-8.
+fn about_binary_payloads(messages: &Value) -> Option<String> {
+    let count = all(messages).iter().filter(|message| message.get("base64").is_some()).count();
+    (count > 0).then(|| format!("{count} payloads are not UTF-8, and are shown with U+FFFD; --json has their bytes in base64"))
 }
 
 /// Returns `field` as a column of a table, if any row has it.

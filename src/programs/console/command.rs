@@ -59,7 +59,7 @@ pub(super) fn help() -> String {
     }
 
     format!(
-        "{}\nOnly after peer --attach ADDR: {}. COMMAND --help shows the options of a command.",
+        "{}\nOnly after peer --attach ADDR: {}. COMMAND --help shows a command's options.",
         aligned(&rows),
         shell_names.join(", ")
     )
@@ -210,7 +210,7 @@ pub(super) fn value_of(value: &str) -> Result<Value, Failure> {
     // JSON that would lose something when it is parsed, such as a duplicate object key, is refused.
     let json: Value = json::exactly(value.as_bytes()).map_err(|error| Failure::mistake(match error {
         NotExactly::NotJson(error) => {
-            format!("that is no JSON ({error}); a text is written in quotes, as \"blue\", or with put --text")
+            format!("that is no JSON ({error}); write a string in quotes, as \"blue\", or use put --text")
         }
         other => format!("the value {other}"),
     }))?;

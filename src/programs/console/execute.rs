@@ -3,21 +3,20 @@
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
 use super::answer::{self, Output};
 use super::command::{help, respelling, value_of};
 use super::failure::{Failure, has_code};
-use super::feed::{Feed, FeedEvent};
+use super::feed::{Feed, FeedEvent, while_stdout_is_read};
 use super::fleet::{self, in_order, parameters_of};
 use super::spread::wait_until_elsewhere;
 use crate::client::{Client, ClientError, encoded, path_of};
 use crate::http::code::Code;
-use crate::os::has_stdout_lost_reader;
 use crate::programs::config::attach_args::{Command, Confirmation, Keys, Put};
+use crate::proto::gossip::MAX_PAYLOAD;
 
-/// Interval at which a quiet stream checks that its output still has a reader.
-const READER_CHECK: Duration = Duration::from_millis(200);
 /// Longest time that `ready` waits for a process that has just started.
 const STARTING: Duration = Duration::from_secs(2);
 /// Pause between two requests during that wait.
@@ -75,12 +74,8 @@ pub(crate) async fn execute(
             return follow(feed, &mut |data| show(answer::event(data))).await;
         }
 
-        Command::Publish { topic, text, wait, order, .. } => {
-            let text = text.join(" ");
-            if text.trim().is_empty() {
-                return Err(Failure::mistake("a TEXT is missing: publish TEXT"));
-            }
-            let body = json!({ "topic": topic, "payload": text });
+        Command::Publish { topic, text, input, wait, order, .. } => {
+            let body = message_body(topic.as_deref(), &text.join(" "), input.as_deref())?;
             let published = client.ask("POST", &in_order("/gossip", *order), &body).await?;
 
             let id = answer::plain(&published["id"]);
@@ -153,10 +148,29 @@ pub(crate) async fn execute(
         Command::Help => Output::words(help(), help().into()),
 
         // The caller runs these.
-        Command::Quit | Command::Shell(_) => return Ok(()),
+        Command::Quit | Command::Subscribe(_) | Command::Shell(_) => return Ok(()),
     };
     show(output);
     Ok(())
+}
+
+/// The body that publishes `input`, or else `text`. A blank text may be an unset variable of a
+/// script.
+fn message_body(topic: Option<&str>, text: &str, input: Option<&[u8]>) -> Result<Value, Failure> {
+    if input.is_none() && text.trim().is_empty() {
+        return Err(Failure::mistake("a TEXT is missing: publish TEXT"));
+    }
+
+    // Escapes can make a text too long for a request.
+    let payload = input.unwrap_or(text.as_bytes());
+    let as_text = str::from_utf8(payload).map(Value::from).ok();
+    Ok(match as_text.filter(|text| text.to_string().len() <= MAX_PAYLOAD) {
+        Some(text) => json!({ "topic": topic, "payload": text }),
+        None => {
+            let payload = BASE64_STANDARD.encode(payload);
+            json!({ "topic": topic, "payload": payload, "encoding": "base64" })
+        }
+    })
 }
 
 /// Runs `put`, whose classic name is `PUT_VALUE`. Warns if the store respells a number.
@@ -244,17 +258,7 @@ async fn follow(
     show: &mut (dyn FnMut(Value) -> bool + Send),
 ) -> Result<(), Failure> {
     feed.open_now().await?;
-
-    // A quiet stream prints nothing, so no failed write would show that its reader has gone.
-    let reader_gone = async {
-        while !has_stdout_lost_reader() {
-            tokio::time::sleep(READER_CHECK).await;
-        }
-    };
-    tokio::select! {
-        shown = show_steps(&mut feed, show) => shown,
-        () = reader_gone => Ok(()),
-    }
+    while_stdout_is_read(show_steps(&mut feed, show)).await
 }
 
 /// Passes the data of each event to `show`, until that returns false. The changes of a batch are

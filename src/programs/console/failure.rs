@@ -1,5 +1,7 @@
 //! Why a command has failed, in words for its user.
 
+use std::io;
+
 use super::fence;
 use crate::client::ClientError;
 use crate::http::code::Code;
@@ -60,6 +62,16 @@ pub(crate) fn failure_of(error: &ClientError) -> Failure {
         },
     };
     Failure { text, is_mistake: error.status() == Some(400) }
+}
+
+/// A closed pipe is no failure, because a reader such as `head` closes it on purpose.
+pub(crate) fn check_printed(printed: io::Result<()>) -> Result<(), Failure> {
+    match printed {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(Failure::running(format!("cannot write the answer: {error}")))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Whether the server has answered with this code.

@@ -6,11 +6,30 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use super::failure::{Failure, failure_of};
-use crate::client::{Client, ClientError, Events};
+use crate::client::{Client, ClientError, Event, Events};
+use crate::os::has_stdout_lost_reader;
 use crate::programs::warning::warn;
 
 /// Pause before a request to a peer that is not running or not ready is repeated.
 pub(crate) const RETRY: Duration = Duration::from_millis(100);
+/// Interval at which a quiet stream checks that its output still has a reader.
+const READER_CHECK: Duration = Duration::from_millis(200);
+
+/// Runs a command that prints a stream, and ends it once stdout has lost its reader.
+pub(super) async fn while_stdout_is_read(
+    printing: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
+    // A quiet stream prints nothing, so no failed write would show that its reader has gone.
+    let reader_gone = async {
+        while !has_stdout_lost_reader() {
+            sleep(READER_CHECK).await;
+        }
+    };
+    tokio::select! {
+        printed = printing => printed,
+        () = reader_gone => Ok(()),
+    }
+}
 
 /// The text in a field of an event. Empty if there is none.
 pub(crate) fn text_of<'a>(event: &'a Value, field: &str) -> &'a str {
@@ -55,6 +74,11 @@ impl Feed {
         Ok(())
     }
 
+    /// Reports on stderr that the stream is open.
+    pub(crate) fn report_open(&self) {
+        warn("peer", &self.opened_text);
+    }
+
     /// Ends the stream. The next one does not resume it.
     pub(crate) fn begin_anew(&mut self) {
         self.events = None;
@@ -64,21 +88,28 @@ impl Feed {
     /// Waits for the next event with JSON data. If the stream ends, a new one resumes it.
     pub(crate) async fn next(&mut self) -> Result<FeedEvent, Failure> {
         loop {
+            let event = self.next_unparsed().await?;
+            if let Ok(data) = serde_json::from_str(&event.data) {
+                return Ok(FeedEvent { kind: event.kind, data });
+            }
+        }
+    }
+
+    /// As [`Feed::next`], but returns each event as it has arrived.
+    pub(crate) async fn next_unparsed(&mut self) -> Result<Event, Failure> {
+        loop {
             let Some(events) = &mut self.events else {
                 self.events = Some(self.connect().await?);
                 continue;
             };
 
-            let Ok(Some(event)) = events.next().await else {
-                self.last_id = Some(events.resume_id());
-                self.events = None;
-                sleep(RETRY).await;
-                continue;
-            };
-
-            if let Ok(data) = serde_json::from_str(&event.data) {
-                return Ok(FeedEvent { kind: event.kind, data });
+            if let Ok(Some(event)) = events.next().await {
+                return Ok(event);
             }
+
+            self.last_id = Some(events.resume_id());
+            self.events = None;
+            sleep(RETRY).await;
         }
     }
 
@@ -89,7 +120,7 @@ impl Feed {
         loop {
             let error = match self.client.follow(&self.path, self.last_id.as_deref()).await {
                 Ok(events) => {
-                    warn("peer", &self.opened_text);
+                    self.report_open();
                     return Ok(events);
                 }
                 Err(error) => error,

@@ -20,9 +20,11 @@ pub(crate) mod feed;
 pub(crate) mod fence;
 pub(crate) mod fleet;
 pub(crate) mod half_done;
+pub(crate) mod message_feed;
 mod prompt;
 mod silence;
 mod spread;
+pub(crate) mod subscribe;
 
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -42,7 +44,7 @@ pub(crate) use self::answer::{
 use self::claims::PromptClaims;
 use self::command::Line;
 pub(crate) use self::execute::{confirming, execute};
-pub(crate) use self::failure::{Failure, failure_of, has_code};
+pub(crate) use self::failure::{Failure, check_printed, failure_of, has_code};
 use self::prompt::{Completion, Prompt, prompt};
 pub(crate) use self::silence::{unless_silent, while_answering};
 pub(crate) use self::spread::is_alone;
@@ -180,7 +182,7 @@ impl Console {
             if has_editor || io::stdout().is_terminal() { Style::Screen } else { Style::Lines };
 
         // With the editor, `prepare` has blocked SIGINT, so a thread has to wait for it. At Ctrl-C
-        // that thread cancels a running `watch` or `events`. If `foreground.end()` finds no such
+        // that thread cancels a running stream, such as `watch`. If `foreground.end()` finds no such
         // command, the thread stops the peer.
         if has_editor {
             let foreground = foreground.clone();
@@ -448,8 +450,12 @@ impl CommandLoop {
         };
 
         // The command fails if its peer stops answering health probes meanwhile.
-        let work =
-            while_answering(client.clone(), command, claims.execute(client, command, &mut show));
+        let work = while_answering(client.clone(), command, async {
+            match command {
+                Command::Subscribe(topics) => subscribe::run(client.clone(), topics, *style).await,
+                _ => claims.execute(client, command, &mut show).await,
+            }
+        });
 
         // With `peer --attach`, Ctrl-C cancels any command. In a peer's own console it cancels only
         // a stream, and otherwise stops the peer.

@@ -273,13 +273,8 @@ impl NodeLinks {
 
         // Gossip and anti-entropy digests request an ack, so that their loss is detected quickly.
         // The loss of other frames shows only when later traffic does not acknowledge them.
-        let needs_ack = matches!(
-            message,
-            Envelope::Base(
-                Message::Broadcast(Broadcast::Gossip(_))
-                    | Message::AntiEntropy(AntiEntropy::Digest { .. })
-            )
-        );
+        let needs_ack = message.gossip().is_some()
+            || matches!(message, Envelope::Base(Message::AntiEntropy(AntiEntropy::Digest { .. })));
         for conn in conns {
             let delay = self.batching_delay(*conn, message);
             self.queue(now, *conn, "say", &bytes, delay);
@@ -294,6 +289,14 @@ impl NodeLinks {
 
     /// Returns how long a message may be held for batching with others to the same node.
     fn batching_delay(&self, conn: Conn, message: &Envelope) -> Duration {
+        // Delay only gossip to an older node (lower address), which may be the hub. Gossip from the
+        // hub has already been delayed.
+        if message.gossip().is_some() {
+            let to = self.conn_names.get(&conn).and_then(|name| self.addresses.get(&name.node));
+            let is_to_older_node = to.is_some_and(|to| *to < self.me);
+            return if is_to_older_node { self.hub_delay } else { Duration::ZERO };
+        }
+
         let message = match message {
             Envelope::Base(message) => message,
             // Only missing messages are offered, and the next offer waits for the answer.
@@ -301,13 +304,6 @@ impl NodeLinks {
             _ => return BATCH_DELAY,
         };
         match message {
-            Message::Broadcast(Broadcast::Gossip(_)) => {
-                // Delay only gossip to an older node (lower address), which may be the hub. Gossip
-                // from the hub has already been batched.
-                let to = self.conn_names.get(&conn).and_then(|name| self.addresses.get(&name.node));
-                let is_to_older_node = to.is_some_and(|to| *to < self.me);
-                if is_to_older_node { self.hub_delay } else { Duration::ZERO }
-            }
             // These repair missing messages, so they are urgent. `Ranges` is sent only if two nodes
             // differ, and the first digest on a new link starts the repair after a partition.
             Message::Broadcast(Broadcast::Want(_))

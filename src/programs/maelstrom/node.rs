@@ -490,7 +490,9 @@ impl Node {
             for effect in std::mem::take(&mut node.effects) {
                 match effect {
                     Effect::Reply(ToHost::Delivered(delivered)) => {
-                        node.receive(&delivered.message.gossip)
+                        for message in delivered.message.messages() {
+                            node.receive(&message.gossip);
+                        }
                     }
                     // `counted` lets only one event an hour through for each exceeded limit.
                     Effect::Log(event) => {

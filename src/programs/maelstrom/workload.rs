@@ -219,6 +219,7 @@ mod tests {
             age: 0,
             payload: format!("c{run_id:x}:{total}").into_bytes().into(),
             signature: None,
+            batch: None,
         }
     }
 

@@ -107,8 +107,8 @@ impl Addr {
     ///
     /// # Errors
     ///
-    /// If `name` is not a valid host name, `port` is 0, or the table of names is full. Names follow
-    /// RFC 1123, but may contain underscores, as container names do.
+    /// Fails if `name` is not a valid host name, `port` is 0, or the table of names is full. Names
+    /// follow RFC 1123, but may contain underscores, as container names do.
     pub fn named(name: &str, port: u16) -> Result<Self, BadAddr> {
         let name = name.strip_suffix('.').unwrap_or(name);
         check_name(name)?;
@@ -136,12 +136,12 @@ impl Addr {
         Ok(addr)
     }
 
-    /// Reads an address as settings list it: `IP:PORT` or `NAME:PORT`. Remembers a name, as
-    /// [`Addr::named`] does.
+    /// Parses an address in the format used by settings: `IP:PORT` or `NAME:PORT`. A host name is
+    /// stored, as with [`Addr::named`].
     ///
     /// # Errors
     ///
-    /// If `text` is malformed, or is an address that other processes cannot dial.
+    /// Fails if `text` is malformed, or is an address that other processes cannot dial.
     pub fn listed(text: &str) -> Result<Self, BadAddr> {
         let Ok(addr) = text.parse::<SocketAddr>() else {
             return Self::listed_by_name(text);
@@ -227,7 +227,7 @@ impl Addr {
         key.try_into().ok()
     }
 
-    /// The address to connect to. None if a host name has to be resolved first.
+    /// The address to connect to. `None` if a host name has to be resolved first.
     pub fn socket(&self) -> Option<SocketAddr> {
         (!self.is_of_name()).then_some(self.0)
     }

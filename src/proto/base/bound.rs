@@ -58,7 +58,7 @@ bounds! {
     Requested, 1, "messages of one request";
     Answered, 1, "messages that answer one request";
     Unverified, 1, "messages that wait for the record of their origin";
-    Burst, 2, "messages of one burst";
+    Batch, 2, "messages of one batch";
     PushWindow, 64, "bytes that are pushed without a receipt";
     OfferWindow, 64, "bytes under way at which offers pause";
     FewChanges, 1, "changes of members that are handled one by one";

@@ -17,7 +17,7 @@ pub(crate) const IDENTITY: usize = 32;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Identity(pub [u8; IDENTITY]);
 
-/// The text is not an identity.
+/// The string is not a valid identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not an identity; it has 64 hexadecimal digits")]
 pub struct NoIdentity;

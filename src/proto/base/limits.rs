@@ -45,47 +45,47 @@ macro_rules! limits {
 }
 
 limits! {
-    HalfOpen, "half_open", "a connection was closed that had been silent for longest: too many had not sent a hello";
+    HalfOpen, "half_open", "the longest-idle connection was closed: too many had not sent a hello";
     OfAddress, "connections_of_address", "a connection was closed: too many come from its address";
     OfIdentity, "connections_of_identity", "a connection was closed: too many belong to its identity";
     Connections, "connections", "a connection was closed: too many are open";
-    Unserved, "connections_unserved", "a connection was closed: too many wait for an HTTP thread";
-    Queue, "link_queue", "a link was closed: the other side does not read";
+    Unserved, "connections_unserved", "a connection was closed: too many are waiting for an HTTP thread";
+    Queue, "link_queue", "a link was closed: the other side is not reading";
     Forwarded, "eager_forwarded", "a forwarded message was announced instead of pushed: the link is slow";
-    Own, "eager_own", "an own message was announced instead of pushed: the link is slow";
-    Guests, "guests", "a comparison of sets was refused: too many are in progress";
-    Inquirers, "inquirers", "a question was refused: too many are in progress";
-    Brief, "links_brief", "a link was refused: earlier ones with this caller broke at once";
-    Origins, "gossip_origins", "a message was refused: too many origins, or too many gaps in the numbers of its origin";
+    Own, "eager_own", "a message from this peer was announced instead of pushed: the link is slow";
+    Guests, "guests", "a set comparison was refused: too many are in progress";
+    Inquirers, "inquirers", "an inquiry from another node was refused: too many are in progress";
+    Brief, "links_brief", "a link was refused: earlier links from the same peer failed immediately";
+    Origins, "gossip_origins", "a message was refused: too many origins, or too many gaps in its origin's sequence numbers";
     Flood, "gossip_flood", "a message was refused: its origin publishes faster than the limit";
-    Early, "gossip_early", "a message was dropped while it waited for the record of its origin";
-    Announced, "gossip_announced", "an announcement was forgotten: too many messages are missing";
-    Messages, "messages", "a message was dropped from the message list early: the list is full; that is usual in a burst, and subscribers keep their own copy";
-    Unfetched, "own_unfetched", "an own message was dropped before all neighbours had fetched it";
-    Gone, "own_gone", "a neighbour asked for an own message that had been dropped";
-    Held, "held_writes", "a write was dropped while it waited for the writes that it depends on: too many wait";
-    Unwritten, "unwritten_bytes", "writes were refused or dropped: the disk is full, or too many bytes wait for it; check the volume of the data directory";
-    Seals, "seals", "a seal of ended replicas was put off: too many arrived within a minute";
+    Early, "gossip_early", "a message was dropped while it waited for its origin's member record";
+    Announced, "gossip_announced", "an announcement was dropped: too many messages are missing";
+    Messages, "messages", "a message was evicted from the message list: the list is full; that is normal in a burst, and subscribers keep their own copy";
+    Unfetched, "own_unfetched", "a message from this peer was dropped before all neighbours had fetched it";
+    Gone, "own_gone", "a neighbour asked for a message from this peer that had been dropped";
+    Held, "held_writes", "a write was dropped while it waited for the writes that it depends on: too many are waiting";
+    Unwritten, "unwritten_bytes", "writes were refused or dropped: the disk is full, or too many bytes are queued for it; check the volume of the data directory";
+    Seals, "seals", "compaction of former replicas was postponed: too many requests arrived within a minute";
     Replicas, "replicas", "a write was refused: there are too many replicas, or its name is too long";
-    Waiting, "waiting_requests", "a request was answered without waiting for missing writes: too many wait";
-    StoreBytes, "store_bytes", "a write of a client was refused: the store is full";
+    Waiting, "waiting_requests", "a request was answered without waiting for missing writes: too many are waiting";
+    StoreBytes, "store_bytes", "a client write was refused: the store is full";
     Suspicions, "suspicions", "a suspicion was dropped: too many members are suspected";
     Notices, "suspect_notices", "a suspect notice was dropped: too many probes are in progress";
-    Doubts, "doubts", "a member that did not answer is not checked again: too many are in doubt";
-    Records, "member_records", "a record of a member was dropped: the list of members is full";
+    Doubts, "doubts", "an unresponsive member will not be rechecked: too many are waiting for a recheck";
+    Records, "member_records", "a member record was dropped: the member list is full";
     Members, "members", "a registration was refused: the registry is full";
     MembersOfSource, "members_of_source", "a registration was refused: its source has too many members";
     Ballots, "ballots", "a proposal was dropped: too many ballots are open";
-    Requests, "requests_of_connection", "a request was denied: too many of its connection are in progress";
-    Judgements, "judgements", "a vote was no: too many proposals wait for a probe";
-    Cases, "cases", "a report of a death was dropped: too many are being examined";
-    Reports, "reports_of_peer", "a report of a death was dropped: the same peer has reported too many";
-    Names, "claims", "a claim was refused: too many names are held";
-    Neighbours, "reported_links", "a list of links was shortened: the peer reports too many";
+    Requests, "requests_of_connection", "a request was denied: too many are in progress on its connection";
+    Judgements, "judgements", "the seed voted no: too many proposals are waiting for a probe";
+    Cases, "cases", "a dead-node report was dropped: too many are being examined";
+    Reports, "reports_of_peer", "a dead-node report was dropped: the same peer has reported too many";
+    Names, "claims", "a lock request was refused: too many locks are held";
+    Neighbours, "reported_links", "a list of links was truncated: the peer reports too many";
     HttpConnections, "http_connections", "an HTTP connection was closed: too many are open";
     Body, "http_body", "a request was refused: its body is too long";
-    Followers, "log_followers", "a stream or a request that waits, such as a claim, was refused: too many are open";
-    SlowFollower, "slow_follower", "a client that follows the log was disconnected: it reads too slowly";
+    Followers, "log_followers", "a stream or a waiting request, such as a lock request, was refused: too many are open";
+    SlowFollower, "slow_follower", "a client following the log was disconnected: it reads too slowly";
 }
 
 /// Drop counts for one limit.

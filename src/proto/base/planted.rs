@@ -24,6 +24,8 @@ pub enum Flaw {
     ForwardTwice,
     /// A seed votes for a second holder of a claim while the first holder's lease still runs.
     TwoHolders,
+    /// A peer takes a change for durable as soon as it has submitted it to the disk.
+    SkipsSync,
 }
 
 /// A defect in the handling of claims.
@@ -60,6 +62,10 @@ pub enum ClaimFlaw {
     BlocksTheLine,
     /// A release leaves out the writes that still wait for the disk.
     ForgetsUnconfirmed,
+    /// A holder's writes are sent before they are on its peer's disk.
+    SendsUnsynced,
+    /// A release names a received write as confirmed, although it may be on no disk.
+    TrustsMemory,
 }
 
 /// A defect in the metadata of the store.

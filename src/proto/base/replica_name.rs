@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The name of a replica: an address, and the time at which the replica took the name. So no two
+/// The name of a replica: an address, plus the time at which the replica took the name. No two
 /// replicas ever have the same name.
 pub type Replica = Arc<str>;
 

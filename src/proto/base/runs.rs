@@ -5,6 +5,7 @@
 //! ends. The number of runs is bounded, and a number that continues a run always fits.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 /// Runs of consecutive message numbers of one origin: `(first, how many)`, ascending.
 pub type Runs = Vec<(u64, u64)>;
@@ -98,25 +99,22 @@ impl RunSet {
         gaps.map(|(first, last)| (first, last - first + 1))
     }
 
-    /// Inserts a number. Check [`Self::has_room_for`] first.
-    pub fn insert(&mut self, number: u64) {
-        let after = self.runs.partition_point(|run| run.first <= number);
-        if after > 0 && number <= self.runs[after - 1].last {
-            return;
+    /// Inserts consecutive numbers, at least one. Check [`Self::has_room_for`] with the first one
+    /// before.
+    pub fn insert(&mut self, numbers: Range<u64>) {
+        // The new run replaces all that it overlaps or touches.
+        let start = self.runs.partition_point(|run| run.last.saturating_add(1) < numbers.start);
+        let end = self.runs.partition_point(|run| run.first <= numbers.end);
+        let mut new = Run { first: numbers.start, last: numbers.end - 1 };
+        for run in &self.runs[start..end] {
+            new = Run { first: new.first.min(run.first), last: new.last.max(run.last) };
         }
 
-        // The number may close the gap between two runs, extend one of them, or begin a new one.
-        let joins_before = after > 0 && self.runs[after - 1].last.checked_add(1) == Some(number);
-        let joins_after =
-            self.runs.get(after).is_some_and(|run| run.first.checked_sub(1) == Some(number));
-        match (joins_before, joins_after) {
-            (true, true) => {
-                self.runs[after - 1].last = self.runs[after].last;
-                self.runs.remove(after);
-            }
-            (true, false) => self.runs[after - 1].last = number,
-            (false, true) => self.runs[after].first = number,
-            (false, false) => self.runs.insert(after, Run { first: number, last: number }),
+        if start == end {
+            self.runs.insert(start, new);
+        } else {
+            self.runs[start] = new;
+            self.runs.drain(start + 1..end);
         }
     }
 
@@ -256,12 +254,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn runs_behave_like_a_set(numbers in proptest::collection::vec(1u64..200, 0..300)) {
+        fn runs_behave_like_a_set(added in proptest::collection::vec((1u64..200, 1u64..6), 0..100)) {
             let mut runs = RunSet::default();
             let mut set = BTreeSet::new();
-            for number in numbers {
-                runs.insert(number);
-                set.insert(number);
+            for (first, many) in added {
+                runs.insert(first..first + many);
+                set.extend(first..first + many);
             }
             let wire = runs.to_wire();
             prop_assert!(is_sane(&wire));
@@ -275,20 +273,20 @@ mod tests {
     #[test]
     fn holes_neither_grow_the_set_nor_exclude_honest_numbers() {
         let mut runs = RunSet::default();
-        runs.insert(1);
+        runs.insert(1..2);
         for number in (1..10_000)
             .map(|number| number * 100)
             .filter(|n| runs.has_room_for(*n))
             .collect::<Vec<_>>()
         {
             if runs.has_room_for(number) {
-                runs.insert(number);
+                runs.insert(number..number + 1);
             }
         }
         assert_eq!(runs.to_wire().len(), MAX_RUNS);
         for honest in 2..500 {
             assert!(runs.has_room_for(honest), "{honest}");
-            runs.insert(honest);
+            runs.insert(honest..honest + 1);
         }
     }
 
@@ -300,7 +298,7 @@ mod tests {
             many in 1u64..30,
         ) {
             let mut runs = RunSet::default();
-            numbers.iter().for_each(|number| runs.insert(*number));
+            numbers.iter().for_each(|number| runs.insert(*number..*number + 1));
             let found: Vec<u64> = runs.gaps(first, many).flat_map(|(a, b)| a..=b).collect();
             let expected: Vec<u64> =
                 (first..first + many).filter(|number| !numbers.contains(number)).collect();
@@ -326,9 +324,9 @@ mod tests {
     #[test]
     fn the_largest_number_does_not_overflow() {
         let mut runs = RunSet::default();
-        runs.insert(u64::MAX);
-        runs.insert(u64::MAX - 1);
-        assert!(runs.contains(u64::MAX));
+        runs.insert(u64::MAX - 1..u64::MAX);
+        runs.insert(u64::MAX - 2..u64::MAX - 1);
+        assert_eq!(runs.to_wire(), [(u64::MAX - 2, 2)]);
         assert!(!is_sane(&vec![(u64::MAX, 2)]));
         assert!(!is_sane(&vec![(3, 2), (4, 1)]));
         assert!(!is_sane(&vec![(0, 1)]));

@@ -39,7 +39,7 @@ impl Time {
         self.0 / 1_000
     }
 
-    /// This time, moved by `by` microseconds.
+    /// Returns this time shifted by `by` microseconds.
     pub const fn shifted(self, by: i64) -> Time {
         Self(self.0.saturating_add_signed(by))
     }

@@ -14,19 +14,19 @@ use serde::{Deserialize, Serialize};
 
 use super::replica_name::{self, Name, Replica};
 
-/// A *dot*: the identity of one write, which is its replica and its number there.
+/// A *dot* identifies one write, by its replica and its sequence number at that replica.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Dot {
     /// The replica that made the write.
     #[serde(with = "replica_name")]
     pub replica: Replica,
-    /// Number of the write among those of its replica, from 1.
+    /// The write's sequence number at its replica, starting at 1.
     pub count: u64,
 }
 
-/// For each replica, the number of its writes that were seen.
+/// The number of writes seen from each replica.
 ///
-/// The entries are sorted by name. A replica without an entry has the count 0.
+/// The entries are sorted by name. A replica without an entry has a count of 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(into = "Vec<(Name, u64)>", from = "Vec<(Name, u64)>")]
 pub struct VersionVector(Vec<(Replica, u64)>);
@@ -48,7 +48,7 @@ impl VersionVector {
         Self::default()
     }
 
-    /// The number of writes of this replica that were seen. 0 if it has no entry.
+    /// Returns the number of writes seen from this replica, or 0 if it has no entry.
     pub fn get(&self, replica: &str) -> u64 {
         self.index_of(replica).map_or(0, |index| self.count_at(index))
     }
@@ -94,7 +94,7 @@ impl VersionVector {
         self.0.retain(|(replica, count)| is_kept(replica, *count));
     }
 
-    /// A copy without the entry of this replica.
+    /// Returns a copy without this replica's entry.
     #[must_use]
     pub fn without(&self, replica: &str) -> Self {
         Self(self.0.iter().filter(|(name, _)| **name != *replica).cloned().collect())
@@ -116,7 +116,7 @@ impl VersionVector {
         }
     }
 
-    /// Adds a write, and the earlier ones of its replica.
+    /// Adds a write, and all earlier writes of the same replica.
     pub fn add(&mut self, dot: &Dot) {
         self.raise(&dot.replica, dot.count);
     }
@@ -228,13 +228,14 @@ impl VersionVector {
             && self.size() <= MAX_CLOCK
     }
 
-    /// Upper bound on the bytes that the version vector takes on the wire and in memory.
+    /// An upper bound on the vector's size in bytes, on the wire and in memory.
     pub fn size(&self) -> usize {
         self.0.iter().map(|(name, _)| name.len() + ENTRY_OVERHEAD).sum()
     }
 
-    /// Whether there is room for an entry of this replica. An existing entry always has room. With
-    /// a version vector beyond `MAX_CLOCK`, no message that carries it would fit a frame.
+    /// Whether there is room for an entry for this replica. There is always room for an existing
+    /// entry. A message that carried a version vector larger than `MAX_CLOCK` would not fit in a
+    /// frame.
     pub fn has_room_for(&self, replica: &str) -> bool {
         is_sane_name(replica) && self.fits_entry(replica, MAX_CLOCK)
     }
@@ -263,20 +264,20 @@ impl FromIterator<(Replica, u64)> for VersionVector {
     }
 }
 
-/// The writes that a client has seen: a version vector, and single writes beyond it.
+/// The writes that a client has seen: a version vector, plus single writes beyond it.
 ///
-/// Two clients may write at the same replica without having seen each other's writes. Each has then
-/// seen its own write and not the other one. A count alone could not express that.
+/// Two clients can write at the same replica without seeing each other's writes. Each has then seen
+/// its own write but not the other's, which a count alone cannot express.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Seen {
     /// The writes seen in order.
     pub clock: VersionVector,
     /// *Single writes* beyond the version vector, such as write 7 after writes 1 to 3. In long
-    /// metadata they are in the order of their last use, and an entry of `clock` may be repeated
-    /// here to give it a place in that order.
+    /// metadata they are ordered by last use, and an entry of `clock` may be repeated here to give
+    /// it a place in that order.
     pub extra: Vec<Dot>,
-    /// The *floor*: further writes that a replica must have before it may serve this client. For
-    /// example, a client that found a key deleted must not read from a replica that lacks the
+    /// The *floor*: additional writes that a replica must have before it can serve this client. For
+    /// example, a client that found a key deleted must not read from a replica that is missing the
     /// delete. The client was not shown these writes, so its own writes do not replace them.
     #[serde(default)]
     pub floor: VersionVector,
@@ -321,16 +322,16 @@ const RANGE_SIGN: char = '-';
 /// Follows the name of a replica in [`Seen::floor`].
 pub(crate) const FLOOR_SIGN: char = '^';
 
-/// Why the metadata of a client is refused.
+/// Why a client's metadata was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MetadataError {
-    /// It is not a JSON object.
+    /// The metadata is not a JSON object.
     #[error("causal-metadata has to be a JSON object or null")]
     NoObject,
     /// A count is not an integer, is too large, or contradicts its key, as in `"NAME#7": 8`.
     #[error("causal-metadata of {0:?} is no count")]
     NoCount(String),
-    /// It has more single writes than any client is given.
+    /// The metadata has more single writes than any client is ever given.
     #[error("causal-metadata has more than {MAX_SHOWN} single writes")]
     TooMany,
     /// A key in the object is not a replica name.
@@ -382,7 +383,7 @@ impl Dot {
 }
 
 impl Seen {
-    /// A client that has seen exactly the writes of this version vector.
+    /// Creates the metadata of a client that has seen exactly the writes in this version vector.
     pub fn of(clock: VersionVector) -> Self {
         Self { clock, ..Self::default() }
     }
@@ -459,7 +460,7 @@ impl Seen {
         clock
     }
 
-    /// The metadata that a client is given: a JSON object with three kinds of entries.
+    /// Returns the metadata as it is sent to a client: a JSON object with three kinds of entry.
     ///
     /// - `"NAME": 3` is an entry of `clock`: the client has seen writes 1 to 3 of that replica.
     /// - `"NAME#7": 7` is a single write, and `"NAME#7-9": 9` a run of consecutive ones.
@@ -488,12 +489,13 @@ impl Seen {
         serde_json::Value::Object(object)
     }
 
-    /// Reads the metadata that a client has returned, in the form of [`Seen::to_json`]. None if it
-    /// is null.
+    /// Parses metadata that a client has sent back, in the format of [`Seen::to_json`]. Returns
+    /// `None` if it is null.
     ///
     /// # Errors
     ///
-    /// If it is not an object of counts, or if `is_replica` returns false for one of its names.
+    /// Fails if it is not an object of counts, or if `is_replica` returns false for one of its
+    /// names.
     pub fn from_json(
         json: &serde_json::Value,
         is_replica: impl Fn(&str) -> bool,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::average::{Average, MIN_SPAN};
 use super::own_limit::OwnLimit;
 use super::transfer::{THIN_RATE, Terms, Transfer};
-use super::{LONG_FRAME, LONG_TRANSFER, MAX_DELAY, ROUND_TRIPS, SILENCE, rate_of};
+use super::{LONG_FRAME, LONG_TRANSFER, MAX_DELAY, MAX_OFFERS, ROUND_TRIPS, SILENCE, rate_of};
 use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
@@ -19,7 +19,7 @@ use crate::proto::message::{Message, Runs, Tag};
 /// downlink would lose most of their packets. One alone may be limited by its sender.
 const MAX_LONG_FETCHES: usize = 2;
 /// Maximum number of fetches under way over one link.
-const MAX_FETCHES_OF_LINK: usize = 16;
+const MAX_FETCHES_OF_LINK: usize = MAX_OFFERS + 16;
 /// Time beyond the round trips within which the answer to a ping shows that no queue has formed
 /// before this peer. Two packets take as long at 1 Mbit/s.
 const PROMPT_ANSWER: Duration = Duration::from_millis(25);

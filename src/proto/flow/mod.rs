@@ -110,6 +110,8 @@ pub(crate) const STREAM_BYTES: usize = 256 << 10;
 /// Number of payloads without a receipt at which a link gets no further push or offer. A neighbour
 /// has room for so many messages after it has asked for offers (`gossip::room`).
 pub(crate) const MAX_UNCONFIRMED: usize = 4_096;
+/// Maximum number of origins whose messages are offered together.
+pub(crate) const MAX_OFFERS: usize = 256;
 
 /// Bytes a second.
 fn rate_of(bytes: u64, time: Duration) -> u64 {

@@ -79,10 +79,13 @@ struct Mark {
     offered_in: Option<Traffic>,
 }
 
-/// An offer that waits for its answer.
+/// An offer that waits for its answer. Those of several origins that are made together count as
+/// one.
 #[derive(Clone, Copy, Debug)]
 struct OpenOffer {
     bytes: u64,
+    /// Number of the answers that are still missing.
+    unanswered: usize,
     /// The time at which it was first made. A repetition does not change that.
     since: Time,
 }
@@ -139,8 +142,8 @@ pub(super) struct Outflow {
     last_offer: Time,
     /// Whether the link had been passed over before its last offer.
     was_passed_over: bool,
-    /// Whether the last offer was a batch of small messages.
-    is_batch: bool,
+    /// Whether the last offer had small messages.
+    is_small: bool,
     /// The time since which the neighbour has accepted every offer.
     accepts_since: Option<Time>,
     window: Window,
@@ -278,7 +281,7 @@ impl Outflow {
     pub(crate) fn offer_room(&self) -> OfferRoom {
         OfferRoom {
             bytes: self.window.cwnd() as usize,
-            extra_for_small: self.batch_room() as usize,
+            extra_for_small: self.room_for_small() as usize,
         }
     }
 
@@ -301,9 +304,9 @@ impl Outflow {
         self.marked_count >= MAX_UNCONFIRMED
     }
 
-    /// The bytes by which a batch of small messages may be longer. On a fast link their receiver is
+    /// The bytes by which an offer of small messages may be longer. On a fast link their receiver is
     /// the limit, and it needs work for as long as its answer may wait for a processor.
-    fn batch_room(&self) -> u64 {
+    fn room_for_small(&self) -> u64 {
         let rate = self.served_rate.rate.saturating_sub(ASSUMED_RATE);
         ((rate as f64 * OFFER_HOLD.as_secs_f64()) as u64).min(PUSH_WINDOW as u64)
     }
@@ -368,9 +371,9 @@ impl Outflow {
     /// How many of the `bytes` that are offered or under way on this link count against
     /// `SHARED_WINDOW`.
     fn shared_part_of(&self, bytes: u64, rate: u64) -> u64 {
-        // On a fast link, a batch of small messages is limited by its receiver and not by the
+        // On a fast link, an offer of small messages is limited by its receiver and not by the
         // uplink.
-        if self.is_batch && self.batch_room() > 0 {
+        if self.is_small && self.room_for_small() > 0 {
             return 0;
         }
 
@@ -462,12 +465,20 @@ impl Outflow {
 /// Offers, from their beginning to their answer.
 impl Outflow {
     /// Records an offer of this many bytes. If it repeats an open one, the wait counts from that.
-    pub(crate) fn begin_offer(&mut self, now: Time, bytes: usize, is_batch: bool) {
+    pub(crate) fn begin_offer(&mut self, now: Time, bytes: usize, is_small: bool) {
         let since = self.offer.map_or(now, |offer| offer.since);
-        self.offer = Some(OpenOffer { bytes: bytes as u64, since });
-        self.is_batch = is_batch;
+        self.offer = Some(OpenOffer { bytes: bytes as u64, unanswered: 1, since });
+        self.is_small = is_small;
         self.was_passed_over = self.is_passed_over(now);
         self.last_offer = now;
+    }
+
+    /// Records a further offer of this many bytes, which is made together with the open one.
+    pub(crate) fn extend_offer(&mut self, bytes: usize) {
+        if let Some(offer) = &mut self.offer {
+            offer.bytes += bytes as u64;
+            offer.unanswered += 1;
+        }
     }
 
     pub(crate) fn has_open_offer(&self) -> bool {
@@ -492,14 +503,17 @@ impl Outflow {
         self.served = serial.unwrap_or(self.served);
     }
 
-    /// Closes the open offer. If its answer was overdue, the link counts as crawling. But the
-    /// neighbour may only have paused, so a receipt is requested: a prompt one ends the crawling.
+    /// Counts an answer to the open offer, and closes that with the last one. If the answer was
+    /// overdue, the link counts as crawling. But the neighbour may only have paused, so a receipt is
+    /// requested: a prompt one ends the crawling.
     fn end_offer(&mut self, now: Time) {
         if self.is_overdue(now) {
             self.was_overdue = true;
             self.wants_receipt = true;
         }
-        self.offer = None;
+
+        let offer = self.offer.filter(|offer| offer.unanswered > 1);
+        self.offer = offer.map(|offer| OpenOffer { unanswered: offer.unanswered - 1, ..offer });
     }
 
     /// Whether offered payloads of this class wait for their receipt. That has a time limit,
@@ -661,7 +675,7 @@ mod tests {
         let now = Time::from_millis(1_000);
         for (rate, fills) in [(0, true), (ASSUMED_RATE, true), (10 * ASSUMED_RATE, false)] {
             let link = Outflow {
-                offer: Some(OpenOffer { bytes: 16_000, since: now }),
+                offer: Some(OpenOffer { bytes: 16_000, unanswered: 1, since: now }),
                 served_rate: MeasuredRate { rate, at: now },
                 ..Outflow::default()
             };

@@ -35,7 +35,8 @@ impl Flow {
         Pace { rate, slow }
     }
 
-    fn median_rate(&self, now: Time) -> u64 {
+    /// Bytes a second that a typical link carries.
+    pub(crate) fn median_rate(&self, now: Time) -> u64 {
         let reported = self.uplink.links.values().filter_map(|link| link.rate(now));
         let mut rates: Vec<u64> = reported.chain(self.downlink.rate()).collect();
         rates.sort_unstable();

@@ -43,13 +43,14 @@ impl Payloads {
         &mut self,
         turn: &mut PeerTurn<'_>,
         conns: Vec<Conn>,
-        gossip: Gossip,
+        mut gossip: Gossip,
         past: Option<VersionVector>,
     ) {
         let bytes = GOSSIP_BYTES + gossip.payload.len();
-        let message = match past {
-            Some(past) => Ordered::Gossip(gossip, past),
-            None => Ordered::Unordered(gossip),
+        let message = match (gossip.batch.take(), past) {
+            (Some(count), past) => Ordered::Batch(gossip, count, past.unwrap_or_default()),
+            (None, Some(past)) => Ordered::Gossip(gossip, past),
+            (None, None) => Ordered::Unordered(gossip),
         };
         self.send(turn, conns, message, bytes);
     }

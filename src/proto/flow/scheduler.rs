@@ -184,14 +184,14 @@ impl Uplink {
 
     /// Records an offer of this many bytes, which the caller sends. It stays open until the
     /// neighbour answers. `class` is whether it offers messages or writes, which alternate.
-    /// `is_batch` if the bytes are those of small messages.
+    /// `is_small` if the bytes are those of small messages.
     pub(crate) fn begin_offer(
         &mut self,
         turn: &mut PeerTurn<'_>,
         class: Traffic,
         conn: Conn,
         bytes: usize,
-        is_batch: bool,
+        is_small: bool,
     ) {
         let now = turn.now;
         self.last_class = class;
@@ -201,13 +201,21 @@ impl Uplink {
         if link.has_open_offer() {
             turn.timed_out("answer to an offer");
         }
-        link.begin_offer(now, bytes, is_batch);
+        link.begin_offer(now, bytes, is_small);
 
         // A stopping peer serves one neighbour. But at intervals a link that has had no offer for
         // long comes first, to show whether it is faster (`next_trial`). If a trial was due, such
         // links have had their chance, whichever link was chosen. So the next interval begins.
         if self.next_trial.is_some_and(|at| at <= now) {
             self.next_trial = Some(now + TRIAL_INTERVAL);
+        }
+    }
+
+    /// Records a further offer of this many bytes, which the caller sends together with the one
+    /// that it has just begun.
+    pub(crate) fn extend_offer(&mut self, conn: Conn, bytes: usize) {
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.extend_offer(bytes);
         }
     }
 

@@ -86,6 +86,11 @@ impl Uplink {
         self.links.get(&conn).is_some_and(|link| link.is_passed_over(now))
     }
 
+    /// Whether a link takes seconds for a few kilobytes.
+    pub(crate) fn crawls(&self, now: Time, conn: Conn) -> bool {
+        self.links.get(&conn).is_some_and(|link| link.crawls(now))
+    }
+
     pub(crate) fn is_link_busy(&self, conn: Conn) -> bool {
         self.links.get(&conn).is_some_and(|link| link.under_way() > 0 || link.has_open_offer())
     }

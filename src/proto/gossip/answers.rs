@@ -10,7 +10,7 @@
 use super::MAX_PAYLOAD;
 use super::link::Link;
 use super::link::owed::{MAX_OFFERED, fits_offer};
-use super::list::{MessageList, cost_of, share_of};
+use super::list::{MAX_NUMBERS_OF_PEER, MessageList, cost_of, share_of};
 use super::missing::RECHECK;
 use super::offers::offered_positions;
 use super::plumtree::Plumtree;
@@ -47,6 +47,7 @@ impl Plumtree {
             Signal::Retired5(retired) => match retired {},
             // The neighbour wants large payloads without offers, or no longer does.
             Signal::Stream(is_wanted) => flow.uplink.set_stream(conn, is_wanted),
+            Signal::Standby(is_wanted) => self.links.standbys.set_served(conn, is_wanted),
             Signal::Limited(limit) => flow.uplink.set_limit(turn.now, conn, limit),
             // A mark follows payloads, so those have arrived. The receipt confirms that, and
             // reports how fast this peer can take more (`intake`).
@@ -109,8 +110,8 @@ impl Plumtree {
     /// Ends the fetches over a link that the neighbour has served: those up to the serial `served`.
     fn end_fetches(&mut self, now: Time, flow: &mut Flow, conn: Conn, served: u64) {
         flow.downlink.end_fetches(now, conn, served, flow.uplink.is_far(conn), |fetch| {
-            // The queues of the other links were paused, so that this batch of small messages is
-            // passed on in one offer. It is whole now, so those pauses end `now`.
+            // The queues of the other links were paused, so that these small messages are
+            // passed on in one offer. All are here now, so those pauses end `now`.
             if fetch.is_bulk {
                 for onward in self.links.iter_mut().filter(|link| !link.guest) {
                     onward.owed.pause(&fetch.tag, now);
@@ -278,7 +279,8 @@ fn seen_beyond(list: &MessageList, link: &Link, offer: &Offer) -> Option<Runs> {
     let offered_span = last_run + many - first;
 
     // Count the consecutive seen numbers from the first offered one on.
-    let most = (MAX_OFFERED as u64).min(u64::MAX - first);
+    let most = if link.takes_batches { MAX_NUMBERS_OF_PEER } else { MAX_OFFERED as u64 };
+    let most = most.min(u64::MAX - first);
     let gap = list.seen(&offer.tag).gaps(first, most).next();
     let seen = gap.map_or(most, |(first_unseen, _)| first_unseen - first);
 

@@ -299,8 +299,8 @@ impl Plumtree {
             owes_any: self.links.owes_any(),
         };
         let mut lacking = repair.sendable(lacking, &question, max_age);
-        self.counters.resent +=
-            lacking.iter().filter(|position| link.sent.get(**position)).count() as u64;
+        let resent = lacking.iter().copied().filter(|position| link.sent.get(*position));
+        self.counters.resent += self.list.count_at(resent);
         lacking.sort();
         lacking.dedup();
         let is_offered = repair.must_offer_lacking(&lacking, self.links.is_owing(conn));
@@ -436,10 +436,14 @@ impl Repair<'_> {
         max_age: Option<Duration>,
     ) -> Vec<u64> {
         // Leave out the messages that the other side would refuse for their age, or has just
-        // declined. Those near the age limit of comparisons may only seem to be lacking.
+        // declined. Those near the age limit of comparisons may only seem to be lacking. A full list
+        // spares the messages of quiet publishers, so it takes those at any age.
         lacking.retain(|position| {
             self.list.entry(*position).is_some_and(|entry| {
-                max_age.is_none_or(|max_age| self.now.since(entry.published_here()) < max_age)
+                let age = self.now.since(entry.published_here());
+                let is_spared = self.takes_offers && self.list.is_spared(entry.origin);
+                (is_spared || max_age.is_none_or(|max_age| age < max_age))
+                    && self.link.can_get(&entry)
                     && !MessageList::is_near_age_limit(self.now, &entry)
                     && !self.link.declined.get(*position)
             })

@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::bursts::BurstMessage;
 use super::link::Links;
 use super::list::{MAX_COMPARED_AGE, MAX_MESSAGES, MAX_MESSAGES_OF_PEER, MessageList, Rejection};
 use crate::proto::base::address::{Addr, Incarnation};
@@ -29,7 +28,6 @@ use crate::proto::machine::Remote;
 use crate::proto::machine::config::PeerConfig;
 use crate::proto::machine::network::Network;
 use crate::proto::machine::turn::PeerTurn;
-use crate::proto::message::burst::{self, Burst, Stamp, stamp};
 use crate::proto::message::id::{MessageId, message_id, statement, tag};
 use crate::proto::message::{Gossip, Runs, Tag};
 
@@ -120,37 +118,44 @@ impl Author {
         self.last_number
     }
 
-    /// Builds and signs the next message of this peer. It counts as published only after
-    /// `record_published`.
-    pub(crate) fn next_message(&self, now: Time, payload: Bytes) -> (Gossip, MessageId) {
+    /// The next message of this peer, published at this time and not signed yet. Its number is used
+    /// only after `record_published`.
+    pub(crate) fn next_gossip(&self, published: Time, payload: Bytes) -> Gossip {
         // An incarnation is a Unix time in milliseconds, normally that of the peer's start. The
         // message carries its time of publication as an `offset` from that.
         let millis = |millis| i64::try_from(millis).unwrap_or(i64::MAX);
-        let mut gossip = Gossip {
+        Gossip {
             origin: self.me,
             life: self.incarnation,
             number: self.last_number + 1,
-            offset: millis(now.millis()).saturating_sub(millis(self.incarnation)),
+            offset: millis(published.millis()).saturating_sub(millis(self.incarnation)),
             age: 0,
             payload,
             signature: None,
-        };
-        let id = message_id(&gossip);
-
-        // This peer signs if its own settings ask for signatures (`signed`), or while another
-        // member checks them (`is_needed`).
-        if let Some(signer) = &self.signing
-            && (self.signed || self.is_needed)
-        {
-            let statement = statement(&self.network.name, &id);
-            gossip.signature = Some(Box::new(signer.sign(&statement)));
+            batch: None,
         }
-        (gossip, id)
     }
 
-    /// Counts the next message as published, at this position of the message log.
-    pub(crate) fn record_published(&mut self, position: u64) {
-        self.last_number += 1;
+    /// Whether this peer signs: if its own settings ask for signatures, or while another member
+    /// checks them.
+    pub(crate) fn signs(&self) -> bool {
+        self.signing.is_some() && (self.signed || self.is_needed)
+    }
+
+    /// Signs an own message or batch if that is needed, and returns its id.
+    pub(crate) fn sign(&self, gossip: &mut Gossip) -> MessageId {
+        let id = message_id(gossip);
+        if let Some(signer) = &self.signing
+            && self.signs()
+        {
+            gossip.signature = Some(Box::new(signer.sign(&statement(&self.network.name, &id))));
+        }
+        id
+    }
+
+    /// Counts an own message or batch as published, at this position of the message log.
+    pub(crate) fn record_published(&mut self, gossip: &Gossip, position: u64) {
+        self.last_number += gossip.count();
         self.positions.push_back(position);
     }
 
@@ -159,31 +164,8 @@ impl Author {
         self.signed && self.signing.is_some()
     }
 
-    /// Signs consecutive own messages together.
-    pub(crate) fn sign_burst(&self, first: u64, stamps: Vec<Stamp>) -> Option<Burst> {
-        let signature =
-            self.signing.as_ref()?.sign(&burst::statement(&self.network.name, first, &stamps));
-        Some(Burst { first, stamps, signature })
-    }
-
-    /// Whether a message has a valid signature of its own by the identity `origin`. It is also true
-    /// if there is nothing to check: without a key, an identity or a signature.
-    pub(crate) fn is_signed_alone(
-        &self,
-        gossip: &Gossip,
-        id: &MessageId,
-        origin: Option<Identity>,
-    ) -> bool {
-        let Some(signer) = &self.signing else { return true };
-        let Some(origin) = origin else { return true };
-        let Some(signature) = gossip.signature.as_deref() else { return true };
-        signer.has_signed(&origin, &statement(&self.network.name, id), signature)
-    }
-
-    /// Checks that the origin of a message has signed it, or has signed `burst`, a list of several
-    /// messages. The caller passes a burst only if that lists this message's ID and own signature.
-    /// `origin` is the signer's identity, if already known from an earlier message of the same
-    /// incarnation.
+    /// Checks that the origin of a message has signed it. `origin` is the signer's identity, if
+    /// already known from an earlier message of the same incarnation.
     ///
     /// Returns the identity of the origin. None if signatures are off, or the message is this
     /// peer's own. The error is `Unknown` if the message has to wait for its origin's member
@@ -191,7 +173,6 @@ impl Author {
     pub(crate) fn check(
         &self,
         gossip: &Gossip,
-        burst: Option<&Burst>,
         id: &MessageId,
         origin: Option<Identity>,
         members: &impl KnownMembers,
@@ -201,16 +182,8 @@ impl Author {
             return Ok(None);
         }
 
-        // A message needs a signature of its own even in a burst, because it may be passed on
-        // without that.
-        let Some(own_signature) = gossip.signature.as_deref() else {
-            return Err(Rejection::Forged);
-        };
-        let signature = burst.map_or(own_signature, |burst| &burst.signature);
-        let statement = match burst {
-            Some(burst) => burst::statement(&self.network.name, burst.first, &burst.stamps),
-            None => statement(&self.network.name, id),
-        };
+        let signature = gossip.signature.as_deref().ok_or(Rejection::Forged)?;
+        let statement = statement(&self.network.name, id);
 
         // An origin keeps its identity. For its first message, each identity that may have owned
         // the address is tried.
@@ -255,34 +228,9 @@ impl Author {
 
     /// Counts the messages in these runs that this peer published and has dropped since.
     pub(crate) fn count_dropped(&self, list: &MessageList, runs: &Runs) -> u64 {
-        let index = list.by_tag(&self.tag);
-        let next_number = self.last_number.saturating_add(1);
-
-        let mut dropped = 0;
-        for (first, many) in runs {
-            let published = first.saturating_add(*many).min(next_number).saturating_sub(*first);
-            let held = index.map_or(0, |index| list.positions_in(index, *first, published).count());
-            dropped += published.saturating_sub(held as u64);
-        }
-        dropped
-    }
-
-    /// Makes one signature for consecutive own messages. None for a single message, which has its
-    /// own signature, and if the list has dropped one of them.
-    pub(super) fn sign_together(
-        &self,
-        list: &MessageList,
-        messages: &[BurstMessage],
-    ) -> Option<Burst> {
-        let stamps = messages.iter().map(|message| {
-            let id = list.entry(message.position)?.id;
-            Some(stamp(id, message.gossip.signature.as_deref()))
-        });
-        let stamps: Vec<_> = stamps.collect::<Option<_>>()?;
-        if stamps.len() <= 1 {
-            return None;
-        }
-        self.sign_burst(messages.first()?.gossip.number, stamps)
+        let held_from = list.by_tag(&self.tag).map_or(u64::MAX, |index| list.lowest_held(index));
+        let end = held_from.min(self.last_number.saturating_add(1));
+        runs.iter().map(|(first, many)| end.saturating_sub(*first).min(*many)).sum()
     }
 }
 
@@ -501,9 +449,10 @@ mod tests {
     fn a_message_needs_the_signature_of_its_origin() {
         let (one, other) = (author(1, 3), author(2, 3));
         let who = |number| Toy(number).identity();
-        let (genuine, _) = one.next_message(Time::from_millis(1_005), Bytes::from_static(b"said"));
+        let mut genuine = one.next_gossip(Time::from_millis(1_005), Bytes::from_static(b"said"));
+        one.sign(&mut genuine);
         let check = |gossip: &Gossip, members: &TestMembers| {
-            other.check(gossip, None, &message_id(gossip), None, members)
+            other.check(gossip, &message_id(gossip), None, members)
         };
         let known =
             |numbers: &[u8]| TestMembers { can_be: numbers.to_vec(), news: false, present: 1_000 };
@@ -514,8 +463,7 @@ mod tests {
         assert_eq!(check(&genuine, &later), Err(Rejection::Former), "perhaps a former owner's");
         let news = TestMembers { can_be: vec![3], news: true, present: 0 };
         assert_eq!(check(&genuine, &news), Err(Rejection::Unknown), "perhaps a new life's");
-        let bound =
-            |origin| other.check(&genuine, None, &message_id(&genuine), Some(origin), &news);
+        let bound = |origin| other.check(&genuine, &message_id(&genuine), Some(origin), &news);
         assert_eq!((bound(who(1)), bound(who(3))), (Ok(Some(who(1))), Err(Rejection::Forged)));
         let unsigned = Gossip { signature: None, ..genuine.clone() };
         assert_eq!(check(&unsigned, &news), Err(Rejection::Forged), "nobody's");
@@ -536,13 +484,11 @@ mod tests {
     #[test]
     fn messages_are_unsigned_in_a_network_without_identities() {
         let one = author(1, 0);
-        let (gossip, _) = one.next_message(Time::from_millis(1_005), Bytes::from_static(b"said"));
+        let mut gossip = one.next_gossip(Time::from_millis(1_005), Bytes::from_static(b"said"));
+        one.sign(&mut gossip);
         assert_eq!(gossip.signature, None);
         let nobody = TestMembers { can_be: Vec::new(), news: false, present: 0 };
-        assert_eq!(
-            author(2, 0).check(&gossip, None, &message_id(&gossip), None, &nobody),
-            Ok(None)
-        );
+        assert_eq!(author(2, 0).check(&gossip, &message_id(&gossip), None, &nobody), Ok(None));
     }
 
     fn gossip(number: u64, length: usize) -> Gossip {
@@ -554,6 +500,7 @@ mod tests {
             age: 0,
             payload: Bytes::from(vec![b'x'; length]),
             signature: None,
+            batch: None,
         }
     }
 

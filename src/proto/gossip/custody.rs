@@ -161,6 +161,6 @@ impl Custody {
     /// That is all that a peer knows if no neighbour has answered.
     pub(crate) fn count_only_here(&self, list: &MessageList, present: &[Evidence]) -> u64 {
         let is_elsewhere = |at| self.holders(present).any(|holder| holder.has_had(list, at));
-        self.open(list).filter(|position| !is_elsewhere(*position)).count() as u64
+        list.count_at(self.open(list).filter(|position| !is_elsewhere(*position)))
     }
 }

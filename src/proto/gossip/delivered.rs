@@ -10,14 +10,16 @@ use std::time::Duration;
 
 use super::list::{HeldMessage, MessageList};
 use super::logged::Logged;
+use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::Remote;
 use crate::proto::machine::commands::ToHost;
-use crate::proto::machine::delivery::{Audience, Delivered, Delivery, Incomplete};
-use crate::proto::machine::event::{Event, Severity};
+use crate::proto::machine::delivery::{Audience, Delivered, DeliveredGossip, Incomplete};
+use crate::proto::machine::event::{CostlyLines, Event};
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::id::{MessageId, message_id, tag};
+use crate::proto::message::topic::split_topic;
 use crate::proto::message::{Gossip, Tag};
 
 /// A new message that is not delivered yet.
@@ -53,24 +55,35 @@ pub(crate) struct Undelivered {
     pub makes_progress: bool,
 }
 
-/// A held message, with its flag `incomplete`.
-pub(crate) type Marked<'a> = (HeldMessage<'a>, Option<Incomplete>);
-
-/// The delivery of one message.
+/// The delivery of one message or batch.
 #[derive(Debug)]
 struct DeliveredMessage {
+    /// The number of the delivery of its first message.
+    first: u64,
     /// Its position in the list.
     position: u64,
     /// Its flag `incomplete`.
     mark: Option<Incomplete>,
 }
 
+/// An earlier delivery of a message or a batch.
+#[derive(Clone, Debug)]
+pub struct PastDelivery<'a> {
+    /// The numbers of the deliveries of its messages.
+    pub numbers: Range<u64>,
+    /// None if the list has dropped it.
+    pub held: Option<HeldMessage<'a>>,
+    /// Its flag `incomplete`.
+    pub mark: Option<Incomplete>,
+    pub audience: Audience,
+}
+
 /// The messages that are to be delivered, and the deliveries of those that the list still holds.
-/// The deliveries are numbered from 0.
+/// The deliveries are numbered from 0, and each message of a batch has a number.
 #[derive(Debug, Default)]
 pub struct Deliveries {
-    /// The number of the first delivery in `messages`.
-    first: u64,
+    /// The number of the next delivery.
+    end: u64,
     messages: VecDeque<DeliveredMessage>,
     /// The audience of each delivery that is not for all subscribers, by its number.
     audiences: BTreeMap<u64, Audience>,
@@ -79,36 +92,38 @@ pub struct Deliveries {
     /// The new messages that the part `order` has not taken yet.
     arrivals: VecDeque<Arrival>,
     pub(crate) logged: Logged,
-    /// The level down to which the log line of a received message names its origin.
-    pub(crate) origins_level: Option<Severity>,
+    pub(crate) lines: CostlyLines,
 }
 
 impl Deliveries {
     /// The numbers of the deliveries that are remembered.
     pub fn numbers(&self) -> Range<u64> {
-        self.first..self.first + self.messages.len() as u64
+        self.messages.front().map_or(self.end, |oldest| oldest.first)..self.end
     }
 
-    /// The subscribers that a delivery is for.
-    pub(crate) fn audience(&self, number: u64) -> Audience {
-        self.audiences.get(&number).copied().unwrap_or_default()
+    /// The delivery that includes the one with this number, if it is remembered.
+    pub fn get<'a>(&self, list: &'a MessageList, number: u64) -> Option<PastDelivery<'a>> {
+        let later = self.messages.partition_point(|delivered| delivered.first <= number);
+        self.at(list, later.checked_sub(1)?).filter(|delivery| number < delivery.numbers.end)
     }
 
-    /// A message with its flag `incomplete`. None if the list has dropped it.
-    pub fn get<'a>(&self, list: &'a MessageList, number: u64) -> Option<Marked<'a>> {
-        let index = usize::try_from(number.checked_sub(self.first)?).ok()?;
-        let delivered = self.messages.get(index)?;
-        Some((list.entry(delivered.position)?, delivered.mark))
+    /// The delivery at an index of `messages`.
+    fn at<'a>(&self, list: &'a MessageList, index: usize) -> Option<PastDelivery<'a>> {
+        let DeliveredMessage { first, position, mark } = *self.messages.get(index)?;
+        let end = self.messages.get(index + 1).map_or(self.end, |next| next.first);
+        let audience = self.audiences.get(&first).copied().unwrap_or_default();
+        Some(PastDelivery { numbers: first..end, held: list.entry(position), mark, audience })
     }
 
-    /// Each held message once, in the order for a subscriber that wants all.
+    /// Each held message once with its flag `incomplete`, in the order for a subscriber that wants
+    /// all.
     pub(crate) fn with_history<'a>(
         &'a self,
         list: &'a MessageList,
-    ) -> impl DoubleEndedIterator<Item = Marked<'a>> {
-        let numbers =
-            self.numbers().filter(|number| self.audience(*number).has(Audience::WITH_HISTORY));
-        numbers.filter_map(|number| self.get(list, number))
+    ) -> impl DoubleEndedIterator<Item = (HeldMessage<'a>, Option<Incomplete>)> {
+        let all = (0..self.messages.len()).filter_map(|index| self.at(list, index));
+        let wanted = all.filter(|delivery| delivery.audience.has(Audience::WITH_HISTORY));
+        wanted.filter_map(|delivery| Some((delivery.held?, delivery.mark)))
     }
 
     /// Queues a message for its delivery, after the list has accepted it at this log position.
@@ -181,27 +196,42 @@ impl Deliveries {
 
         // A subscriber that wants old messages gets them from the list, in this order. The oldest
         // are forgotten once the list has dropped their messages.
-        while self.messages.front().is_some_and(|oldest| list.entry(oldest.position).is_none()) {
-            self.messages.pop_front();
-            self.audiences.remove(&self.first);
-            self.first += 1;
+        let is_gone = |oldest: &mut DeliveredMessage| list.entry(oldest.position).is_none();
+        while let Some(oldest) = self.messages.pop_front_if(is_gone) {
+            self.audiences.remove(&oldest.first);
         }
         if audience != Audience::All {
-            self.audiences.insert(self.numbers().end, audience);
+            self.audiences.insert(self.end, audience);
         }
-        self.messages.push_back(DeliveredMessage { position, mark });
+        self.messages.push_back(DeliveredMessage { first: self.end, position, mark });
+        self.end += gossip.count();
 
         // A message without a sender is this peer's own. One that this peer has logged before a
         // restart is not logged again.
         let from = from.map(|from| from.addr);
-        match from {
-            Some(_) if was_logged => {}
-            Some(from) => turn.log(Event::received(&gossip, from, self.origins_level)),
-            None => turn.log(Event::GossipSent { message: gossip.payload.clone() }),
+        if from.is_none() || !was_logged {
+            self.log(turn, &gossip, from);
         }
 
-        let message = Delivery { id, gossip, from, incomplete: mark };
+        let message = DeliveredGossip { id, gossip, from, incomplete: mark };
         let delivered = Delivered { message, at: turn.now, arrived: at, audience };
         turn.reply(ToHost::Delivered(delivered));
+    }
+
+    /// Logs a line for each message of `gossip`, which the neighbour `from` has passed on.
+    fn log(&self, turn: &mut PeerTurn<'_>, gossip: &Gossip, from: Option<Addr>) {
+        // A line about a message with a topic is only for debugging.
+        let has_topic_lines = self.lines.has_batched_topics || gossip.batch.is_none();
+        for payload in gossip.messages().iter() {
+            if !has_topic_lines && split_topic(payload).0.is_some() {
+                continue;
+            }
+
+            let message = gossip.payload.slice_ref(payload);
+            turn.log(match from {
+                Some(from) => Event::received(message, gossip.origin, from, self.lines),
+                None => Event::GossipSent { message },
+            });
+        }
     }
 }

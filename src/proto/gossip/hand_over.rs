@@ -52,9 +52,14 @@ impl Plumtree {
         let Some(evidence) = self.links.evidence(flow, conn) else { return Ok(()) };
 
         // The stop does not wait for messages that the neighbour will never take: `evidence` shows
-        // that they have reached it, but it cannot verify their origin.
+        // that they have reached it, but it cannot verify their origin. Or its protocol version has
+        // no batches. In both cases it has reported them as missed.
+        let Some(link) = self.links.get(conn) else { return Ok(()) };
         let positions = lacking.iter().flat_map(|(tag, runs)| self.list.positions_of(tag, runs));
-        let is_wanted = |position: &u64| !evidence.was_refused(&self.list, *position, members);
+        let is_wanted = |position: &u64| {
+            !evidence.was_refused(&self.list, *position, members)
+                && self.list.entry(*position).is_some_and(|held| link.can_get(&held))
+        };
         let lacking: BTreeSet<u64> = positions.filter(is_wanted).collect();
 
         // The answer shows nothing about the messages that came after the question, so those still

@@ -48,8 +48,22 @@ impl Links {
         // Messages that leave the history before the first comparison are not sent.
         let from = (link.history < MAX_AGE)
             .then(|| turn.now.saturating_sub(link.history) + FIRST_COMPARISON);
-        for evicted in list.evicted(turn.now, from).take(MAX_UNKNOWN_ORIGINS) {
+        let is_withheld = |message: &HeldMessage<'_>| {
+            from.is_some_and(|from| message.published_by_age() < from) || !link.can_get(message)
+        };
+        for evicted in list.evicted(turn.now, &is_withheld).take(MAX_UNKNOWN_ORIGINS) {
             turn.send(conn, Signal::Evicted(evicted));
+        }
+    }
+
+    /// Sends a notice of an origin's batches to the neighbours that cannot get them. The publisher
+    /// did not know of those neighbours yet.
+    pub(super) fn report_batches(&self, turn: &mut PeerTurn<'_>, list: &MessageList, tag: &Tag) {
+        let Some(origin) = list.by_tag(tag) else { return };
+        for link in self.neighbours().filter(|link| !link.takes_batches) {
+            if let Some(evicted) = list.evicted_of(turn.now, origin, &|held| !link.can_get(held)) {
+                turn.send(link.conn, Signal::Evicted(evicted));
+            }
         }
     }
 }
@@ -116,6 +130,11 @@ impl Plumtree {
     /// fetching it elsewhere. Otherwise it is the lowest one that a comparison brings.
     pub(crate) fn start_for(&self, now: Time, conn: Conn, tag: &Tag) -> Option<u64> {
         let link = self.links.get(conn);
+        if link.is_some_and(|link| !link.takes_batches)
+            && let Some(origin) = self.list.origin_of(tag).filter(|origin| origin.batched_below > 0)
+        {
+            return Some(origin.batched_below);
+        }
         if let Some(link) = link
             && !link.guest
             && let Some(began) = self.list.origin_of(tag).and_then(|origin| origin.began)

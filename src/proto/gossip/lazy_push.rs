@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::link::Link;
 use super::link::owed::{Debt, MAX_OFFERED};
-use super::list::{MAX_MESSAGES_OF_PEER, MessageList};
+use super::list::{MAX_NUMBERS_OF_PEER, MessageList};
 use super::plumtree::Plumtree;
 use super::timers::PlumtreeTimer;
 use crate::proto::base::bound::Bound;
@@ -29,7 +29,7 @@ use crate::proto::message::{Breach, Broadcast, Runs, Tag};
 /// push may still be on its way.
 const GRAFT_ROUND_TRIPS: u32 = 3;
 /// Shortest wait for an announced message: a time slice of the scheduler.
-const MIN_GRAFT_DELAY: Duration = Duration::from_millis(5);
+const MIN_GRAFT_DELAY: Duration = Duration::from_millis(3);
 /// Longest wait for an announced message.
 const MAX_GRAFT_DELAY: Duration = Duration::from_secs(1);
 /// Round trip that is assumed until one is measured.
@@ -113,8 +113,8 @@ impl Plumtree {
     /// arrived, and the delivery of a later one waits for them.
     pub(crate) fn request_gap(&mut self, turn: &mut PeerTurn<'_>, tag: Tag, numbers: Range<u64>) {
         // A request is of no use for messages that are gone. A neighbour holds at most the latest
-        // `MAX_MESSAGES_OF_PEER` of a publisher, and may have reported that it has dropped more.
-        let within_quota = numbers.end.saturating_sub(MAX_MESSAGES_OF_PEER as u64);
+        // `MAX_NUMBERS_OF_PEER` of a publisher, and may have reported that it has dropped more.
+        let within_quota = numbers.end.saturating_sub(MAX_NUMBERS_OF_PEER);
         let first = numbers.start.max(within_quota).max(1).max(self.missed.dropped_below(&tag));
         let many = numbers.end.saturating_sub(first);
         let gap: Runs = self.list.seen(&tag).lacking(&[(first, many)]).collect();
@@ -136,7 +136,8 @@ impl Plumtree {
     }
 
     /// Requests the announced messages of these origins that have not arrived in time. If the
-    /// parent in the tree is silent, one announcer is also asked to push in its place for a while.
+    /// parent in the tree is silent, it is pinged. After a longer silence, one announcer is also
+    /// asked to push in its place for a while.
     pub(super) fn request_missing(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -161,6 +162,9 @@ impl Plumtree {
             }
         }
 
+        if !wants.is_empty() {
+            self.tree.ping_silent_parent(turn, &flow.downlink, &mut self.timers);
+        }
         for (conn, wanted) in wants {
             send_wants(turn, conn, wanted);
             self.tree.choose_stand_in(now, &flow.downlink, &mut self.links, conn);
@@ -223,7 +227,7 @@ impl Plumtree {
                 runs.first().is_some_and(|(first, _)| *first < self.list.lowest_held(index));
             if wants_dropped
                 && takes_offers
-                && let Some(evicted) = self.list.evicted_of(turn.now, index, None)
+                && let Some(evicted) = self.list.evicted_of(turn.now, index, &|_| false)
             {
                 turn.send(conn, Signal::Evicted(evicted));
             }
@@ -237,7 +241,10 @@ impl Plumtree {
         }
 
         // A message is never sent twice over a link.
-        positions.retain(|position| !link.sent.get(*position));
+        positions.retain(|position| {
+            !link.sent.get(*position)
+                && self.list.entry(*position).is_some_and(|entry| link.can_get(&entry))
+        });
 
         // A long answer is offered when the uplink has room. The neighbour then knows that the
         // messages are on their way.
@@ -272,7 +279,8 @@ impl Plumtree {
 
             let Some(link) = self.links.get_mut(conn) else { break };
             let Some(entry) = self.list.entry(*position) else { continue };
-            if link.sent.get(*position) && !may_repeat {
+            let is_unfit = entry.is_batch() && !link.takes_batches;
+            if is_unfit || (link.sent.get(*position) && !may_repeat) {
                 continue;
             }
 

@@ -2,35 +2,36 @@
 //! and what is queued for it.
 
 pub(super) mod owed;
+mod standby;
 pub(super) mod way;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use self::owed::{Owed, OwedRange};
+use self::standby::Standbys;
 use self::way::{NewMessage, Way};
-use super::list::{MAX_BYTES_OF_PEER, MessageList};
+use super::list::{HeldMessage, MAX_BYTES_OF_PEER, MessageList};
 use super::reconcile::Comparison;
 use super::timers::{ANNOUNCE_INTERVAL, GossipTimers, PlumtreeTimer, watch_backlogs};
 use super::{Counters, MAX_AGE, MAX_STALL};
 use crate::proto::base::address::Addr;
 use crate::proto::base::bound::Bound;
+use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_18};
 use crate::proto::base::runs::{BitWindow, gather};
 use crate::proto::base::time::Time;
 use crate::proto::flow::uplink::Uplink;
 use crate::proto::flow::{Flow, LinkKind, MAX_DELAY, SILENCE};
-use crate::proto::machine::Conn;
 use crate::proto::machine::config::{Overlay, PeerConfig};
 use crate::proto::machine::turn::PeerTurn;
-use crate::proto::message::burst::{Burst, MAX_BURST};
-use crate::proto::message::{Breach, Broadcast, Tag};
+use crate::proto::machine::{Conn, Remote};
+use crate::proto::message::{Broadcast, Tag};
 
 /// Number of announcements for one link after which all announcements are sent early.
-const ANNOUNCE_BATCH: usize = 4_096;
+const MAX_ANNOUNCED: usize = 4_096;
 
 /// The state of gossip over one link.
 #[derive(Debug)]
@@ -55,7 +56,7 @@ pub(super) struct Link {
     pub comparison: Comparison,
     /// Whether messages are pushed over the link, in each direction.
     pub edge: Edge,
-    /// Log positions of the messages queued for the next batched push over this link.
+    /// Log positions of the messages queued for the next gathered push over this link.
     pub gathered: Vec<u64>,
     /// Messages to announce.
     announce: Vec<Announcement>,
@@ -77,11 +78,8 @@ pub(super) struct Link {
     /// The time since which the other side is owed messages, and is much slower than the other
     /// neighbours.
     slow_since: Option<Time>,
-    /// The last burst that was received. The messages that it lists are checked against it.
-    pub received_burst: Option<Arc<Burst>>,
-    /// The last burst that was sent. The other side remembers it, so it is not sent again for each
-    /// of its messages.
-    pub sent_burst: Option<Arc<Burst>>,
+    /// Whether the other side's protocol version has batches.
+    pub takes_batches: bool,
 }
 
 /// Offered messages of one origin that this peer expects over the tree instead (`crossing`).
@@ -116,9 +114,42 @@ impl Link {
         self.history < MAX_AGE && published + self.history < self.since
     }
 
+    /// Whether the other side can get a held message. A peer without batches can get only those
+    /// after their origin's last batch. It has missed the others, like evicted ones.
+    pub(crate) fn can_get(&self, message: &HeldMessage<'_>) -> bool {
+        self.takes_batches || message.number() >= message.origin.batched_below
+    }
+
     /// Whether a message was not pushed, and the other side may still lack it.
     pub(crate) fn has_not_fetched(&self, position: u64) -> bool {
         self.is_due(position) && position >= self.synced_before
+    }
+
+    /// Sends the queued announcements. One frame names the messages of each origin as runs of
+    /// numbers.
+    fn send_announcements(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        list: &MessageList,
+        counters: &mut Counters,
+    ) {
+        // The neighbour needs no announcement of a message that it has got meanwhile.
+        let mut announce = std::mem::take(&mut self.announce);
+        announce.retain(|announcement| !self.known.get(announcement.position));
+
+        announce.sort_unstable();
+        let mut have = Vec::new();
+        for of_origin in announce.chunk_by(|one, other| one.origin == other.origin) {
+            let origin = of_origin.first().and_then(|first| list.origin(first.origin));
+            let Some(origin) = origin else { continue };
+            counters.announced += of_origin.len() as u64;
+            let numbers = of_origin.iter().map(|announcement| announcement.number);
+            have.push((origin.tag, gather(numbers)));
+        }
+
+        if !have.is_empty() {
+            turn.send(self.conn, Broadcast::Have(have));
+        }
     }
 }
 
@@ -148,10 +179,11 @@ pub(super) struct Announcement {
 #[derive(Debug)]
 pub(crate) struct Links {
     by_conn: BTreeMap<Conn, Link>,
-    /// Batching delay for pushes to neighbours other than the parent.
+    /// Delay for pushes to neighbours other than the parent.
     gather: Duration,
-    /// Batching delay for the next announcements: `ANNOUNCE_INTERVAL` with jitter.
+    /// Delay for the next announcements: `ANNOUNCE_INTERVAL` with jitter.
     announce_interval: Duration,
+    pub(crate) standbys: Standbys,
     /// Whether every peer is linked to every other. Then each sends its own messages to all, and
     /// none forwards.
     is_full_mesh: bool,
@@ -169,6 +201,7 @@ impl Links {
             by_conn: BTreeMap::new(),
             gather: config.broadcast.gather,
             announce_interval: ANNOUNCE_INTERVAL,
+            standbys: Standbys::default(),
             is_full_mesh: config.topology.overlay == Overlay::Full,
             owing: BTreeSet::new(),
             stall_limit: Duration::MAX,
@@ -183,9 +216,9 @@ impl Links {
         &mut self,
         now: Time,
         list: &MessageList,
-        conn: Conn,
-        peer: Addr,
+        Remote { conn, addr: peer }: Remote,
         kind: LinkKind,
+        version: ProtocolVersion,
     ) {
         let guest = kind == LinkKind::Guest;
 
@@ -214,8 +247,7 @@ impl Links {
             // message from it then counts as forged.
             is_checked: !guest,
             slow_since: None,
-            received_burst: None,
-            sent_burst: None,
+            takes_batches: version >= VERSION_18,
         };
         self.by_conn.insert(conn, link);
     }
@@ -223,6 +255,7 @@ impl Links {
     pub(super) fn remove(&mut self, conn: Conn) {
         self.by_conn.remove(&conn);
         self.owing.remove(&conn);
+        self.standbys.link_down(conn);
     }
 
     pub(super) fn get(&self, conn: Conn) -> Option<&Link> {
@@ -280,18 +313,6 @@ impl Links {
         }
     }
 
-    /// Notes the burst of the messages that follow over a link. It is checked with the first new
-    /// one.
-    pub(crate) fn on_burst(&mut self, conn: Conn, burst: Arc<Burst>) -> Result<(), Breach> {
-        if burst.stamps.len() > MAX_BURST {
-            return Err(Breach);
-        }
-        if let Some(link) = self.by_conn.get_mut(&conn) {
-            link.received_burst = Some(burst);
-        }
-        Ok(())
-    }
-
     /// Whether an answer from the other side is still missing.
     pub(crate) fn is_sync_pending(&self, conn: Conn) -> bool {
         self.by_conn.get(&conn).is_some_and(|link| link.comparison.has_pending())
@@ -303,7 +324,7 @@ impl Links {
     /// - A push for when the link has room.
     /// - An offer, after which the neighbour may request the payload.
     /// - An announcement, after which it requests the payload only if no push brings it.
-    /// - A push that waits for the next batch (`gathered`).
+    /// - A push that waits for others to share its write (`gathered`).
     pub(super) fn choose_links(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -319,9 +340,11 @@ impl Links {
 
         let now = turn.now;
         let Announcement { number, position, .. } = message.announcement;
+        let is_from_parent = parent.is_some() && message.from == parent;
         let link_count = self.by_conn.len();
         let mut push = Vec::new();
         let mut is_announced = false;
+        let mut is_announced_early = false;
         for (conn, link) in &mut self.by_conn {
             // A guest link serves only a comparison. A message that was older than the link's
             // history when the link came up is not sent.
@@ -329,25 +352,29 @@ impl Links {
             if has_message || link.guest || link.is_before_history(message.published) {
                 continue;
             }
+            if message.is_batch && !link.takes_batches {
+                continue;
+            }
 
             let is_parent = parent == Some(*conn);
             let is_eager = link.edge.eager || is_parent;
             match message.choose_way(turn, uplink, link, is_eager) {
                 Way::Owe(debt) => {
-                    // The message waits in the link's queue. If it has arrived in a batch, it waits
-                    // a moment longer, so that the rest of that batch joins the same offer.
-                    let not_before = if message.is_of_batch { now + MAX_DELAY } else { now };
+                    // The message waits in the link's queue. If it was fetched with many others, it
+                    // waits a moment longer, so that those join the same offer.
+                    let not_before = if message.is_of_bulk { now + MAX_DELAY } else { now };
                     link.owed.add(message.tag, number, position, debt, not_before);
                     self.owing.insert(*conn);
                 }
                 Way::Announce => {
                     link.announce.push(message.announcement);
                     is_announced = true;
-                    if Bound::Announced.is_reached(link.announce.len(), ANNOUNCE_BATCH) {
+                    is_announced_early |= self.standbys.note_queued(*conn, is_from_parent);
+                    if Bound::Announced.is_reached(link.announce.len(), MAX_ANNOUNCED) {
                         timers.set(PlumtreeTimer::Announce, now);
                     }
                 }
-                // The settings may ask for pushes in batches, except towards the parent.
+                // The settings may ask for gathered pushes, except towards the parent.
                 Way::Push if !self.gather.is_zero() && !is_parent => {
                     link.gathered.push(position);
                     timers.set_if_unset(PlumtreeTimer::Push, now + self.gather);
@@ -367,6 +394,9 @@ impl Links {
         }
         if is_announced {
             timers.set_if_unset(PlumtreeTimer::Announce, now + self.announce_interval);
+        }
+        if is_announced_early {
+            self.standbys.schedule(now, timers);
         }
         push
     }
@@ -397,8 +427,21 @@ impl Links {
         }
     }
 
-    /// Sends the announcements queued for each link. One frame names the messages of each origin as
-    /// runs of numbers.
+    /// Sends the announcements that leave early (`standby`).
+    pub(super) fn send_early_announcements(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        list: &MessageList,
+        counters: &mut Counters,
+    ) {
+        for conn in self.standbys.take_due(turn.now) {
+            if let Some(link) = self.by_conn.get_mut(&conn) {
+                link.send_announcements(turn, list, counters);
+            }
+        }
+    }
+
+    /// Sends the announcements queued for each link.
     pub(super) fn send_announcements(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -406,24 +449,8 @@ impl Links {
         counters: &mut Counters,
         rng: &mut SmallRng,
     ) {
-        for (conn, link) in &mut self.by_conn {
-            // The neighbour needs no announcement of a message that it has got meanwhile.
-            let mut announce = std::mem::take(&mut link.announce);
-            announce.retain(|announcement| !link.known.get(announcement.position));
-
-            announce.sort_unstable();
-            let mut have = Vec::new();
-            for of_origin in announce.chunk_by(|one, other| one.origin == other.origin) {
-                let origin = of_origin.first().and_then(|first| list.origin(first.origin));
-                let Some(origin) = origin else { continue };
-                counters.announced += of_origin.len() as u64;
-                let numbers = of_origin.iter().map(|announcement| announcement.number);
-                have.push((origin.tag, gather(numbers)));
-            }
-
-            if !have.is_empty() {
-                turn.send(*conn, Broadcast::Have(have));
-            }
+        for link in self.by_conn.values_mut() {
+            link.send_announcements(turn, list, counters);
         }
 
         // Add jitter. Neighbours that announce simultaneously send each other the same

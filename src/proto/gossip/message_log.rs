@@ -9,6 +9,7 @@
 //! dropped first.
 
 use std::collections::VecDeque;
+use std::num::NonZeroU16;
 
 use bytes::Bytes;
 
@@ -17,6 +18,7 @@ use crate::proto::base::signature::{SIGNATURE, Signature};
 use crate::proto::base::time::Time;
 use crate::proto::base::work::count_visits;
 use crate::proto::message::Gossip;
+use crate::proto::message::batch::{count_in, surcharge};
 
 /// Number of log positions in one segment.
 const SEGMENT: u64 = 64;
@@ -42,18 +44,9 @@ pub(super) struct Header {
     pub origin: u16,
     /// Offset within the segment: the log position modulo `SEGMENT`.
     position: u8,
-    signature: OwnSignature,
-}
-
-/// The signature of a message itself, as opposed to that of its burst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum OwnSignature {
-    Absent,
-    /// It was checked, or this peer checks none.
-    Trusted,
-    /// Only a burst with the message was checked. A dishonest origin may have put a wrong signature
-    /// into that.
-    Unchecked,
+    is_signed: bool,
+    /// The number of its messages, if it is a batch.
+    pub batch: Option<NonZeroU16>,
 }
 
 impl Header {
@@ -67,20 +60,14 @@ impl Header {
             length: u32::try_from(gossip.payload.len()).unwrap_or(u32::MAX),
             origin,
             position: 0,
-            signature: if gossip.signature.is_some() {
-                OwnSignature::Trusted
-            } else {
-                OwnSignature::Absent
-            },
+            is_signed: gossip.signature.is_some(),
+            batch: gossip.batch,
         }
     }
 
-    fn is_signed(&self) -> bool {
-        self.signature != OwnSignature::Absent
-    }
-
-    pub(crate) fn is_checked_only_by_burst(&self) -> bool {
-        self.signature == OwnSignature::Unchecked
+    /// The bytes that its messages count against limits.
+    pub(crate) fn weight(&self) -> usize {
+        self.length as usize + surcharge(count_in(self.batch))
     }
 
     fn is_long(&self) -> bool {
@@ -90,7 +77,7 @@ impl Header {
     /// Bytes that the message takes in the shared block.
     fn packed_size(&self) -> usize {
         let payload = if self.is_long() { 0 } else { self.length as usize };
-        payload + if self.is_signed() { SIGNATURE } else { 0 }
+        payload + if self.is_signed { SIGNATURE } else { 0 }
     }
 }
 
@@ -213,7 +200,7 @@ impl<'a> LoggedMessage<'a> {
     }
 
     pub(crate) fn signature(&self) -> Option<Box<Signature>> {
-        if !self.header.is_signed() {
+        if !self.header.is_signed {
             return None;
         }
         Some(Box::new(Signature::from_bytes(self.shared().last_chunk()?)))
@@ -259,17 +246,6 @@ impl MessageLog {
         let segment = self.segments.get(self.segment_of(position)?)?;
         let at = segment.find(position_in_segment(position))?;
         Some(LoggedMessage { header: segment.headers.get(at)?, segment, at })
-    }
-
-    /// Records that the signature of a message's burst was checked, and not its own one.
-    pub(crate) fn mark_checked_only_by_burst(&mut self, position: u64) {
-        let segment = self.segment_of(position).and_then(|segment| self.segments.get_mut(segment));
-        if let Some(segment) = segment
-            && let Some(at) = segment.find(position_in_segment(position))
-            && let Some(header) = segment.headers.get_mut(at).filter(|header| header.is_signed())
-        {
-            header.signature = OwnSignature::Unchecked;
-        }
     }
 
     pub(crate) fn remove(&mut self, position: u64) {
@@ -339,6 +315,7 @@ mod tests {
             age: 7,
             payload: vec![fill; length].into(),
             signature: signed.then(|| Box::new(Signature::from_bytes(&[fill; SIGNATURE]))),
+            batch: None,
         }
     }
 

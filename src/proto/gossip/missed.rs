@@ -150,8 +150,9 @@ impl MissedMessages {
         let is_history = self.since.is_some_and(|since| published + AGE_ROUNDING < since);
         if is_history && let Some(dropped) = self.origins.get_mut(&tag(&gossip.origin, gossip.life))
         {
-            dropped.last_of_history = dropped.last_of_history.max(gossip.number);
-            dropped.unreported_from = dropped.unreported_from.max(gossip.number);
+            let last = gossip.end() - 1;
+            dropped.last_of_history = dropped.last_of_history.max(last);
+            dropped.unreported_from = dropped.unreported_from.max(last);
         }
     }
 
@@ -344,12 +345,12 @@ impl MissedMessages {
     pub(crate) fn note_unprovable(
         &mut self,
         published: Time,
-        origin: Addr,
+        gossip: &Gossip,
         cause: Unprovable,
     ) -> bool {
         let is_expected = self.since.is_some_and(|since| since <= published + AGE_ROUNDING);
         if is_expected {
-            *self.unprovable.entry((origin, cause)).or_default() += 1;
+            *self.unprovable.entry((gossip.origin, cause)).or_default() += gossip.count();
         }
         is_expected
     }

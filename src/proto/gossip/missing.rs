@@ -253,7 +253,7 @@ mod tests {
         for _ in 0..100 {
             assert!(missing.add(1, tag, vec![(1, 1_000)], now));
         }
-        (1..500).for_each(|half| seen.insert(2 * half));
+        (1..500).for_each(|half| seen.insert(2 * half..2 * half + 1));
         missing.update(now, tag, &seen, |_| true);
         assert_eq!(missing.named(&tag).flatten().count(), MAX_RUNS_OF_LINK);
         assert!(

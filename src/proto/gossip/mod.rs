@@ -1,10 +1,11 @@
 //! Gossip: spreads messages to all peers, and finds those that were lost on the way.
 //!
 //! - `plumtree` pushes messages along a tree, and coordinates the other parts. `tree` has this
-//!   peer's position in it, and `parent_watch` notices when the pushes stop.
+//!   peer's position in it, and notices when its parent hangs.
 //! - `lazy_push` announces messages over all other links, and requests those that did not arrive.
-//! - `publishing` and `receiving` are where messages enter. `link` has the `Links`, with the state
-//!   and the queues of each.
+//!   `link::standby` chooses the announcements that leave at once.
+//! - `publishing` and `receiving` are where messages enter. `open_batch` collects own ones.
+//! - `link` has the `Links`, with the state and the queues of each.
 //! - `delivered` gives messages to the program, and has those that wait for that, and the order of
 //!   the deliveries.
 //! - `link::way` chooses how a message crosses a link. `link::owed` is the queue of those that
@@ -18,17 +19,20 @@
 //!   members hold.
 //! - `list` holds the messages, packed in `message_log`. `origins` has their publishers, and limits
 //!   their rates. `history` lets a peer keep and fetch fewer of them.
-//! - `authenticity` signs messages and checks signatures. Those in `bursts` share one check.
+//! - `authenticity` signs messages and checks signatures.
 //! - `logged` has the messages that an earlier run has logged. `timers` names the timers.
 //! - `anti_entropy` finds lost messages. It compares two sets with `reconcile`, which walks the
 //!   trie in `index` (docs/design/gossip.md).
 //!
 //! A message crosses a link at most once in each direction, and is delivered once.
+//!
+//! All these parts treat a [batch](crate::proto::message::batch) as one message, which has the
+//! number of its first one. Only the numbers that a peer has seen, and the counts that programs
+//! get, know of the others.
 
 mod answers;
 pub(crate) mod anti_entropy;
 pub(crate) mod authenticity;
-mod bursts;
 mod crossing;
 pub(crate) mod custody;
 pub(crate) mod delivered;
@@ -43,10 +47,10 @@ mod message_log;
 mod missed;
 mod missing;
 mod offers;
+mod open_batch;
 pub(crate) mod origins;
-mod parent_watch;
 pub(crate) mod plumtree;
-mod publishing;
+pub(crate) mod publishing;
 mod receiving;
 pub mod reconcile;
 mod room;
@@ -64,7 +68,7 @@ pub(crate) const AGE_ERROR: Duration = Duration::from_secs(300);
 /// the time that the neighbour needs to pass a full backlog on.
 pub(crate) const MAX_STALL: Duration = Duration::from_secs(10);
 
-/// Counters of gossip since the start of this process.
+/// Gossip counters since this process started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Messages accepted from neighbours.
@@ -77,21 +81,21 @@ pub struct Counters {
     pub prunes: u64,
     /// `Graft` messages sent, which resume a neighbour's pushes.
     pub grafts: u64,
-    /// Messages requested.
+    /// Messages requested. A batch may count as one.
     pub wants: u64,
-    /// Messages announced.
+    /// Messages announced. A batch counts as one.
     pub announced: u64,
-    /// Messages refused because their origin did not sign them.
+    /// Messages rejected because their origin did not sign them.
     pub forged: u64,
-    /// Messages refused for other reasons: too old, too long, dropped before, or no room for their
-    /// origin or for gaps in its numbers.
+    /// Messages rejected for other reasons: too old, too long, already dropped, or no room to track
+    /// their origin or the gaps in its sequence numbers.
     pub refused: u64,
-    /// Messages sent again because anti-entropy found them lost.
+    /// Messages resent because anti-entropy found them missing.
     pub resent: u64,
     pub sync: SyncCounters,
 }
 
-/// Counters of anti-entropy since the start of this process.
+/// Anti-entropy counters since this process started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SyncCounters {
     pub rounds: u64,
@@ -100,14 +104,14 @@ pub struct SyncCounters {
     /// Identities compared one by one.
     pub compared: u64,
     pub sent: u64,
-    /// Bytes of digests, fingerprints and lists, sent and received, without the frames around them.
+    /// Bytes of digests, fingerprints and lists that were sent and received, excluding framing.
     pub bytes: u64,
     /// Bytes saved compared with sending every message ID in full. Counted when a comparison ends.
     pub saved: u64,
 }
 
 impl Counters {
-    /// The counters of anti-entropy with their names in the metrics.
+    /// Returns the anti-entropy counters with their metric names.
     pub fn anti_entropy(&self) -> [(&'static str, u64); 6] {
         [
             ("rumormill_sync_rounds", self.sync.rounds),

@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use super::link::owed::{Debt, MAX_OFFERED, fits_offer, is_batch};
+use super::link::owed::{Debt, MAX_OFFERED, fits_answer, is_small};
 use super::link::{Link, Links};
-use super::list::MessageList;
+use super::list::{MessageList, cost_of};
 use super::origins::Amount;
 use super::plumtree::Plumtree;
 use super::timers::watch_backlogs;
@@ -16,7 +16,7 @@ use crate::proto::base::time::Time;
 use crate::proto::flow::outflow::{OfferRoom, Traffic};
 use crate::proto::flow::scheduler::Candidate;
 use crate::proto::flow::uplink::Uplink;
-use crate::proto::flow::{LARGE, STREAM_BYTES};
+use crate::proto::flow::{GOSSIP_BYTES, LARGE, MAX_OFFERS, STREAM_BYTES};
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::order::{Cargo, MAX_HOPS, MAX_NOTICES, Notice, Ordered};
@@ -115,7 +115,7 @@ impl Link {
     fn send_offer(&self, turn: &mut PeerTurn<'_>, uplink: &mut Uplink, offer: Offer) {
         self.name_next_in_line(turn, uplink, offer.tag);
         let bytes = offer.bytes as usize;
-        uplink.begin_offer(turn, Traffic::Messages, self.conn, bytes, is_batch(&offer));
+        uplink.begin_offer(turn, Traffic::Messages, self.conn, bytes, is_small(&offer));
 
         turn.send(self.conn, Signal::Offer(offer));
     }
@@ -146,7 +146,7 @@ impl Plumtree {
     pub(crate) fn push_owed(&mut self, turn: &mut PeerTurn<'_>, uplink: &mut Uplink) {
         for conn in self.links.owing().map(|link| link.conn).collect::<Vec<_>>() {
             while uplink.can_stream(conn) && !uplink.needs_offers(turn.now, conn) {
-                let may_go_on = self.push_batch(turn, uplink, conn);
+                let may_go_on = self.push_portion(turn, uplink, conn);
                 if !may_go_on {
                     break;
                 }
@@ -157,11 +157,11 @@ impl Plumtree {
         }
     }
 
-    /// Pushes the next batch of the messages that are
-    /// [owed](crate::proto::gossip::link::owed::Owed) to a neighbour. If the batch turns out to
-    /// need an offer, which the neighbour answers first, it is offered instead. Returns whether a
-    /// further batch may follow in this turn.
-    fn push_batch(&mut self, turn: &mut PeerTurn<'_>, uplink: &mut Uplink, conn: Conn) -> bool {
+    /// Pushes the next portion of the messages that are
+    /// [owed](crate::proto::gossip::link::owed::Owed) to a neighbour. If it turns out to need an
+    /// offer, which the neighbour answers first, it is offered instead. Returns whether a further
+    /// portion may follow in this turn.
+    fn push_portion(&mut self, turn: &mut PeerTurn<'_>, uplink: &mut Uplink, conn: Conn) -> bool {
         // A neighbour in another region may have requested a stream, and then takes large messages
         // without offers too.
         let now = turn.now;
@@ -169,32 +169,30 @@ impl Plumtree {
         let Some(link) = self.links.get_mut(conn) else { return false };
         let Some((tag, range)) = link.owed.next_origin(now, is_stream) else { return false };
 
-        // The batches of a stream have a fixed limit. Small messages may exceed it by the link's
+        // The portions of a stream have a fixed limit. Small messages may exceed it by the link's
         // window.
         let mut room = uplink.offer_room(conn);
         if is_stream {
             room = OfferRoom { bytes: STREAM_BYTES, extra_for_small: room.bytes };
         }
         // If nothing of this origin is owed any more, the next origin has its turn.
-        let Some(batch) = link.next_batch(turn, &self.list, tag, room) else { return true };
-        let positions = offered_positions(&self.list, &tag, &batch.runs);
+        let Some(offer) = link.next_offer(turn, &self.list, tag, room) else { return true };
+        let positions = offered_positions(&self.list, &tag, &offer.runs);
 
         // Three cases need an offer. Owed messages were dropped here, which only an offer can
         // report. Or a message was sent before: the receiver may have had and dropped it, and can
         // decline only an offer. Or the messages are small, and were marked for an offer when they
         // were queued, as happens behind a long queue. A stream exempts only large ones from that.
-        // `is_batch` tests whether the average message is small.
-        let has_gap = batch.dropped_from < batch.held_from;
+        let has_gap = offer.dropped_from < offer.held_from;
         let was_sent_before = positions.iter().any(|position| link.sent.get(*position));
-        let is_small = is_batch(&batch);
-        if has_gap || was_sent_before || (range.needs_offer() && is_small) {
-            self.counters.announced += count_of(&batch.runs);
-            link.send_offer(turn, uplink, batch);
+        if has_gap || was_sent_before || (range.needs_offer() && is_small(&offer)) {
+            self.counters.announced += count_of(&offer.runs);
+            link.send_offer(turn, uplink, offer);
             return false;
         }
 
         // The bytes count against the link's window at once, so that the caller sees whether a
-        // further batch fits.
+        // further portion fits.
         let sent = self.send_messages(turn, uplink, conn, &positions, false);
         uplink.end_part(turn, &mut self.sent);
         if let Some(link) = self.links.get_mut(conn) {
@@ -209,13 +207,55 @@ impl Plumtree {
         while let Some(link) = self.links.get_mut(conn)
             && let Some((tag, _)) = link.owed.next_origin(turn.now, true)
         {
-            if let Some(offer) = link.next_batch(turn, &self.list, tag, uplink.offer_room(conn)) {
+            let room = uplink.offer_room(conn);
+            if let Some(offer) = link.next_offer(turn, &self.list, tag, room) {
+                let left = link.offer_size(room).small_bytes.saturating_sub(length_of(&offer));
                 self.counters.announced += count_of(&offer.runs);
-                return link.send_offer(turn, uplink, offer);
+                link.send_offer(turn, uplink, offer);
+                return self.add_offers(turn, uplink, conn, tag, left);
             }
         }
         if self.links.end_if_paid(conn) {
             self.next_round(turn, conn, false);
+        }
+    }
+
+    /// Fills the bytes that are `left` of a link's window, after an offer of the origin `first`,
+    /// with offers of the next origins. So a neighbour that lacks a few messages of many publishers
+    /// needs no round trip for each of them.
+    fn add_offers(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        uplink: &mut Uplink,
+        conn: Conn,
+        first: Tag,
+        mut left: usize,
+    ) {
+        // A link that takes seconds for a few kilobytes has no window to fill.
+        if uplink.crawls(turn.now, conn) {
+            return;
+        }
+
+        let Some(link) = self.links.get_mut(conn) else { return };
+        let ready =
+            link.owed.in_turn().filter(|(tag, range)| **tag != first && range.is_ready(turn.now));
+        let ready: Vec<_> = ready.take(MAX_OFFERS - 1).map(|(tag, range)| (*tag, *range)).collect();
+
+        for (tag, range) in ready {
+            // Large messages are offered to one neighbour after another, and so have their own turn.
+            let owed = self.list.held_between(&tag, range.numbers());
+            let length = length_on_link(owed);
+            if length > left || length >= owed.count.max(1) * LARGE {
+                return;
+            }
+
+            link.owed.pass_turn(tag);
+            if let Some(offer) = link.next_offer(turn, &self.list, tag, uplink.offer_room(conn)) {
+                left = left.saturating_sub(length_of(&offer));
+                self.counters.announced += count_of(&offer.runs);
+                uplink.extend_offer(conn, offer.bytes as usize);
+                turn.send(conn, Signal::Offer(offer));
+            }
         }
     }
 
@@ -228,7 +268,9 @@ impl Plumtree {
         let Some(link) = self.links.get_mut(conn) else { return };
 
         for position in positions {
-            let Some(entry) = self.list.entry(*position) else { continue };
+            let Some(entry) = self.list.entry(*position).filter(|entry| link.can_get(entry)) else {
+                continue;
+            };
             // A message that counts as known to the other side would not be offered.
             link.known.clear(*position);
             link.owed.add(entry.origin.tag, entry.number(), *position, debt, now);
@@ -252,7 +294,7 @@ impl Plumtree {
         answer: &Answer,
     ) -> Result<(), Breach> {
         let Answer { tag, serial, intake, wanted, declined } = answer;
-        if !fits_offer(wanted) || !fits_offer(declined) {
+        if !fits_answer(wanted) || !fits_answer(declined) {
             return Err(Breach);
         }
         uplink.set_intake(turn.now, conn, *intake);
@@ -292,6 +334,15 @@ impl Plumtree {
         }
         Ok(())
     }
+}
+
+/// Approximate bytes that messages with this cost in the list take on a link.
+fn length_on_link(Amount { count, bytes }: Amount) -> usize {
+    bytes - count * (cost_of(0) - GOSSIP_BYTES)
+}
+
+fn length_of(offer: &Offer) -> usize {
+    length_on_link(Amount { count: count_of(&offer.runs) as usize, bytes: offer.bytes as usize })
 }
 
 /// Log positions of the held messages that an offer or its answer names.

@@ -10,7 +10,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::{AGE_ERROR, MAX_AGE};
@@ -19,8 +18,7 @@ use crate::proto::base::identity::Identity;
 use crate::proto::base::runs::RunSet;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
-use crate::proto::message::burst::{Burst, stamp};
-use crate::proto::message::id::{MessageId, published, tag};
+use crate::proto::message::id::{published, tag};
 use crate::proto::message::{Gossip, Tag};
 
 /// Maximum number of known origins. A further one replaces the one that has been silent for
@@ -37,10 +35,10 @@ pub(super) const MAX_LIVES: usize = 384;
 /// silence, so that the age distinguishes its messages from new ones.
 const AGE_MARGIN: Duration = Duration::from_secs(30);
 
-/// Leaky-bucket cost of one message and of each of its bytes, which limits each publisher to 50,000
-/// messages or 1 GB a second. Every receiver enforces it, so a flood cannot take all of its
-/// processor.
+/// Leaky-bucket cost of a message that travels alone or of a batch, which limits each publisher to
+/// 50,000 of them a second. Every receiver enforces it, so a flood cannot take all of its processor.
 const MESSAGE_COST: Duration = Duration::from_micros(20);
+/// Leaky-bucket cost of each byte, which allows 1 GB a second.
 const BYTE_COST: Duration = Duration::from_nanos(1);
 /// Leaky-bucket cost of one check of a signature, which takes 40 to 70 µs.
 pub(super) const CHECK_COST: Duration = Duration::from_micros(200);
@@ -192,8 +190,8 @@ pub struct OriginState {
     /// Anti-entropy skips messages published before this time, by the origin's clock.
     pub(super) compared_from: Time,
     pub(super) evictions: Evictions,
-    /// The checked bursts of the stored messages, by their first numbers.
-    bursts: BTreeMap<u64, Arc<Burst>>,
+    /// The number after the last message that has come in a batch. 0 if none has.
+    pub(super) batched_below: u64,
     /// The pasts of the stored messages. Each holds from its number up to the next entry.
     pasts: BTreeMap<u64, VersionVector>,
     /// The numbers of the stored messages that are unordered: their delivery waits for no other
@@ -225,7 +223,7 @@ impl OriginState {
             promptest: None,
             compared_from: Time::default(),
             evictions: Evictions::default(),
-            bursts: BTreeMap::new(),
+            batched_below: 0,
             pasts: BTreeMap::new(),
             unordered: BTreeSet::new(),
             offered: OfferedNumber::default(),
@@ -285,19 +283,6 @@ impl OriginState {
         self.guest_paid_until.since(now) > BURST
     }
 
-    /// The checked burst that has some message with this number.
-    pub(super) fn burst_at(&self, number: u64) -> Option<&Arc<Burst>> {
-        let (_, burst) = self.bursts.range(..=number).next_back()?;
-        burst.stamp_of(number).is_some().then_some(burst)
-    }
-
-    /// The checked burst that has a message.
-    pub(super) fn burst_of(&self, id: &MessageId, gossip: &Gossip) -> Option<&Arc<Burst>> {
-        let burst = self.burst_at(gossip.number)?;
-        let is_listed = *burst.stamp_of(gossip.number)? == stamp(id, gossip.signature.as_deref());
-        is_listed.then_some(burst)
-    }
-
     /// The past of a message: the writes that its delivery waits for. It is that of an earlier
     /// message if this one came over a link without pasts. None if the message is unordered.
     pub(super) fn past_of(&self, number: u64) -> Option<VersionVector> {
@@ -337,26 +322,6 @@ impl OriginState {
     /// Whether a neighbour has lately offered this missing message.
     pub(super) fn is_offered(&self, now: Time, number: u64) -> bool {
         self.offered.number <= number && now.since(self.offered.at) < OFFER_MEMORY
-    }
-
-    /// Keeps a checked burst.
-    pub(super) fn add_burst(&mut self, burst: Arc<Burst>) {
-        self.bursts.insert(burst.first, burst);
-        self.forget_bursts(0);
-    }
-
-    /// Forgets the bursts that end below a number, and the oldest ones if there are too many. An
-    /// honest burst has two messages or more, so about half as many bursts as held messages are
-    /// enough.
-    pub(super) fn forget_bursts(&mut self, below: u64) {
-        while let Some((first, burst)) = self.bursts.first_key_value() {
-            let is_over = first.saturating_add(burst.stamps.len() as u64) <= below;
-            let is_surplus = self.bursts.len() > self.held.len() / 2 + 2;
-            if !is_over && !is_surplus {
-                break;
-            }
-            self.bursts.pop_first();
-        }
     }
 
     /// By how much its clock is ahead of this peer's, in microseconds. 0 if the two seem to agree.
@@ -436,11 +401,6 @@ impl OriginState {
             self.clock = ClockEstimate { ahead, outliers: 0 };
         }
     }
-}
-
-/// The time of their origin's budget that small messages take, with this many checks of signatures.
-pub(super) fn rate_cost(messages: u32, checks: u32) -> Duration {
-    MESSAGE_COST * messages + CHECK_COST * checks
 }
 
 /// By how much the origin's clock is ahead of this peer's, in microseconds, according to this
@@ -526,6 +486,10 @@ impl OriginTable {
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut OriginState> {
         self.slots.iter_mut().flatten()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.by_name.len()
     }
 
     /// Index of the origin with this address and incarnation.
@@ -671,7 +635,7 @@ impl OriginTable {
         // The messages may count against either bucket, so the fuller one decides.
         let left_for_prompt = BURST.saturating_sub(prompt.since(now));
         let left_for_late = LATE_BURST.saturating_sub(late.since(now));
-        left_for_prompt.min(left_for_late).div_duration_f64(rate_cost(1, 1)) as u64
+        left_for_prompt.min(left_for_late).div_duration_f64(MESSAGE_COST + CHECK_COST) as u64
     }
 
     /// Counts a message that is accepted at `now` against its publisher's quota and rate. `bytes`
@@ -696,7 +660,7 @@ impl OriginTable {
         peer.held.count += 1;
         peer.held.bytes += bytes;
 
-        let cost = MESSAGE_COST + BYTE_COST * gossip.payload.len() as u32;
+        let cost = MESSAGE_COST + BYTE_COST * gossip.weight() as u32;
         self.charge(now, gossip, origin_index, cost);
     }
 

@@ -20,14 +20,12 @@
 //! A message crosses a link at most once in each direction, and is delivered to the application
 //! once.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
 
 use super::Counters;
 use super::authenticity::{Author, UnverifiedMessages};
-use super::bursts::OpenBurst;
 use super::custody::Custody;
 use super::delivered::Deliveries;
 use super::link::way::NewMessage;
@@ -35,8 +33,9 @@ use super::link::{Announcement, Links};
 use super::list::MessageList;
 use super::missed::MissedMessages;
 use super::missing::Missing;
-use super::timers::{GossipTimers, PlumtreeTimer};
-use super::tree::Tree;
+use super::open_batch::OpenBatch;
+use super::timers::{ANNOUNCE_INTERVAL, GossipTimers, PlumtreeTimer};
+use super::tree::{ParentPing, Tree};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::Flaw;
@@ -50,7 +49,7 @@ use crate::proto::machine::config::PeerConfig;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::id::message_id;
-use crate::proto::message::{Envelope, Gossip, Tag};
+use crate::proto::message::{Gossip, Tag};
 
 /// Interval at which messages that are too old are dropped.
 pub(super) const EXPIRE_INTERVAL: Duration = Duration::from_secs(30);
@@ -77,7 +76,7 @@ pub(crate) struct Flow {
 ///
 /// `PeerMachine` reports each link with `Links::add` and `link_down`. `peer::tree` chooses the
 /// parent, and passes it to `set_parent`, which sends `Graft` to make a link eager and `Prune` to
-/// make one lazy. The program's messages enter through `publish`, and the neighbours' through
+/// make one lazy. The program's messages enter through `publish_next`, and the neighbours' through
 /// `on_gossip`, `on_have` and `on_want`. `tick` has to run at the time of `wake_at`. The
 /// measurements of the links belong to `proto::flow`, which each method that needs them gets as an
 /// argument.
@@ -96,15 +95,14 @@ pub(crate) struct Flow {
 /// C ----- D
 /// ```
 ///
-/// When A publishes a message, it pushes it to B and C, and B pushes it to D. About
-/// `ANNOUNCE_INTERVAL` later, C announces the message to D, which has it already. Three peers have
-/// got three copies.
+/// When A publishes a message, it pushes it to B and C, and B pushes it to D. C is the standby of D
+/// (`link::standby`), and announces the message to it. Three peers have got three copies.
 ///
 /// Now suppose that B hangs. D gets only C's announcement. It waits three round trips, since the
-/// push may still be on its way, and then requests the message from C. If B has pushed nothing for
-/// a while, D also makes the link to C eager for some time, so that the next messages arrive
-/// without that delay. `tick` reports a parent that does not answer pings either, and D then
-/// chooses another.
+/// push may still be on its way, and then requests the message from C. D also pings B, and
+/// chooses another parent if there is no answer. If B answers but pushes
+/// nothing for a while, D makes the link to C eager for some time, so that the next messages arrive
+/// without the wait.
 ///
 /// # When pushing is not enough
 ///
@@ -128,7 +126,7 @@ pub struct Plumtree {
     pub(super) missed: MissedMessages,
     pub(crate) custody: Custody,
     pub(crate) deliveries: Deliveries,
-    pub(super) burst: OpenBurst,
+    pub(super) batch: OpenBatch,
     /// The payloads of the present turn.
     pub(crate) sent: Payloads,
     pub(super) timers: GossipTimers,
@@ -151,7 +149,7 @@ impl Plumtree {
             missed: MissedMessages::default(),
             custody: Custody::default(),
             deliveries: Deliveries::default(),
-            burst: OpenBurst::default(),
+            batch: OpenBatch::default(),
             sent: Payloads::default(),
             timers: Timers::default(),
             counters: Counters::default(),
@@ -204,7 +202,7 @@ impl Plumtree {
 
     /// Time at which the next timer is due.
     pub fn wake_at(&self) -> Option<Time> {
-        self.timers.next().into_iter().chain(self.burst.due()).min()
+        self.timers.next().into_iter().chain(self.batch.due()).min()
     }
 
     pub(crate) fn link_down(&mut self, conn: Conn) {
@@ -275,6 +273,11 @@ impl Plumtree {
         }
     }
 
+    /// Whether this peer pushes messages over a link. The other side then normally does so too.
+    pub(crate) fn is_on_tree(&self, conn: Conn) -> bool {
+        self.links.get(conn).is_some_and(|link| self.tree.includes(link))
+    }
+
     /// Whether messages wait to be pushed.
     pub(crate) fn is_gathering(&self) -> bool {
         self.links.iter().any(|link| !link.gathered.is_empty())
@@ -303,7 +306,7 @@ impl Plumtree {
         let origin = entry.map_or(usize::MAX, |entry| entry.origin_index());
         let tag = entry.map_or(Tag::default(), |entry| entry.origin.tag);
 
-        // Small messages that were fetched as one large batch are passed on as one batch too.
+        // Small messages that were fetched in bulk are passed on in bulk too.
         let bytes = gossip.payload.len();
         let source = from.and_then(|conn| flow.downlink.link(conn));
         let message = NewMessage {
@@ -313,8 +316,13 @@ impl Plumtree {
             announcement: Announcement { origin, number: gossip.number, position },
             published: entry.map_or(turn.now, |entry| entry.published_by_age()),
             bytes,
-            is_of_batch: bytes < LARGE && source.is_some_and(|link| link.is_bulk(&tag)),
+            is_batch: gossip.batch.is_some(),
+            count: gossip.count(),
+            is_of_bulk: bytes < LARGE && source.is_some_and(|link| link.is_bulk(&tag)),
         };
+        if message.is_batch && self.links.neighbours().any(|link| !link.takes_batches) {
+            self.timers.set_if_unset(PlumtreeTimer::Withheld(tag), turn.now + ANNOUNCE_INTERVAL);
+        }
         let parent = self.tree.parent();
         let push =
             self.links.choose_links(turn, &mut flow.uplink, &mut self.timers, parent, &message);
@@ -326,16 +334,14 @@ impl Plumtree {
         self.send(turn, push, position, gossip);
     }
 
-    /// Sends the held message at a log position over these links, after its burst if it has one. A
-    /// link is left out if its receiver could not verify the message.
+    /// Sends the held message at a log position over these links.
     pub(super) fn send(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        mut conns: Vec<Conn>,
+        conns: Vec<Conn>,
         position: u64,
         gossip: Gossip,
     ) {
-        self.send_proof(turn, &mut conns, position, &gossip);
         if conns.is_empty() {
             return;
         }
@@ -346,66 +352,12 @@ impl Plumtree {
             }
         }
 
-        self.counters.payloads_sent += conns.len() as u64;
+        self.counters.payloads_sent += conns.len() as u64 * gossip.count();
         let past = self.deliveries.past_of(&self.list, position);
         self.sent.send_gossip(turn, conns, gossip, past);
     }
 
-    /// Makes sure that each receiver of a held message can verify it. If the message has a
-    /// [burst](crate::proto::message::burst::Burst), that is sent over the links that take bursts.
-    ///
-    /// A receiver gets no burst if its release takes none, or if the burst is gone here, as when
-    /// the origin has sent another one with the same numbers. The receiver then checks the
-    /// message's own signature, and blames this peer if that is wrong. So this peer checks it
-    /// first, unless it has done so, and removes such links from `conns` if it is wrong.
-    fn send_proof(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        conns: &mut Vec<Conn>,
-        position: u64,
-        gossip: &Gossip,
-    ) {
-        let Some(entry) = self.list.entry(position) else { return };
-        if conns.is_empty() {
-            return;
-        }
-
-        // Another origin may have used a number twice, so its burst has to list this very message.
-        // This peer uses each of its own numbers once, so the number is enough.
-        let burst = if self.author.is_origin_of(gossip) {
-            entry.origin.burst_at(gossip.number)
-        } else {
-            entry.origin.burst_of(entry.id, gossip)
-        };
-
-        // The message's own signature is checked once at most.
-        let mut is_signed = None;
-        conns.retain(|conn| {
-            if let Some(burst) = burst
-                && let Some(link) = self.links.get_mut(*conn)
-                && !link.guest
-            {
-                // The receiver remembers the last burst of a link, so it is not sent again for each
-                // message.
-                let was_sent =
-                    link.sent_burst.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, burst));
-                if !was_sent {
-                    link.sent_burst = Some(Arc::clone(burst));
-                    turn.send(*conn, Envelope::Burst(Arc::clone(burst)));
-                }
-                return true;
-            }
-
-            if !entry.is_checked_only_by_burst() {
-                return true;
-            }
-            *is_signed.get_or_insert_with(|| {
-                self.author.is_signed_alone(gossip, entry.id, entry.origin.identity)
-            })
-        });
-    }
-
-    /// Pushes the messages that have waited for a batch.
+    /// Pushes the messages that have waited for others to share their write.
     fn push_gathered(&mut self, turn: &mut PeerTurn<'_>) {
         let gathered =
             self.links.iter_mut().map(|link| (link.conn, std::mem::take(&mut link.gathered)));
@@ -449,21 +401,24 @@ impl Plumtree {
         }
     }
 
-    /// Runs all timers that are due. Returns the link to a parent that hangs, so that the caller
-    /// can choose another.
+    /// Runs all timers that are due. Returns a ping to the parent whose time is over, so that the
+    /// caller can check whether the parent hangs.
     pub(crate) fn tick(
         &mut self,
         turn: &mut PeerTurn<'_>,
         flow: &mut flow::Flow,
         rng: &mut SmallRng,
-    ) -> Option<Conn> {
+    ) -> Option<ParentPing> {
         // The origins with missing messages are collected, so that their requests can share frames.
         let mut missing = Vec::new();
-        let mut hanging = None;
-        while let Some((_, timer)) = self.timers.due(turn.now) {
+        let mut ping = None;
+        while let Some((due, timer)) = self.timers.due(turn.now) {
             match timer {
                 PlumtreeTimer::Announce => {
                     self.links.send_announcements(turn, &self.list, &mut self.counters, rng)
+                }
+                PlumtreeTimer::Standby => {
+                    self.links.send_early_announcements(turn, &self.list, &mut self.counters)
                 }
                 PlumtreeTimer::Request(tag) => missing.push(tag),
                 PlumtreeTimer::Backlogs => self.review_backlogs(turn.now, flow),
@@ -472,10 +427,11 @@ impl Plumtree {
                 PlumtreeTimer::Expire => self.expire(turn, flow),
                 PlumtreeTimer::Confirm(conn) => self.confirm_sync(turn, &flow.uplink, conn),
                 PlumtreeTimer::Compare(conn) => self.begin_sync(turn, conn, false),
-                PlumtreeTimer::WatchParent => {
-                    hanging = self.tree.watch_parent(turn, &flow.downlink, &mut self.timers)
+                PlumtreeTimer::ParentAnswer => {
+                    ping = self.tree.end_ping(turn.now, due, &mut self.timers)
                 }
                 PlumtreeTimer::Missed(tag) => self.report_missed(turn, flow, tag),
+                PlumtreeTimer::Withheld(tag) => self.links.report_batches(turn, &self.list, &tag),
                 PlumtreeTimer::Unprovable => self.missed.report_unprovable(turn),
             }
         }
@@ -483,7 +439,7 @@ impl Plumtree {
         if !missing.is_empty() {
             self.request_missing(turn, flow, missing);
         }
-        hanging
+        ping
     }
 }
 

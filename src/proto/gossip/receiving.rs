@@ -1,10 +1,8 @@
 //! Handles the messages that arrive over links. Each is checked, and then accepted, refused, or
 //! kept until its origin is known.
 
-use std::sync::Arc;
-
 use super::authenticity::{KnownMembers, UnverifiedMessage};
-use super::list::{MessageList, Offer, Rejection};
+use super::list::{Offer, Rejection};
 use super::missed::Unprovable;
 use super::plumtree::{Plumtree, log_copy};
 use super::timers::{ANNOUNCE_INTERVAL, PlumtreeTimer};
@@ -16,51 +14,12 @@ use crate::proto::flow::{Flow, LARGE};
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, Remote};
-use crate::proto::message::burst::{Burst, stamp};
 use crate::proto::message::id::message_id;
 use crate::proto::message::{Breach, Gossip};
 
 /// Maximum number of badly signed messages tolerated per link. An honest neighbour may forward a
 /// few when an address changes owner and only one end of the link has the new record.
 const MAX_FORGED: u32 = 64;
-
-/// The signature by which an arriving message was checked.
-enum Proof {
-    /// No signature was checked.
-    Nothing,
-    /// That of the message itself.
-    OwnSignature,
-    /// That of a burst, which was checked for this message.
-    NewBurst(Arc<Burst>),
-    /// That of a burst, which was checked for an earlier message.
-    KnownBurst,
-}
-
-impl Proof {
-    /// Records how a new message was checked. The check of a signature counts against its origin's
-    /// rate. If only a burst was checked, the message's own signature has to be checked before it
-    /// is sent without that burst.
-    fn record(self, now: Time, list: &mut MessageList, gossip: &Gossip, position: u64) {
-        match self {
-            Self::Nothing => {}
-            Self::OwnSignature => list.count_check(now, gossip, None),
-            Self::NewBurst(burst) => {
-                list.mark_checked_only_by_burst(position);
-                list.count_check(now, gossip, Some(burst));
-            }
-            Self::KnownBurst => list.mark_checked_only_by_burst(position),
-        }
-    }
-}
-
-/// Counts a message that is refused because of a limit.
-pub(super) fn count_refused(turn: &mut PeerTurn<'_>, refusal: Rejection, origin: Option<Addr>) {
-    match refusal {
-        Rejection::Crowded => turn.over_limit(Limit::Origins, origin),
-        Rejection::Flood => turn.over_limit(Limit::Flood, origin),
-        _ => {}
-    }
-}
 
 impl Plumtree {
     /// Handles a message that arrived over a link. `past` has the writes that its delivery waits
@@ -84,9 +43,6 @@ impl Plumtree {
 
         let is_large = gossip.payload.len() >= LARGE;
         flow.downlink.message_arrived(turn.now, conn, is_large);
-        if !is_large {
-            self.tree.small_message_arrived(turn.now, &mut self.timers, conn);
-        }
 
         if self.author.is_origin_of(&gossip) {
             // The message gives this peer's present incarnation as its origin. This peer has
@@ -123,7 +79,7 @@ impl Plumtree {
 
         match offer {
             Offer::New(position) => {
-                self.counters.received += 1;
+                self.counters.received += gossip.count();
                 self.missed.note_arrival(turn.now, &gossip);
 
                 self.deliveries.arrived(
@@ -153,7 +109,7 @@ impl Plumtree {
 
     /// Counts and logs a copy of a message that this peer has already.
     fn drop_duplicate(&mut self, turn: &mut PeerTurn<'_>, from: Addr, gossip: &Gossip) {
-        self.counters.duplicates += 1;
+        self.counters.duplicates += gossip.count();
         if self.logs_copies {
             log_copy(turn, "gossip duplicate", gossip, ("from", from));
         }
@@ -161,7 +117,7 @@ impl Plumtree {
 
     /// Passes a message from a link to the message list, which stores it if it is new and genuine.
     /// The list runs its cheap checks first, and only then the closure that checks a signature.
-    /// Records which signature has vouched for a new message, and returns the list's decision.
+    /// Returns the list's decision.
     fn check_and_hold(
         &mut self,
         now: Time,
@@ -171,17 +127,8 @@ impl Plumtree {
     ) -> Offer {
         let link = self.links.get(conn);
         let is_member = |peer: &Addr, incarnation| members.is_member(peer, incarnation);
-        let mut proof = Proof::Nothing;
 
-        let offer = self.list.offer_checked(now, gossip, None, is_member, |id, origin| {
-            // A burst is one signature for several messages. If a checked one lists this message,
-            // that is enough.
-            let identity = origin.and_then(|origin| origin.identity);
-            if origin.is_some_and(|origin| origin.burst_of(id, gossip).is_some()) {
-                proof = Proof::KnownBurst;
-                return Ok(identity);
-            }
-
+        let offer = self.list.offer_checked(now, gossip, is_member, |id, identity| {
             // A message of an earlier run of its origin may be signed by an identity that this peer
             // never knew. Checking it would be in vain, so such failures have a budget. All links
             // share it. So it holds only for a link that has sent many such messages, or one
@@ -193,21 +140,11 @@ impl Plumtree {
                 return Err(Rejection::Flood);
             }
 
-            // Check the link's last burst if that lists this message, and otherwise the message's
-            // own signature. If signatures are turned off, `check` accepts all, and there is no
-            // proof.
-            let burst = link.and_then(|link| link.received_burst.as_ref()).filter(|burst| {
-                let listed = burst.stamp_of(gossip.number);
-                listed.is_some_and(|listed| *listed == stamp(id, gossip.signature.as_deref()))
-            });
-            if self.author.is_checking() {
-                proof = burst.cloned().map_or(Proof::OwnSignature, Proof::NewBurst);
-            }
-            self.author.check(gossip, burst.map(Arc::as_ref), id, identity, members)
+            self.author.check(gossip, id, identity, members)
         });
 
-        if let Offer::New(position) = offer {
-            proof.record(now, &mut self.list, gossip, position);
+        if matches!(offer, Offer::New(_)) && self.author.is_checking() {
+            self.list.count_check(now, gossip);
         }
         offer
     }
@@ -228,9 +165,9 @@ impl Plumtree {
             refusal == Rejection::Forged && gossip.signature.is_none() && !sender_checks;
         let is_forged = refusal == Rejection::Forged && !is_unsigned;
         if is_forged {
-            self.counters.forged += 1;
+            self.counters.forged += gossip.count();
         } else {
-            self.counters.refused += 1;
+            self.counters.refused += gossip.count();
         }
 
         // Two kinds may be genuine, but this peer can never check them: unsigned messages, and
@@ -240,7 +177,11 @@ impl Plumtree {
         } else if refusal == Rejection::Former {
             self.record_unprovable(turn, conn, gossip, Unprovable::LostIdentity);
         }
-        count_refused(turn, refusal, Some(gossip.origin));
+        match refusal {
+            Rejection::Crowded => turn.over_limit(Limit::Origins, Some(gossip.origin)),
+            Rejection::Flood => turn.over_limit(Limit::Flood, Some(gossip.origin)),
+            _ => {}
+        }
 
         // Do not log these refusals, or a message flood would flood the log too.
         if !matches!(refusal, Rejection::Dropped | Rejection::Flood) {
@@ -291,7 +232,7 @@ impl Plumtree {
 
         // The report waits a moment, so that it counts many messages at once.
         let published = Time::from_millis(now.millis().saturating_sub(gossip.age));
-        if self.missed.note_unprovable(published, gossip.origin, cause) {
+        if self.missed.note_unprovable(published, gossip, cause) {
             self.timers.set_if_unset(PlumtreeTimer::Unprovable, now + ANNOUNCE_INTERVAL);
         }
 

@@ -9,8 +9,8 @@
 //! missing messages of those ranges at once. IDs are hashes, so a part of them would be scattered
 //! over each publisher's numbers.
 //!
-//! `tools/reconciliation.rs` compares this with the `negentropy` crate. That crate cannot cache
-//! range fingerprints: its storage trait needs a fingerprint type that it does not export.
+//! The `negentropy` crate does the same, but cannot cache range fingerprints: its storage trait
+//! needs a fingerprint type that it does not export.
 
 use std::time::Duration;
 

@@ -23,10 +23,8 @@ use super::MAX_PAYLOAD;
 use super::delivered::Undelivered;
 use super::link::owed::OwedRange;
 use super::link::{Link, Links};
-use super::list::{
-    MAX_BYTES, MAX_BYTES_OF_PEER, MAX_MESSAGES_OF_PEER, MessageList, cost_of, share_of,
-};
-use super::origins::lowest_of;
+use super::list::{MAX_BYTES, MAX_BYTES_OF_PEER, MAX_MESSAGES_OF_PEER, MessageList, share_of};
+use super::origins::{Amount, lowest_of};
 use super::plumtree::Plumtree;
 use super::timers::watch_backlogs;
 use crate::proto::base::time::Time;
@@ -141,43 +139,39 @@ impl Room<'_> {
         shares.sum::<usize>() > MAX_BYTES_OF_PEER / 4
     }
 
-    /// Whether this peer could keep an own payload of this length until it is passed on. Otherwise
-    /// the publisher is `Busy`. `is_alone` if there is no other member.
-    pub(crate) fn can_keep(
+    /// Whether this peer could keep this `amount` of further own messages until they are passed on.
+    /// Otherwise the publisher is `Busy`. `is_urgent` for a small, unordered message. `is_alone` if
+    /// there is no other member.
+    pub(super) fn can_keep(
         &self,
         flow: &Flow,
-        bytes: usize,
-        is_ordered: bool,
+        amount: Amount,
+        is_urgent: bool,
         is_alone: bool,
     ) -> bool {
-        // `publish` refuses such a payload as too long. No wait would help.
-        if bytes > MAX_PAYLOAD {
-            return true;
-        }
-
         // Part of this peer's quota in the list is a margin for sent messages that may be requested
         // again. A slow link takes long to free it. A small, unordered message, such as an alarm,
         // should not wait for that, and may use the margin. Their count is limited, so that
         // together they are no longer than one payload of the greatest length.
         let own = self.list.origin_of(&self.own);
         let may_use_margin = own.is_some_and(|own| own.unordered.len() < MAX_PAYLOAD / LARGE);
-        let is_alarm = !is_ordered && bytes < LARGE && may_use_margin;
+        let is_alarm = is_urgent && may_use_margin;
 
         // The message has to fit into the quota together with the own messages that are still
         // queued for a neighbour. Neighbours that are too slow to wait for do not count.
-        if !self.owed_of(&self.own).all(|range| self.fits_behind(range, bytes, is_alarm)) {
+        if !self.owed_of(&self.own).all(|range| self.fits_behind(range, amount, is_alarm)) {
             return false;
         }
 
         // The list must not make room for it by dropping an own message that no other member may
         // have.
-        let mut dropped = self.list.dropped_for(&self.own, cost_of(bytes));
+        let mut dropped = self.list.dropped_for(&self.own, amount);
         !dropped.any(|position| !is_alone && self.may_be_only_copy(flow, position))
     }
 
-    /// Whether a new own payload of this length fits into this peer's quota, together with the own
+    /// Whether this `amount` of new messages fits into this peer's quota, together with the own
     /// messages that one link owes in `range`.
-    fn fits_behind(&self, range: &OwedRange, bytes: usize, is_alarm: bool) -> bool {
+    fn fits_behind(&self, range: &OwedRange, amount: Amount, is_alarm: bool) -> bool {
         let Some(first) = self.links.kept_from(self.now, range) else { return true };
         let held = self.list.held_between(&self.own, first..u64::MAX);
 
@@ -187,8 +181,8 @@ impl Room<'_> {
         let moved = if is_alarm { 0 } else { range.moved as usize };
         let margin_bytes = if moved > 0 { MARGIN_BYTES } else { 0 };
         let margin_count = (moved / 2).min(MARGIN_BYTES / share_of(0));
-        let fits_count = held.count + margin_count < MAX_MESSAGES_OF_PEER;
-        let fits_bytes = held.bytes + margin_bytes + cost_of(bytes) <= MAX_BYTES_OF_PEER;
+        let fits_count = held.count + margin_count + amount.count <= MAX_MESSAGES_OF_PEER;
+        let fits_bytes = held.bytes + margin_bytes + amount.bytes <= MAX_BYTES_OF_PEER;
         if !fits_count || !fits_bytes {
             return false;
         }
@@ -211,7 +205,7 @@ impl Room<'_> {
             return true;
         }
 
-        // A message that waits for the next batch has not left yet.
+        // A message that waits for a gathered push has not left yet.
         if self.links.iter().any(|link| link.gathered.binary_search(&position).is_ok()) {
             return true;
         }

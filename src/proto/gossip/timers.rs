@@ -7,16 +7,17 @@ use crate::proto::base::timers::Timers;
 use crate::proto::machine::Conn;
 use crate::proto::message::Tag;
 
-/// Batching interval for announcements. A peer that misses a push waits up to this long for an
-/// announcement. But pushes are usually missed because a link was lost, and grafts repair that at
-/// once. So saving bytes matters more than this wait. At 100 messages a second, ten announcements
-/// share one frame.
+/// Batching interval for announcements. Grafts repair the loss of a link at once, and standbys
+/// bridge a hung peer (`link::standby`). So a peer rarely waits for these announcements, and saving
+/// bytes matters more. At 100 messages a second, ten announcements share one frame.
 pub(super) const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PlumtreeTimer {
     /// Send the queued announcements.
     Announce,
+    /// Send the announcements that leave early.
+    Standby,
     /// Request the missing messages of an origin.
     Request(Tag),
     /// Check for which neighbours and deliveries messages are kept.
@@ -31,10 +32,12 @@ pub(super) enum PlumtreeTimer {
     Confirm(Conn),
     /// Begin a comparison that was postponed.
     Compare(Conn),
-    /// Check whether the parent still pushes.
-    WatchParent,
+    /// End the wait for the parent's answer to a ping.
+    ParentAnswer,
     /// Report the missed messages of an origin.
     Missed(Tag),
+    /// Name an origin's batches to the neighbours that cannot get them.
+    Withheld(Tag),
     /// Report the messages that could not be checked.
     Unprovable,
 }

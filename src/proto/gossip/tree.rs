@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::Counters;
 use super::link::{Link, Links};
-use super::parent_watch::{ParentWatch, WatchStep};
 use super::timers::{GossipTimers, PlumtreeTimer};
 use crate::proto::base::time::Time;
 use crate::proto::flow::downlink::Downlink;
@@ -16,26 +15,43 @@ use crate::proto::message::{Broadcast, Message};
 
 /// Time for which a former parent continues to push.
 const PARENT_OVERLAP: Duration = Duration::from_secs(1);
-/// Time without a push after which the parent counts as silent. Requesting a missing message then
-/// also makes the announcer's link eager for a while. This is a few times `ANNOUNCE_INTERVAL`.
+/// Time for which this peer requests messages, without a push from its parent, until an announcer's
+/// link becomes eager for a while. This is a few times `ANNOUNCE_INTERVAL`.
 const PARENT_SILENCE: Duration = Duration::from_millis(400);
 /// How long a link stays eager when it stands in for a silent parent.
 const GRAFTED_FOR: Duration = Duration::from_secs(10);
+/// Timeout for the ping to the parent, in round trips.
+const ANSWER_ROUND_TRIPS: u32 = 4;
+/// Shortest timeout for that ping, because processes on a busy machine may pause for milliseconds.
+const MIN_ANSWER_TIME: Duration = Duration::from_millis(50);
+/// Delay of that timeout which shows that this process itself has paused.
+const MAX_LATENESS: Duration = Duration::from_millis(10);
+
+/// A ping to the parent in the tree. A parent that sends nothing until its timeout *hangs*, and this
+/// peer chooses another one. That changes only the path of messages. Membership is left to the
+/// failure detector, which waits much longer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ParentPing {
+    pub conn: Conn,
+    pub sent: Time,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Tree {
     /// The link towards the root.
     parent: Option<Conn>,
     is_root: bool,
-    watch: ParentWatch,
-    /// Whether `ParentWatch` is enabled. Hub and full overlays aim for few messages, so they skip
-    /// its pings.
-    watches_parent: bool,
+    /// The time of the first request for a missing message since the parent's last push.
+    first_request: Time,
+    ping: Option<ParentPing>,
+    /// Whether a silent parent is pinged. Hub and full overlays aim for few messages, so they skip
+    /// that.
+    pings_parent: bool,
 }
 
 impl Tree {
     pub(crate) fn new(config: &PeerConfig) -> Self {
-        Self { watches_parent: config.topology.overlay == Overlay::ScaleFree, ..Self::default() }
+        Self { pings_parent: config.topology.overlay == Overlay::ScaleFree, ..Self::default() }
     }
 
     pub(crate) fn parent(&self) -> Option<Conn> {
@@ -74,7 +90,7 @@ impl Tree {
             for edge in links.iter_mut().map(|link| &mut link.edge) {
                 edge.grafted_until = edge.grafted_until.min(Some(now + PARENT_OVERLAP));
             }
-            self.watch = ParentWatch::default();
+            self.ping = None;
         }
 
         debug_assert!(parent.is_none() || !root, "the root has a parent");
@@ -125,15 +141,19 @@ impl Tree {
     /// Lets the neighbour of the link `conn` push for a while, if the parent is silent.
     /// `update_edges` has to follow.
     pub(crate) fn choose_stand_in(
-        &self,
+        &mut self,
         now: Time,
         downlink: &Downlink,
         links: &mut Links,
         conn: Conn,
     ) {
+        // One request shows little, because a push may only have been late.
         let parent = self.parent.and_then(|parent| downlink.link(parent));
-        let is_parent_silent =
-            parent.is_none_or(|parent| now.since(parent.last_message) > PARENT_SILENCE);
+        let has_pushed = parent.is_some_and(|parent| parent.last_message >= self.first_request);
+        if has_pushed || now.since(self.first_request) > GRAFTED_FOR {
+            self.first_request = now;
+        }
+        let is_parent_silent = now.since(self.first_request) > PARENT_SILENCE;
 
         // One stand-in is enough while it has more than half of its time left. Each further one
         // would push one more copy.
@@ -147,47 +167,45 @@ impl Tree {
         }
     }
 
-    /// Records the arrival of a small message. While those come often from the parent, a short
-    /// silence shows that it hangs. The timer checks for that.
-    pub(crate) fn small_message_arrived(
-        &mut self,
-        now: Time,
-        timers: &mut GossipTimers,
-        conn: Conn,
-    ) {
-        let is_watched = self.watches_parent && self.parent == Some(conn);
-        if is_watched && let Some(at) = self.watch.pushed(now) {
-            timers.set(PlumtreeTimer::WatchParent, at);
-        }
-    }
-
-    /// Checks whether the parent in the tree still pushes messages, and pings it if it does not. A
-    /// parent that does not answer either *hangs*: its link is returned, so that this peer chooses
-    /// another one. A parent that answers is only idle. In both cases the checks end.
-    pub(crate) fn watch_parent(
+    /// Pings the parent if it has pushed nothing for a round trip, although another neighbour has a
+    /// missing message.
+    pub(crate) fn ping_silent_parent(
         &mut self,
         turn: &mut PeerTurn<'_>,
         downlink: &Downlink,
         timers: &mut GossipTimers,
-    ) -> Option<Conn> {
-        let conn = self.parent?;
-        let link = downlink.link(conn)?;
-        let round_trip = link.round_trip.smoothed().unwrap_or_default();
+    ) {
+        let Some(conn) = self.parent else { return };
+        let Some(link) = downlink.link(conn) else { return };
+        let Some(round_trip) = link.round_trip.smoothed() else { return };
+        let is_silent = turn.now.since(link.last_message) > round_trip;
+        if !self.pings_parent || !is_silent || self.ping.is_some() {
+            return;
+        }
 
-        // The answer to the ping may wait behind a large message. So a parent whose payloads are
-        // arriving counts as having answered.
-        let answered = if link.is_receiving(turn.now) { turn.now } else { link.answered };
+        // A peer that lags gets all answers late.
+        if downlink.is_lagging {
+            return;
+        }
 
-        let next = match self.watch.check(turn.now, answered, round_trip) {
-            WatchStep::Wait(next) => next,
-            WatchStep::Ping(next) => {
-                turn.send(conn, Message::Ping(turn.wall().micros()));
-                next
-            }
-            WatchStep::Rest => return None,
-            WatchStep::ParentHangs => return Some(conn),
-        };
-        timers.set(PlumtreeTimer::WatchParent, next);
-        None
+        let timeout = round_trip.saturating_mul(ANSWER_ROUND_TRIPS).max(MIN_ANSWER_TIME);
+        self.ping = Some(ParentPing { conn, sent: turn.now });
+        turn.send(conn, Message::Ping(turn.wall().micros()));
+        timers.set(PlumtreeTimer::ParentAnswer, turn.now + timeout);
+    }
+
+    /// Returns the ping whose timeout was `due`. After a pause of this process its answer may be
+    /// unread, so the timeout is extended instead.
+    pub(crate) fn end_ping(
+        &mut self,
+        now: Time,
+        due: Time,
+        timers: &mut GossipTimers,
+    ) -> Option<ParentPing> {
+        if now.since(due) > MAX_LATENESS {
+            timers.set(PlumtreeTimer::ParentAnswer, now + MIN_ANSWER_TIME);
+            return None;
+        }
+        self.ping.take()
     }
 }

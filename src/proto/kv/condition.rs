@@ -10,17 +10,17 @@ use super::write::Version;
 use crate::proto::base::hex;
 use crate::proto::base::version_vector::Dot;
 
-/// Identifies the versions that a key has at one moment.
+/// Identifies the versions that a key has at one point in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ETag([u8; 16]);
 
 impl ETag {
-    /// The tag of these versions, in the order of the store.
+    /// Returns the ETag of these versions, given in the store's order.
     pub fn of(versions: &[Version]) -> Self {
         Self::of_dots(versions.iter().map(|version| &version.dot))
     }
 
-    /// The tag of the versions that these writes made.
+    /// Returns the ETag of the versions that these writes created.
     pub fn of_dots<'a>(dots: impl IntoIterator<Item = &'a Dot>) -> Self {
         let mut hash = Sha256::new();
         for Dot { replica, count } in dots {
@@ -44,7 +44,7 @@ impl fmt::Display for ETag {
     }
 }
 
-/// The text is not a tag of this store.
+/// The string is not an ETag from this store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not an ETag of this store")]
 pub struct NoTag;

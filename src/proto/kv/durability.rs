@@ -1,7 +1,16 @@
 //! Actions that wait until the changes that they depend on are on disk.
 //!
-//! Actions run in the order in which they were requested. Each waits until all changes submitted
-//! before it are durable.
+//! Answers and reports wait until all changes before them are durable, and keep their order. So no
+//! client sees a write that this replica's disk lacks, and no neighbour counts it as a copy.
+//!
+//! Writes for the neighbours wait in a queue of their own, and only for the last *held* batch. A
+//! client's write is usually not held. It travels while this disk syncs, so the client waits for
+//! two disks at once, as with a leader in Raft (Ongaro, 2014, section 10.2.1). For example, A sends
+//! `A:5` to B, and crashes before its sync. The client gets no answer. If B has synced `A:5`, the
+//! write takes effect, and A fetches it after its restart. Otherwise no client has seen it.
+//!
+//! So a replica may have a write of another one that is on no disk. A lock's next holder must not
+//! depend on such a write (`first_unwritten`).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,6 +18,7 @@ use std::sync::Arc;
 use super::renumbering::Renumbering;
 use super::request::{Copies, KeyChange, Reply, StoreChange, StoreError};
 use super::shown::Shown;
+use super::unwritten::UnwrittenWrites;
 use super::write::Write;
 use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::flow::payloads::Payloads;
@@ -40,11 +50,21 @@ pub(crate) struct Uncopied {
     pub fences: Vec<Fence>,
 }
 
+/// The origin of a batch of writes, which decides when they may be sent to the neighbours.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// Another replica has made them. They are sent at once.
+    Received,
+    /// This replica has made them. They are sent while its disk syncs.
+    Own,
+    /// This replica has made them. Neither they nor later writes are sent before they are on disk.
+    Held,
+}
+
 /// An action that runs once the changes that it depends on are durable.
 #[derive(Debug)]
 pub(crate) enum DeferredAction {
-    /// Push own writes to the neighbours. It follows the batch with these writes, so it always
-    /// waits. The replica performs it.
+    /// Push own writes to the neighbours. The replica performs it (`DurableQueue::next_push`).
     PushWrites(Vec<Arc<Write>>),
     /// Send a message that shows the state of this replica, and carries no writes.
     Show(Conn, Envelope),
@@ -64,17 +84,6 @@ pub(crate) enum DeferredAction {
 }
 
 impl DeferredAction {
-    /// If this action pushes writes, adds the first one of each replica name that `firsts` has no
-    /// entry for.
-    fn add_first_writes(&self, firsts: &mut VersionVector) {
-        let Self::PushWrites(writes) = self else { return };
-        for write in writes {
-            if firsts.get(&write.dot.replica) == 0 {
-                firsts.add(&write.dot);
-            }
-        }
-    }
-
     /// Gives up an action that waits for the disk, because the disk has stopped answering. A client
     /// or operator gets an error. Returns true if the action is dealt with, and false if it has to
     /// stay in the queue.
@@ -111,18 +120,32 @@ struct Deferred {
     action: DeferredAction,
 }
 
+/// A batch of changes on its way to the disk.
+#[derive(Debug)]
+struct UnwrittenBatch {
+    bytes: usize,
+    /// Its last write under each name.
+    writes: VersionVector,
+}
+
 /// The batches that are not on disk yet, and the actions that wait for them.
 #[derive(Debug, Default)]
 pub(crate) struct DurableQueue {
     /// Number of the last batch that is on disk.
     durable: u64,
-    /// Bytes of each batch that is not durable yet.
-    unwritten_batches: VecDeque<usize>,
-    /// The sum of `unwritten_batches`.
+    /// Number of the last batch that has to be on disk before any write is sent.
+    held: u64,
+    unwritten_batches: VecDeque<UnwrittenBatch>,
+    /// The bytes of `unwritten_batches`.
     unwritten_bytes: usize,
+    /// The writes of `unwritten_batches`.
+    unwritten: UnwrittenWrites,
+    /// Those of them that this replica has made.
+    unconfirmed: UnwrittenWrites,
+    /// The actions that wait for all earlier batches.
     deferred: VecDeque<Deferred>,
-    /// For each name, the first own write in `deferred`.
-    first_unconfirmed: VersionVector,
+    /// The actions that send writes, and wait only for held batches.
+    outgoing: VecDeque<Deferred>,
     /// None if the host does not report it.
     room: Option<DiskRoom>,
     /// Bytes of the last write of a client that the disk has refused, until it has room for them.
@@ -133,53 +156,87 @@ pub(crate) struct DurableQueue {
     pub shown: Shown,
     /// The writes that have reached the disk in the present turn, and now wait for their copies.
     pub uncopied: Vec<Uncopied>,
+    /// The last write of the present turn that is sent before its sync, and will wait for copies.
+    pub sent_ahead: Option<Dot>,
     is_stalled: bool,
 }
 
 impl DurableQueue {
-    /// Submits changes to the disk as one batch.
+    /// Submits changes other than writes to the disk, as one held batch.
     pub(super) fn persist(&mut self, turn: &mut PeerTurn<'_>, changes: Vec<StoreChange>) {
-        let bytes = changes.iter().map(StoreChange::size).sum();
-        self.unwritten_batches.push_back(bytes);
-        self.unwritten_bytes += bytes;
-        turn.persist(self.last_batch(), changes);
+        self.persist_writes(turn, changes, Origin::Held);
     }
 
-    /// Records that all batches up to `batch` are on disk, and runs the actions that waited for
-    /// them. Only the caller can push writes to the neighbours. So at such an action it returns the
-    /// writes, and has to be called again until it returns None.
-    pub(crate) fn persisted(
+    /// Submits writes and the changes that they cause to the disk, as one batch.
+    pub(super) fn persist_writes(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        batch: u64,
-    ) -> Option<Vec<Arc<Write>>> {
-        while self.durable < batch.min(self.last_batch()) {
-            self.durable += 1;
-            self.unwritten_bytes -= self.unwritten_batches.pop_front().unwrap_or(0);
-        }
-
-        while self.deferred.front().is_some_and(|first| first.batch <= self.durable) {
-            let Deferred { action, .. } = self.deferred.pop_front()?;
-            if let Some(writes) = self.perform(turn, action) {
-                return Some(writes);
+        changes: Vec<StoreChange>,
+        origin: Origin,
+    ) {
+        let mut batch = UnwrittenBatch { bytes: 0, writes: VersionVector::new() };
+        for change in &changes {
+            batch.bytes += change.size();
+            let StoreChange::Write(write) = change else { continue };
+            batch.writes.add(&write.dot);
+            self.unwritten.add(&write.dot);
+            if origin != Origin::Received {
+                self.unconfirmed.add(&write.dot);
             }
         }
 
-        // The pushes that are still queued have exactly the own writes that are not on disk yet. So
-        // the record of the first such write under each name is rebuilt from them.
-        self.first_unconfirmed = VersionVector::new();
-        for Deferred { action, .. } in &self.deferred {
-            action.add_first_writes(&mut self.first_unconfirmed);
+        self.unwritten_bytes += batch.bytes;
+        self.unwritten_batches.push_back(batch);
+        if origin == Origin::Held {
+            self.held = self.last_batch();
+        }
+        turn.persist(self.last_batch(), changes);
+    }
+
+    /// Records that all batches up to `batch` are on disk. `next_push` and `run_deferred` have to
+    /// follow.
+    pub(super) fn mark_durable(&mut self, batch: u64) {
+        while self.durable < batch
+            && let Some(written) = self.unwritten_batches.pop_front()
+        {
+            self.durable += 1;
+            self.unwritten_bytes -= written.bytes;
+            self.unwritten.remove(&written.writes);
+            self.unconfirmed.remove(&written.writes);
+        }
+    }
+
+    /// Runs the actions whose batches are on disk.
+    pub(super) fn run_deferred(&mut self, turn: &mut PeerTurn<'_>) {
+        while let Some(due) = self.deferred.pop_front_if(|first| first.batch <= self.durable) {
+            self.perform(turn, due.action);
+        }
+    }
+
+    /// Sends the writes that no longer wait for a held batch. Only the caller can push writes to
+    /// the neighbours. So at a push it returns the writes, and has to be called again until it
+    /// returns None.
+    pub(super) fn next_push(&mut self, turn: &mut PeerTurn<'_>) -> Option<Vec<Arc<Write>>> {
+        while let Some(due) = self.outgoing.pop_front_if(|first| first.batch <= self.durable) {
+            if let Some(writes) = self.perform(turn, due.action) {
+                return Some(writes);
+            }
         }
         None
+    }
+
+    /// Whether `next_push` has work.
+    pub(crate) fn has_due_push(&self) -> bool {
+        self.outgoing.front().is_some_and(|first| self.is_durable(first.batch))
     }
 
     /// Changes the dots in all that waits for the disk. Waiting pushes are dropped, because the
     /// neighbours get renumbered writes in a snapshot.
     pub(super) fn renumber(&mut self, renumbering: &Renumbering) {
         self.shown.renumber(renumbering);
-        self.first_unconfirmed = VersionVector::new();
-        self.deferred.retain(|deferred| !matches!(deferred.action, DeferredAction::PushWrites(_)));
+        self.unconfirmed = UnwrittenWrites::default();
+        self.sent_ahead = None;
+        self.outgoing.retain(|deferred| !matches!(deferred.action, DeferredAction::PushWrites(_)));
 
         for Deferred { action, .. } in &mut self.deferred {
             match action {
@@ -199,14 +256,19 @@ impl DurableQueue {
     /// seals have names of their own, and as heads of the store they may stand for the writes of a
     /// release.
     pub(crate) fn first_unconfirmed(&self) -> &VersionVector {
-        &self.first_unconfirmed
+        self.unconfirmed.first()
+    }
+
+    /// The first write that waits for the disk, for each name of any replica. It may be on no disk
+    /// at all, because its writer has sent it before its own sync.
+    pub(crate) fn first_unwritten(&self) -> &VersionVector {
+        self.unwritten.first()
     }
 
     /// The *confirmed* writes: the store's `context` without the own writes that wait for the disk.
-    /// No neighbour can get the waiting writes yet.
     pub(crate) fn confirmed(&self, context: &VersionVector) -> VersionVector {
         let mut context = context.clone();
-        let first_unconfirmed = self.first_unconfirmed.iter();
+        let first_unconfirmed = self.first_unconfirmed().iter();
         let last_confirmed =
             first_unconfirmed.map(|(name, first)| Dot { replica: name.clone(), count: first - 1 });
         context.set_all(last_confirmed.collect());
@@ -228,6 +290,7 @@ impl DurableQueue {
     pub(super) fn set_stalled(&mut self, turn: &mut PeerTurn<'_>, is_stalled: bool) {
         self.is_stalled = is_stalled;
         if is_stalled {
+            self.outgoing.retain(|deferred| !deferred.action.refuse(turn, &mut self.sent));
             self.deferred.retain(|deferred| !deferred.action.refuse(turn, &mut self.sent));
         }
     }
@@ -247,13 +310,19 @@ impl DurableQueue {
         self.durable + self.unwritten_batches.len() as u64
     }
 
+    /// Number of the last batch that has to be on disk before any write is sent.
+    pub(super) fn last_held_batch(&self) -> u64 {
+        self.held
+    }
+
     pub(crate) fn is_durable(&self, batch: u64) -> bool {
         batch <= self.durable
     }
 
     /// Whether any message for this link waits for the disk.
     pub(crate) fn has_messages_for(&self, link: Conn) -> bool {
-        let mut actions = self.deferred.iter().map(|deferred| &deferred.action);
+        let mut actions =
+            self.deferred.iter().chain(&self.outgoing).map(|deferred| &deferred.action);
         actions.any(|action| matches!(action, DeferredAction::Send(conn, _) if *conn == link))
     }
 
@@ -315,8 +384,22 @@ impl DurableQueue {
             return;
         }
 
-        action.add_first_writes(&mut self.first_unconfirmed);
         self.deferred.push_back(Deferred { batch: self.last_batch(), action });
+    }
+
+    /// Runs an action that sends writes or ends their transfer, once no batch is held. A push waits
+    /// at least for the next call of `next_push`.
+    pub(super) fn when_unheld(&mut self, turn: &mut PeerTurn<'_>, action: DeferredAction) {
+        let is_push = matches!(action, DeferredAction::PushWrites(_));
+        if !is_push && self.outgoing.is_empty() && self.is_durable(self.held) {
+            self.perform(turn, action);
+            return;
+        }
+        if self.is_stalled && action.refuse(turn, &mut self.sent) {
+            return;
+        }
+
+        self.outgoing.push_back(Deferred { batch: self.held, action });
     }
 
     /// Sends a message over a link once all batches given to the disk so far are durable.

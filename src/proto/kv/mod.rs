@@ -19,8 +19,8 @@
 //!   repairs that. An `audit` repairs it if both writes have spread.
 //! - `write` and `value` are what is stored. `table` holds the current versions, and a `view` is a
 //!   cheap copy of them.
-//! - `durability` delays all effects until the changes are on disk, and `neighbour_limits` bounds
-//!   what a neighbour can cause.
+//! - `durability` delays answers until the changes are on disk, and `unwritten` has the writes that
+//!   wait for that. `neighbour_limits` bounds what a neighbour can cause.
 //!
 //! No replica shows a write without its causal past. Replicas that have received the same writes
 //! hold the same store. A version that a client had seen and has overwritten or deleted does not
@@ -57,6 +57,7 @@ mod summary;
 mod table;
 mod transfers;
 mod unfinished;
+mod unwritten;
 pub mod value;
 pub(crate) mod view;
 pub mod write;

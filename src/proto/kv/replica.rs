@@ -17,7 +17,7 @@
 //! - Clients: `clients` serves them, and `pasts` names the writes that they may depend on.
 //! - Incoming writes: `sources` chooses a neighbour, and `receiving` applies its writes.
 //! - Outgoing writes: `contexts` shows the neighbours what is here, and `repairs` sends what they
-//!   lack.
+//!   lack. `parts` passes a batch on while it arrives.
 //! - Snapshots: `fetching` has their messages, and `steps` drives their merge and the other long
 //!   jobs.
 //! - Writes without a client: `unasked`.
@@ -29,7 +29,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::durability::{DeferredAction, DurableQueue};
+use super::durability::{DeferredAction, DurableQueue, Origin};
 use super::message::{FRAME, ReplicaMessage};
 use super::neighbour_limits::NeighbourLimits;
 pub(crate) use super::request::StoreCounters;
@@ -71,6 +71,7 @@ mod feeds;
 mod fetching;
 mod key_lists;
 mod merging;
+mod parts;
 mod pasts;
 mod progress;
 mod receiving;
@@ -115,7 +116,7 @@ enum ReplicaTimer {
     SourceOutrun,
     /// Check whether a full disk has room again.
     Room,
-    /// Drop the parts of batches whose links have ended.
+    /// Drop the parts of batches whose links bring no more of them.
     Orphans,
 }
 
@@ -140,8 +141,8 @@ impl ReplicaTimers {
 ///
 /// `PeerMachine` calls `start` once. It then calls `on_request` for each request of a client,
 /// `on_message` for each message of a neighbour, `persisted` when the disk has confirmed a batch,
-/// and `tick` at the time of `wake_at`. None of these blocks. Answers, messages and disk writes
-/// become effects of the `PeerTurn`.
+/// and `tick` at the time of `wake_at`. `push_due` follows in the same turn. None of these blocks.
+/// Answers, messages and disk writes become effects of the `PeerTurn`.
 ///
 /// # Example
 ///
@@ -149,7 +150,8 @@ impl ReplicaTimers {
 ///
 /// ```text
 /// A  on_request(put)             applies the write as A:5, and sends it to the disk
-/// A  persisted                   answers with metadata that names A:5, and pushes the write
+/// A  push_due                    pushes the write
+/// A  persisted                   answers with metadata that names A:5
 /// B  on_request(get, seen A:5)   has only A:4, so it blocks the request and sends its context
 /// B  on_message(write A:5)       applies the write, sends it to the disk, and serves the request
 /// B  persisted                   answers the client
@@ -164,11 +166,8 @@ impl ReplicaTimers {
 /// # Why a dot is never used twice
 ///
 /// Two different writes with one dot would make replicas differ for ever, since their contexts
-/// would still be equal. So neither an own write nor the answer to a read leaves this replica
-/// before the data is on its disk (`DurableQueue`). A crash then loses no write that this replica
-/// has shown to anyone.
-///
-/// The disk itself may have been restored from an old backup, and the counter with it. So a replica
+/// would still be equal. A crash may lose a write that a neighbour has already (`DurableQueue`), and
+/// the disk may have been restored from an old backup. Both put the counter back. So a replica
 /// takes a new name at each start. A running process may be put back too, with its memory. So it
 /// also takes one after a sleep, and `reverts` repairs the writes that it has made unawares.
 ///
@@ -214,6 +213,9 @@ pub struct Replication {
     /// Whether the requests wait whose answers would report a key as absent.
     are_absences_on_hold: bool,
     is_stopping: bool,
+    /// Whether the writes of clients are sent only once they are on disk, as they are while this
+    /// peer holds a lock (`continuity`).
+    pub(crate) holds_writes: bool,
     upkeep: upkeep::Upkeep,
     /// Whether the application has subscribed to the changes of the store.
     is_followed: bool,
@@ -254,6 +256,7 @@ impl Replication {
             downtime: downtime::Downtime::default(),
             are_absences_on_hold: false,
             is_stopping: false,
+            holds_writes: false,
             is_followed: false,
             logs_writes: false,
             timers: Timers::default(),
@@ -315,8 +318,8 @@ impl Replication {
         self.revision
     }
 
-    /// Records that all batches up to this one are on disk. Sends the answers and messages that
-    /// have waited for them, and pushes the own writes in them.
+    /// Records that all batches up to this one are on disk. Sends the writes, answers and messages
+    /// that have waited for them.
     pub(crate) fn persisted(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -324,8 +327,23 @@ impl Replication {
         batch: u64,
         paths: &OpenPaths,
     ) {
-        while let Some(writes) = self.disk.persisted(turn, batch) {
+        self.disk.mark_durable(batch);
+        self.push_due(turn, uplink, paths);
+        self.disk.run_deferred(turn);
+    }
+
+    /// Pushes the own writes that do not wait for the disk.
+    pub(crate) fn push_due(&mut self, turn: &mut PeerTurn<'_>, uplink: &Uplink, paths: &OpenPaths) {
+        while let Some(writes) = self.disk.next_push(turn) {
             self.feeds.push(turn, &mut self.disk, uplink, None, writes, paths);
+        }
+    }
+
+    /// Number of the writes under this name that are on this replica's disk.
+    pub(crate) fn count_on_disk(&self, name: &str) -> u64 {
+        match self.disk.first_unwritten().get(name) {
+            0 => self.store.count(name),
+            first => first - 1,
         }
     }
 
@@ -335,6 +353,7 @@ impl Replication {
         &mut self,
         turn: &mut PeerTurn<'_>,
         applied: &[Arc<Write>],
+        origin: Origin,
     ) -> BTreeSet<Arc<str>> {
         self.revision += 1;
         self.announcements.add(turn.now, &mut self.timers, applied);
@@ -349,7 +368,7 @@ impl Replication {
         let keys: BTreeSet<Arc<str>> = keys.collect();
         let writes = applied.iter().cloned().map(StoreChange::Write);
         let versions = keys.iter().map(|key| versions_of(&self.store, key));
-        self.disk.persist(turn, writes.chain(versions).collect());
+        self.disk.persist_writes(turn, writes.chain(versions).collect(), origin);
 
         // A snapshot's merge works on a copy of the store, which needs these writes too. They may
         // also have values that expire.
@@ -368,8 +387,8 @@ impl Replication {
 
     /// Persists a seal, a barrier or an anchor of this replica, and pushes it once it is durable.
     pub(super) fn push_keyless(&mut self, turn: &mut PeerTurn<'_>, write: Arc<Write>) {
-        self.persist_applied(turn, std::slice::from_ref(&write));
-        self.disk.when_durable(turn, DeferredAction::PushWrites(vec![write]));
+        self.persist_applied(turn, std::slice::from_ref(&write), Origin::Held);
+        self.disk.when_unheld(turn, DeferredAction::PushWrites(vec![write]));
     }
 
     /// Forgets the neighbour of a link that has ended. If this replica was fetching writes or a
@@ -386,7 +405,7 @@ impl Replication {
         self.announcements.link_down(conn);
         self.audits.link_down(conn);
         if self.store.unfinished.bytes() > 0 {
-            self.timers.set_if_unset(ReplicaTimer::Orphans, self.now);
+            self.timers.set_earlier(ReplicaTimer::Orphans, self.now);
         }
 
         self.transfers.link_down(conn);
@@ -475,6 +494,8 @@ impl Replication {
                 Exchange::Decline(theirs) => {
                     self.feeds.on_declined(turn.now, conn, self.store.is_covered_by(&theirs))
                 }
+                Exchange::OfferedParts(parts) => self.sources.supplier(conn).parts = parts,
+                Exchange::HeldParts(parts) => self.feeds.set_held(conn, parts),
                 Exchange::End => self.end_source(turn.now, downlink, conn),
                 // The neighbour has declined the snapshot that this replica has requested.
                 Exchange::NoSnapshot(round) => {
@@ -524,11 +545,7 @@ impl Replication {
                 ReplicaTimer::Room => {
                     self.room.check(turn, &mut self.timers, &self.store, &self.disk, paths)
                 }
-                // The end of such a batch may still wait in the backlog.
-                ReplicaTimer::Orphans if !self.backlog.is_empty() => {
-                    self.timers.set(ReplicaTimer::Orphans, turn.now + ANNOUNCE_DELAY)
-                }
-                ReplicaTimer::Orphans => self.store.unfinished.remove_orphans(&paths.all),
+                ReplicaTimer::Orphans => self.drop_orphans(turn.now, &flow.downlink, paths),
                 ReplicaTimer::SourceSilent => self.check_sources(turn, &mut flow.downlink),
                 ReplicaTimer::Progress => self.announce_progress(turn, paths),
                 ReplicaTimer::Missing(conn) => self.request_missing(turn, &flow.downlink, conn),
@@ -550,7 +567,7 @@ fn has_sane_vectors(message: &ReplicaMessage) -> bool {
         ReplicaMessage::Sync(StoreSync::Context { context, .. }) => context.is_sane(),
         ReplicaMessage::Sync(StoreSync::SnapshotAsk { seen: Some(seen), .. }) => seen.is_sane(),
         ReplicaMessage::Sync(_) => true,
-        ReplicaMessage::Exchange(step) => step.context().is_none_or(VersionVector::is_sane),
+        ReplicaMessage::Exchange(step) => step.is_sane(),
         ReplicaMessage::Progress(report) => report.is_sane(),
     }
 }

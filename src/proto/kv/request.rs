@@ -145,12 +145,12 @@ pub struct Done {
     pub copies: usize,
 }
 
-/// Why a request failed. HTTP and the console show these texts.
+/// Why a request failed. The HTTP API and the console show the same error messages.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
-    /// There is no such key. Carries the new metadata of the client, which has now seen that the
-    /// key is gone.
+    /// The key does not exist. Contains the client's updated metadata, which records that the key
+    /// is gone.
     #[error("Key does not exist")]
     NotFound(Seen),
     /// The key has versions, but the client has seen none of them, so there is nothing to delete.
@@ -158,26 +158,26 @@ pub enum StoreError {
     Unseen {
         /// The versions of the key, at least one.
         versions: Vec<Version>,
-        /// The new metadata of the client.
+        /// The client's updated metadata.
         seen: Seen,
     },
     /// The condition does not hold for this replica's versions of the key.
     #[error("Key has other values than the condition names")]
     Changed {
-        /// The versions of the key. Empty if there is no such key.
+        /// The versions of the key. Empty if the key does not exist.
         versions: Vec<Version>,
-        /// The new metadata of the client.
+        /// The client's updated metadata.
         seen: Seen,
     },
-    /// One of several writes cannot be made, so none was.
+    /// One write in a batch failed, so none was applied.
     #[error("{error} ({key:?}); nothing was written")]
     OneOf {
         /// The key of that write.
         key: Arc<str>,
-        /// Why it cannot be made.
+        /// Why that write failed.
         error: Box<StoreError>,
     },
-    /// The request was made through a claim that is lost.
+    /// The request was made under a lock that has been lost.
     #[error(
         "the claim is lost, so another member may hold the name; stop the work, and claim it again"
     )]
@@ -193,7 +193,7 @@ pub enum StoreError {
         "too many values stand beside each other; read the key, and write with what that gives you"
     )]
     TooManySiblings,
-    /// The version vector has no room for one more replica, so other replicas would refuse the
+    /// The version vector has no room for another replica, so other replicas would reject the
     /// write.
     #[error("too many replicas have written to this store; send the write to one that already has")]
     TooManyReplicas,
@@ -205,13 +205,13 @@ pub enum StoreError {
     /// Writes that the client has seen did not arrive at this replica in time.
     #[error("Causal dependencies not satisfied; try again later")]
     Behind,
-    /// This peer has just started, and still fetches the data of other replicas.
+    /// This peer has just started, and is still fetching data from other replicas.
     #[error("This replica still fetches what the others hold; try again later")]
     Joining,
     /// The key cannot be written.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// Other replicas would refuse the value.
+    /// Other replicas would reject the value.
     #[error(transparent)]
     Value(#[from] ValueError),
     /// The key is empty. Other replicas would treat the write as a seal.
@@ -226,7 +226,7 @@ pub enum StoreError {
     /// The peer has stopped.
     #[error("the peer has stopped")]
     Stopped,
-    /// The volume with this peer's data has no room for the write.
+    /// This peer's data volume has no room for the write.
     #[error("Disk is full; delete keys, or free some space on the volume of --data-dir")]
     DiskFull,
     /// The peer was started with `replicates(false)`.
@@ -234,45 +234,46 @@ pub enum StoreError {
         "this peer holds no replica; use the store of another peer, or start it with replicates(true)"
     )]
     NoReplica,
-    /// The disk of this peer has stopped answering. A write that was waiting for it may still take
+    /// This peer's disk has stopped responding. A write that was waiting for it may still take
     /// effect.
     #[error("The disk of this replica does not answer; try another replica")]
     DiskStalled,
-    /// The value of a key is not of the type that the program has requested.
+    /// A key's value does not have the requested type.
     #[error("the value of {key:?} has another type: {reason}")]
     Type {
         /// The key.
         key: Arc<str>,
-        /// The difference between the value and the type.
+        /// How the value differs from the type.
         reason: String,
     },
-    /// The write was made, but fewer replicas than requested have confirmed it in time. It still
-    /// spreads.
+    /// The write was applied, but fewer replicas than requested acknowledged it in time. It
+    /// continues to replicate.
     #[error("{}", few_copies(*copies, *waited))]
     FewCopies {
-        /// Number of replicas that have it on disk, this one included.
+        /// The number of replicas that have the write on disk, including this one.
         copies: usize,
-        /// The time for which it has waited.
+        /// How long the write waited.
         waited: Duration,
-        /// The new metadata of the client.
+        /// The client's updated metadata.
         seen: Seen,
     },
-    /// The write of a holder was made, but its grant was over when its copies were confirmed. It
-    /// still spreads.
+    /// A lock holder's write was applied, but the grant had ended by the time its copies were
+    /// acknowledged. The write continues to replicate.
     #[error(
         "Written, but the claim was lost before the copies were confirmed; the next holder may not see the write, and it is not taken back"
     )]
     CopiedLate,
-    /// The write was applied, and this error came before it was confirmed. Only the HTTP API sees
-    /// this variant. A program gets the inner error, see [`StoreError::may_have_taken_effect`].
+    /// The write was applied, but this error occurred before it was acknowledged. Only the HTTP API
+    /// sees this variant. A program gets the inner error; see
+    /// [`StoreError::may_have_taken_effect`].
     #[error(transparent)]
     Unconfirmed(Box<StoreError>),
 }
 
 impl StoreError {
-    /// Whether a write that failed with this error may have taken effect all the same. Read the key
-    /// before you repeat such a write at another peer: both writes would stand, and a delete of one
-    /// leaves the other.
+    /// Returns whether a write that failed with this error may still have taken effect. Read the
+    /// key before you retry such a write at another peer. Otherwise both writes would be kept, and
+    /// deleting one would leave the other.
     pub fn may_have_taken_effect(&self) -> bool {
         matches!(
             self,
@@ -307,12 +308,12 @@ fn few_copies(copies: usize, waited: Duration) -> String {
 /// Why a key cannot be written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum KeyError {
-    /// It has more characters than this peer allows.
+    /// The key has more characters than this peer allows.
     #[error(
         "Key is too long: it has more characters than `PeerConfig::max_key` of this peer allows"
     )]
     TooLong,
-    /// HTTP serves something else under this name.
+    /// The HTTP API uses this name for something else.
     #[error("Key is reserved")]
     Reserved,
 }
@@ -439,7 +440,7 @@ impl StoreError {
         }
     }
 
-    /// The new metadata of the client, if the error carries it.
+    /// Returns the client's updated metadata, if the error contains it.
     pub fn seen(&self) -> Option<&Seen> {
         match self {
             Self::NotFound(seen)
@@ -468,18 +469,18 @@ pub fn seen_of(reply: &Reply) -> Option<&Seen> {
     }
 }
 
-/// A change of a key, as reported to an application that subscribes to the store.
+/// A change to a key, as reported to an application that watches the store.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct KeyChange {
     pub key: Arc<str>,
-    /// The versions that the key has now. Empty if it was deleted.
+    /// The key's current versions. Empty if it was deleted.
     pub versions: Vec<Version>,
-    /// The metadata of a client after it was shown these versions.
+    /// The metadata of a client that has seen these versions.
     pub seen: Seen,
 }
 
 impl KeyChange {
-    /// Upper bound on its bytes.
+    /// An upper bound on the size of this change in bytes.
     pub fn size(&self) -> usize {
         self.seen.size() + self.versions.iter().map(Version::size).sum::<usize>()
     }

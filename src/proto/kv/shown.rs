@@ -116,7 +116,7 @@ impl Shown {
 }
 
 /// The last write that was made for the request with this reply. None for a read or an error.
-fn last_write_of(reply: &Reply) -> Option<&Dot> {
+pub(super) fn last_write_of(reply: &Reply) -> Option<&Dot> {
     let done = reply.as_ref().ok()?;
     done.edited.iter().rev().find_map(Edited::dot)
 }

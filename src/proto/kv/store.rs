@@ -453,7 +453,7 @@ impl StoreState {
         if self.has(&write.dot) {
             return Ok(ReceiveResult::Known);
         }
-        let mut batch = if write.more { Vec::new() } else { self.unfinished.before(&write.dot) };
+        let mut batch = if write.more { Vec::new() } else { self.unfinished.before(&write) };
         let cause = self.missing_cause(&batch, &write);
         // A write that is ready is applied even if the buffer holds the same dot, because the
         // buffered write may be forged.
@@ -514,7 +514,7 @@ impl StoreState {
         if write.more || self.has(&write.dot) {
             return 0;
         }
-        let earlier = self.unfinished.before(&write.dot);
+        let earlier = self.unfinished.before(write);
         let with_values = earlier.iter().chain([write]).filter(|write| write.value.is_some());
         with_values.map(|write| write.size()).sum()
     }
@@ -576,7 +576,7 @@ impl StoreState {
 
             // A buffered write waits for one dependency at a time, so it may lack a further one. An
             // invalid write is dropped.
-            let mut batch = self.unfinished.before(&write.dot);
+            let mut batch = self.unfinished.before(&write);
             if let Some(cause) = self.missing_cause(&batch, &write) {
                 self.buffer.insert(write, cause);
                 continue;
@@ -653,8 +653,20 @@ impl StoreState {
             return None;
         }
 
-        let lacking = self.log.writes.iter().filter(|write| !theirs.contains(&write.dot));
-        let lacking: Vec<Arc<Write>> = lacking.cloned().collect();
+        // The lacking writes are mostly the last ones, so the search goes back until it has them
+        // all. A seal hides the number of the writes that it stands for.
+        let counts = self.context.iter().map(|(name, count)| {
+            match count.saturating_sub(theirs.count(name)) {
+                1.. if replica_name::is_seal_name(name) => usize::MAX,
+                lacking => lacking as usize,
+            }
+        });
+        let most = counts.fold(0, usize::saturating_add);
+        let all = self.log.writes.iter().rev().filter(|write| !theirs.contains(&write.dot));
+        let mut lacking: Vec<Arc<Write>> = all.clone().take(most).cloned().collect();
+        debug_assert_eq!(lacking.len(), all.count());
+        lacking.reverse();
+
         let is_snapshot_smaller = lacking.len() > 2 * self.keys().len()
             && Bound::SnapshotWrites.is_exceeded(lacking.len(), MIN_SNAPSHOT_WRITES);
         (!is_snapshot_smaller).then_some(lacking)
@@ -783,7 +795,7 @@ pub struct Listing {
     pub after: Option<String>,
     /// Maximum number of keys.
     pub limit: Option<usize>,
-    /// Whether to list their versions, too.
+    /// Whether to include the keys' versions.
     pub values: bool,
 }
 

@@ -120,26 +120,27 @@ impl<'de> Deserialize<'de> for Value {
 /// Why something is not a valid value.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum ValueError {
-    /// It is not JSON, or replicas might read it differently.
+    /// The value is not JSON, or replicas might parse it differently.
     #[error("the value cannot be kept as JSON: {0}")]
     NotJson(String),
-    /// It is nested too deeply.
+    /// The value is nested too deeply.
     #[error("the value is nested deeper than {MAX_DEPTH}")]
     TooDeep,
-    /// It is too long.
+    /// The value is too long.
     #[error("the value is longer than {MAX_VALUE} bytes")]
     TooLong,
-    /// Its `cid` belongs to another value.
+    /// The `cid` does not match the value.
     #[error("the cid does not match the value")]
     WrongCid,
 }
 
 impl Value {
-    /// Makes a value from JSON.
+    /// Creates a value from JSON.
     ///
     /// # Errors
     ///
-    /// If the JSON is too deep or too long, or cannot be written as canonical JSON and read back.
+    /// Fails if the JSON is too deep or too long, or cannot be written as canonical JSON and read
+    /// back.
     pub fn new(json: &serde_json::Value) -> Result<Self, ValueError> {
         // `from_text` checks the depth too, but its parser reports 128 levels or more as `NotJson`.
         if depth(json) > MAX_DEPTH {
@@ -175,11 +176,11 @@ impl Value {
     }
 
     /// Checks that a received value matches its `cid`, the SHA-256 of its canonical JSON. A value
-    /// that this process has made from JSON needs no check.
+    /// that this process created from JSON needs no check.
     ///
     /// # Errors
     ///
-    /// The value is too long or too deep, or the `cid` does not match it.
+    /// Fails if the value is too long or too deep, or the `cid` does not match it.
     pub fn check(&self) -> Result<(), ValueError> {
         if *self.is_checked {
             return Ok(());
@@ -249,14 +250,14 @@ impl Value {
         self.cid
     }
 
-    /// A value that was stored or received. [`Value::check`] checks whether it is valid.
+    /// Rebuilds a value that was stored or received. Use [`Value::check`] to validate it.
     pub fn from_parts(text: Bytes, cid: Cid) -> Self {
         Self { text, cid, lifetime: None, is_checked: IgnoredInEq(false) }
     }
 
-    /// Sets the time to live. It begins when the value is written. Each replica counts it by its
-    /// own clock, so no two clocks have to agree. Times are rounded to milliseconds, from 1 ms to
-    /// `MAX_TTL`.
+    /// Sets the time to live, which starts when the value is written. Each replica measures it with
+    /// its own clock, so clocks need not be synchronised. The time is rounded to milliseconds, and
+    /// ranges from 1 ms to `MAX_TTL`.
     #[must_use]
     pub fn with_ttl(mut self, ttl: Duration) -> Self {
         let millis = u64::try_from(ttl.min(MAX_TTL).as_millis()).unwrap_or(u64::MAX);
@@ -265,13 +266,13 @@ impl Value {
         self
     }
 
-    /// The time after which the value expires. None if it never does.
+    /// Returns the time to live, or `None` if the value never expires.
     pub fn ttl(&self) -> Option<Duration> {
         self.lifetime.as_ref().map(|lifetime| Duration::from_millis(lifetime.ttl.get()))
     }
 
-    /// The part of the time to live that was left when the value was read from the store, at least
-    /// 1 ms. None if the value never expires, or was not read from a running peer.
+    /// Returns the remaining time to live as of when the value was read from the store, at least
+    /// 1 ms. Returns `None` if the value never expires, or was not read from a running peer.
     pub fn time_left(&self) -> Option<Duration> {
         match *self.lifetime.as_ref()?.end {
             End::After(left) => Some(left),

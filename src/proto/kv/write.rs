@@ -23,11 +23,11 @@ pub(super) const MAX_ENDED: usize = 4_096;
 
 /// A value with its metadata.
 ///
-/// A key has several versions if their writers had not seen the writes of each other. Such versions
-/// are *siblings*, and stay until a client that has seen them replaces them.
+/// A key has several versions if their writers had not seen each other's writes. These versions are
+/// *siblings*, and remain until a client that has seen them replaces them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Version {
-    /// The write that created it.
+    /// The write that created this version.
     pub dot: Dot,
     /// The writes that the writer had seen. The count for `dot.replica` is in `own` instead, but
     /// that replica's single writes stay in `past.extra`.
@@ -36,7 +36,7 @@ pub struct Version {
     pub own: u64,
     /// Lamport time of the write.
     pub lamport: u64,
-    /// Time of the write by the clock of its replica.
+    /// The time of the write, according to its replica's clock.
     pub at: Time,
     pub value: Value,
 }
@@ -53,8 +53,8 @@ impl Version {
         OVERHEAD + self.past.size() + self.value.text().len()
     }
 
-    /// A version vector with this write and all that its writer had seen. It is shown as the vector
-    /// clock.
+    /// Returns a version vector of this write and everything that its writer had seen. It is
+    /// displayed as the vector clock.
     pub fn clock(&self) -> VersionVector {
         // Old data may have a floor that is no longer kept, and all replicas have to show the same.
         let mut clock = kept_past(&self.past, self.own).bound();
@@ -243,29 +243,29 @@ pub(super) fn sort_versions(versions: &mut [Version]) {
     });
 }
 
-/// One write of a client.
+/// A single write or delete.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Edit {
     pub key: Arc<str>,
-    /// The new value. None deletes the key.
+    /// The new value. `None` deletes the key.
     pub value: Option<Value>,
 }
 
-/// The result of one write of a client.
+/// The result of a single write or delete.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Edited {
-    /// It created the key.
+    /// The write created the key.
     Created(Dot),
-    /// It wrote to an existing key.
+    /// The write updated an existing key.
     Replaced(Dot),
-    /// It deleted a key.
+    /// The key was deleted.
     Deleted(Dot),
-    /// It would have deleted a key that does not exist.
+    /// The key to delete did not exist.
     Absent,
 }
 
 impl Edited {
-    /// The write that was made, if any.
+    /// Returns the write that was applied, if any.
     pub fn dot(&self) -> Option<&Dot> {
         match self {
             Self::Created(dot) | Self::Replaced(dot) | Self::Deleted(dot) => Some(dot),

@@ -18,34 +18,33 @@ use crate::proto::message::claims::{FencingToken, MAX_NAME, MAX_NAMES, NamedClai
 /// The lease of a claim that names none.
 pub const DEFAULT_LEASE: Duration = Duration::from_secs(5);
 
-/// A *claim*: a program's request for a lock. A lock is identified by its name, so it is also
-/// called a *name*.
+/// A program's request for a lock, which the API calls a *claim*. A lock is identified by its name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ClaimRequest {
     pub name: Arc<str>,
     pub lease: Duration,
-    /// How long to wait for the name while somebody else holds it.
+    /// How long to wait for the lock while someone else holds it.
     pub wait: Duration,
 }
 
-/// How the last holder of a name has ended.
+/// How the previous holder of a lock ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum LastHolder {
-    /// The seeds remember none.
+    /// The seeds remember no previous holder.
     #[default]
     Unknown,
-    /// It has released the name itself.
+    /// The holder released the lock.
     Released,
-    /// It has crashed, was cut off, or has run out of time. So it may have left its work half done.
+    /// The holder crashed, was cut off, or ran out of time, so it may have left its work half done.
     Lost,
 }
 
-/// How a claim waits for the writes of the name's last holders
+/// How a lock request waits for the previous holders' writes
 /// ([`Peer::claim_with_data`](crate::Peer::claim_with_data)).
 ///
-/// By default it waits while those writes keep arriving. If they stop, it gets the name, and
-/// [is incomplete](crate::Claim::is_incomplete).
+/// By default it waits as long as those writes keep arriving. If they stop, the lock is granted
+/// anyway, and the grant [is incomplete](crate::Claim::is_incomplete).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct DataWait {
     pub(crate) is_required: bool,
@@ -53,34 +52,34 @@ pub struct DataWait {
 }
 
 impl DataWait {
-    /// The claim is never incomplete. It keeps trying for its whole wait, and then fails with
-    /// [`ClaimError::Behind`].
+    /// Never accepts an incomplete grant. The request keeps trying until its timeout, and then
+    /// fails with [`ClaimError::Behind`].
     #[must_use]
     pub fn required(self) -> Self {
         Self { is_required: true, ..self }
     }
 
-    /// The claim fails with [`ClaimError::Behind`] if the writes take longer than this.
+    /// Makes the request fail with [`ClaimError::Behind`] if the writes take longer than `limit`.
     #[must_use]
     pub fn at_most(self, limit: Duration) -> Self {
         Self { limit: Some(limit.min(MAX_WAIT)), ..self }
     }
 }
 
-/// The writes of a name's last holders that a peer lacks, or may lack.
+/// The writes of a lock's previous holders that a peer is, or may be, missing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct MissingWrites {
     /// Number of writes that are known to be missing. Writes that these depend on may be missing
     /// too.
     pub count: u64,
-    /// The addresses at which those writes were made.
+    /// The addresses of the peers that accepted those writes.
     pub writers: Vec<Addr>,
-    /// The members that may have further writes, and have not answered.
+    /// The members that may have more writes, and have not responded.
     pub silent: Vec<Addr>,
-    /// Whether all members have answered, and none has one of those writes. Waiting then helps only
-    /// if a peer returns with its data.
-    /// [`Claim::give_up_lost_writes`](crate::Claim::give_up_lost_writes) goes on without them.
+    /// Whether all members have responded, and one of those writes is on none of them. Waiting then
+    /// helps only if a peer returns with its data.
+    /// [`Claim::give_up_lost_writes`](crate::Claim::give_up_lost_writes) abandons the lost writes.
     pub are_lost: bool,
     /// Whether they are lost although a member runs at each writer's address. Starting a writer
     /// does not help then.
@@ -225,20 +224,20 @@ pub struct WaitingLine {
 /// The line of each name that has waiters.
 pub type WaitingLines = BTreeMap<Arc<str>, WaitingLine>;
 
-/// Why a name was not granted.
+/// Why a lock was not granted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClaimError {
-    /// Another claim holds the name.
+    /// Someone else holds the lock.
     #[error("{by} holds it")]
     Held {
-        /// The member that holds it. It may be this peer itself.
+        /// The member that holds the lock. It may be this peer.
         by: Addr,
     },
-    /// No quorum of seeds has answered in time.
+    /// No quorum of seeds responded in time.
     #[error("no quorum of seeds has answered; are enough of them running, and upgraded?")]
     NoQuorum,
-    /// The network has no seeds, and so no quorum that could decide.
+    /// The network has no seeds, which locks require.
     #[error("this network has no seeds, and only seeds can grant a name")]
     NoSeeds,
     /// The name is empty or too long.
@@ -250,16 +249,15 @@ pub enum ClaimError {
     /// The peer is leaving, or has stopped.
     #[error("the peer is leaving the network")]
     Leaving,
-    /// The seeds have no room for another name.
+    /// The seeds have no room for another lock.
     #[error("{MAX_NAMES} names are held, and the seeds keep no more; release some")]
     Full,
-    /// The grant that was to be renewed or released has ended, or is one of another peer.
+    /// The grant to renew or release has ended, or belongs to another peer.
     #[error(
         "this peer holds no grant of the name with that token; stop the work, and claim it again"
     )]
     Over,
-    /// The writes of the last holders have not arrived, and the claim's [`DataWait`] waits no
-    /// longer.
+    /// The previous holders' writes did not arrive within the request's [`DataWait`].
     #[error("this peer may lack writes of the last holders: {0}")]
     Behind(MissingWrites),
 }

@@ -73,18 +73,16 @@ pub enum PeerCommand {
     GiveUpAllLostWrites {
         token: u64,
     },
-    /// As [`PeerCommand::Publish`], for a message that waits for no writes and no earlier message.
-    PublishUnordered {
-        token: u64,
-        payload: Bytes,
-    },
     /// Publish these payloads in their order, up to the first that has no room. Answered with
     /// [`ToHost::Accepted`].
     PublishAll {
         request: RequestId,
         payloads: Vec<Bytes>,
+        /// False for messages that wait for no writes and no earlier message.
         is_ordered: bool,
     },
+    /// Send the messages that wait for others to share their batch.
+    SendBatch,
     /// As [`PeerCommand::Tag`], but the changes wait for no writes.
     TagUnordered(TagMap),
     /// The subscribers that want only new messages have all begun at this time or later.
@@ -189,17 +187,18 @@ pub enum ToHost {
     /// A message for the subscribers.
     Delivered(Delivered),
     /// The first payloads of the request have become these messages. `rest` is the reason why the
-    /// others have not.
+    /// others, which are `left`, have not.
     Accepted {
         request: RequestId,
         ids: Vec<MessageId>,
         rest: Result<(), PublishError>,
+        left: Vec<Bytes>,
     },
     /// The peer is about to stop.
     Left(LeaveReport),
 }
 
-/// The data that a peer could not pass to a member that stays, before it stopped.
+/// The data that a peer could not hand over to a remaining member before it stopped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct LeaveReport {
@@ -207,12 +206,13 @@ pub struct LeaveReport {
     pub writes: u64,
     /// Number of messages.
     pub messages: u64,
-    /// Whether another member may stay, and so lack them. False if the whole network stops.
+    /// Whether another member may still be running, and so be missing this data. False if the whole
+    /// network is shutting down.
     pub may_others_stay: bool,
 }
 
 impl LeaveReport {
-    /// Whether everything was passed on.
+    /// Returns whether everything was handed over.
     pub fn is_complete(&self) -> bool {
         self.writes == 0 && self.messages == 0
     }
@@ -236,7 +236,7 @@ into_variant! {
     ToHost::Claim(ClaimReply) ToHost::Call(CallReply)
 }
 
-/// The seeds that a CONFIG lists.
+/// The seeds listed in a CONFIG file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ConfiguredSeeds {
     /// The seeds, in sorted order.
@@ -323,30 +323,21 @@ pub enum SeedChange {
     HoldersMissed(MissedHolders),
 }
 
-/// Why a payload could not be published.
+/// Why a message could not be published.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+#[non_exhaustive]
 pub enum PublishError {
-    /// The payload exceeds `MAX_PAYLOAD`.
-    #[error("payload of {0} bytes is over the limit of {limit}", limit = crate::proto::message::gossip::MAX_PAYLOAD)]
+    /// The topic is longer than 255 bytes.
+    #[error("a topic has 1 to {limit} bytes", limit = crate::proto::message::topic::MAX_TOPIC)]
+    TopicLength,
+    /// The message exceeds 1 MiB. Contains its size in bytes. A topic counts with its length plus 9.
+    #[error("the message has {0} bytes with its topic, which is over the limit of {limit}", limit = crate::proto::message::gossip::MAX_PAYLOAD)]
     TooLong(usize),
     /// The peer is leaving.
     #[error("the peer is leaving the network")]
     Leaving,
-    /// The network has not passed on enough of this peer's earlier messages, or this peer is over
-    /// the rate limit that other peers enforce. The limit is 50,000 messages a second, or 4,500 if
-    /// each needs its own check of a signature.
+    /// The network has not yet forwarded enough of this peer's earlier messages, or this peer is
+    /// over the rate limit that other peers enforce.
     #[error("the peer is busy; try again")]
     Busy,
-}
-
-/// Why a payload could not be published under a topic.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
-#[non_exhaustive]
-pub enum TopicError {
-    /// The topic is empty or too long.
-    #[error("a topic has 1 to {limit} bytes", limit = crate::proto::message::topic::MAX_TOPIC)]
-    Length,
-    /// Publishing failed for a reason unrelated to the topic.
-    #[error(transparent)]
-    Publish(#[from] PublishError),
 }

@@ -18,7 +18,7 @@ pub enum Overlay {
     /// A few peers have many links, and most have few. This suits large networks.
     #[default]
     ScaleFree,
-    /// Every peer links to the oldest member that it can reach. This takes the fewest messages.
+    /// Every peer links to the oldest member that it can reach. This needs the fewest messages.
     Hub,
     /// Every peer links to every other, and no peer forwards messages. This gives the shortest
     /// paths. A message that is lost on its link arrives only by anti-entropy.
@@ -57,7 +57,7 @@ pub(crate) const MAX_WAIT: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// Maximum number of seeds in a network, because a vote identifies its seed by a 16-bit index.
 pub(crate) const MAX_SEEDS: usize = 65_535;
 
-/// Why settings cannot be used, and how to fix them.
+/// Why the settings are invalid, and how to fix them.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidConfig {
@@ -66,12 +66,12 @@ pub enum InvalidConfig {
         "nobody can be reached at {0}; give the IP address and the port at which others can reach this process"
     )]
     Address(Addr),
-    /// The address of a peer is the name of a host.
+    /// A peer's address is a host name.
     #[error(
         "{0} is the name of a host; give the peer's IP address, because other processes cannot look up the name"
     )]
     Name(Addr),
-    /// The address of a seed is not in the list of seeds.
+    /// A seed's address is not in the seed list.
     #[error(
         "{0} is not in the network's list of seeds; add it at every node, or start the seed where it is listed"
     )]
@@ -86,7 +86,7 @@ pub enum InvalidConfig {
         "a history of {0:?} is too long; choose at most 1h, for which other peers keep messages"
     )]
     History(Duration),
-    /// The address of a peer is in the list of seeds.
+    /// A peer's address is in the seed list.
     #[error("{0} is in the network's list of seeds; give the peer another port")]
     IsSeed(Addr),
     /// Membership is voted, but there are no seeds.
@@ -99,7 +99,7 @@ pub enum InvalidConfig {
         "the network has seeds, and membership is not voted; leave the seeds out, or let them decide"
     )]
     SeedsUnasked,
-    /// There are more seeds than votes can identify.
+    /// There are more seeds than a vote can identify.
     #[error("{0} seeds are more than {MAX_SEEDS}; three to seven are enough for any network")]
     TooManySeeds(usize),
     /// A duration that is zero, or longer than `MAX_WAIT`.
@@ -115,7 +115,7 @@ pub enum InvalidConfig {
     Ping {
         /// Time between two pings.
         ping: Duration,
-        /// Silence after which a neighbour is suspected.
+        /// How long a neighbour can be silent before it is suspected.
         suspect: Duration,
     },
     /// The number of links to pick is zero, or more than the maximum.
@@ -140,7 +140,7 @@ pub enum InvalidConfig {
     /// The exponent of the degree distribution is outside the supported range (2, 3].
     #[error("exponent is {0}; give more than 2 and at most 3")]
     Exponent(f64),
-    /// The settings were meant for a peer that is leaving or has stopped.
+    /// The peer that the settings were meant for is leaving or has stopped.
     #[error("the peer is leaving or has stopped; give the settings to its next start")]
     Stopped,
 }
@@ -191,17 +191,17 @@ pub struct SeedConfig {
     pub me: Addr,
     pub network: Network,
     /// Modification time of the file that lists the seeds of `network`, in Unix milliseconds. 0 if
-    /// there is no file. A file newer than the seed list in force requests a reconfiguration.
-    /// A removed seed founds no network until this value changes.
+    /// there is no file. A file that is newer than the active seed list requests a reconfiguration.
+    /// A removed seed does not create a new network until this value changes.
     pub written: u64,
     /// Whether to impose the seed list in `network`, and this seed's registry, without the other
     /// seeds' consent. This is the last resort after a quorum is permanently lost.
     pub forces_new_network: bool,
-    /// Timeout of a probe.
+    /// The timeout for a probe.
     pub probe_timeout: Duration,
     /// The peers' suspect timeout. All reports of the same failure arrive within this time.
     pub suspect_timeout: Duration,
-    /// Maximum number of members. This seed votes against further ones.
+    /// Maximum number of members. This seed votes against admitting more.
     pub max_members: usize,
     /// Maximum number of members per source. A source is an IPv4 address or an IPv6 /64 prefix,
     /// which belongs to one subscriber.
@@ -212,7 +212,7 @@ pub struct SeedConfig {
 }
 
 impl SeedConfig {
-    /// Defaults of docs/reference/options.md.
+    /// Creates settings with the defaults from docs/reference/options.md.
     pub fn new(me: Addr, network: Network) -> Self {
         Self {
             me,
@@ -229,11 +229,11 @@ impl SeedConfig {
         }
     }
 
-    /// Whether a seed can run with these settings.
+    /// Checks that a seed can run with these settings.
     ///
     /// # Errors
     ///
-    /// The first setting that is wrong.
+    /// Returns the first invalid setting.
     pub fn check(&self) -> Result<(), InvalidConfig> {
         check_address(self.me)?;
         if self.network.seeds().len() > MAX_SEEDS {
@@ -270,13 +270,13 @@ impl SeedConfig {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct DetectionConfig {
-    /// Timeout of a probe.
+    /// The timeout for a probe.
     pub probe_timeout: Duration,
-    /// Time between two checks of the neighbours. In a scale-free overlay, each check pings all of
-    /// them. In other overlays, it pings those that would soon be suspected. By default a third of
-    /// the suspect timeout.
+    /// The interval between checks of the neighbours. In a scale-free overlay, each check pings all
+    /// of them. In other overlays, it pings those that would soon be suspected. Defaults to a third
+    /// of the suspect timeout.
     pub ping_interval: Duration,
-    /// Silence after which a neighbour is suspected.
+    /// How long a neighbour can be silent before it is suspected.
     pub suspect_timeout: Duration,
 }
 
@@ -284,19 +284,19 @@ pub struct DetectionConfig {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct BroadcastConfig {
-    /// Time between two generated messages. By default 5 s, as in the [classic
-    /// protocol](crate::classic).
+    /// The interval between generated messages. Defaults to 5 s, as in the
+    /// [course assignments](crate::classic).
     pub gossip_interval: Duration,
-    /// Number of generated messages, or 0 for none. By default 10, as in the
-    /// [classic protocol](crate::classic).
+    /// The number of generated messages, or 0 for none. Defaults to 10, as in the
+    /// [course assignments](crate::classic).
     pub gossip_count: u64,
-    /// Batching delay for pushes to neighbours other than the tree parent. By default zero, which
-    /// pushes each message immediately. A longer time saves messages and increases latency.
+    /// Batching delay for pushes to neighbours other than the tree parent. Defaults to zero, which
+    /// pushes each message immediately. A longer delay saves messages but increases latency.
     pub gather: Duration,
-    /// Whether origins sign their messages and peers check the signatures, over encrypted links. By
-    /// default they do. Otherwise any member could publish in the name of another. Verification
-    /// costs each peer 40 to 70 µs per message. A peer that checks nothing still signs while
-    /// another one checks.
+    /// Whether publishers sign their messages and peers verify the signatures, when links are
+    /// encrypted. Enabled by default. Without signatures, any member can publish in another's name.
+    /// Verification costs each peer 40 to 70 µs per signature. A peer that does not verify still
+    /// signs as long as another peer verifies.
     pub signed: bool,
 }
 
@@ -304,11 +304,11 @@ pub struct BroadcastConfig {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct SyncConfig {
-    /// Time between two rounds of anti-entropy. By default 10 s: a digest takes 32 bytes, and a
-    /// lost message is missing for half of this time on average.
+    /// The interval between anti-entropy rounds. Defaults to 10 s. A digest takes 32 bytes, and a
+    /// lost message stays missing for half the interval on average.
     pub sync_interval: Duration,
-    /// Number of partners in one round. By default 2, because a single one might lack the same
-    /// messages.
+    /// The number of partners per round. Defaults to 2, because a single partner might be missing
+    /// the same messages.
     pub fanout: usize,
 }
 
@@ -318,16 +318,16 @@ pub struct SyncConfig {
 pub struct TopologyConfig {
     /// Which overlay the links form.
     pub overlay: Overlay,
-    /// Number of neighbours that a joining peer chooses. By default 3: the overlay then stays
+    /// The number of neighbours that a joining peer chooses. Defaults to 3, which keeps the overlay
     /// connected when a fifth of the peers die at once (docs/design/overlay.md).
     pub links: usize,
-    /// Maximum number of links that a peer accepts. By default 64. This bounds a hub's share of the
-    /// work. The cap truncates the power-law degree distribution, but that only shows with
+    /// The maximum number of links that a peer accepts. Defaults to 64. This limits a hub's share
+    /// of the work. The cap truncates the power-law degree distribution, but that only shows with
     /// thousands of peers.
     pub max_links: usize,
-    /// Target exponent γ of the overlay's power-law degree distribution. It has to be greater than
-    /// 2 and at most 3. By default 2.5, the middle of the range observed in real networks (Barabási
-    /// and Albert, Science 286, 1999).
+    /// The target exponent γ of the overlay's power-law degree distribution. It must be greater
+    /// than 2 and at most 3. Defaults to 2.5, the middle of the range observed in real networks
+    /// (Barabási and Albert, Science 286, 1999).
     pub exponent: f64,
 }
 
@@ -337,20 +337,20 @@ pub struct TopologyConfig {
 pub struct StoreConfig {
     /// Whether the peer holds a replica at all.
     pub replicates: bool,
-    /// How long a request may wait for this replica to catch up with the client's metadata. By
-    /// default 1 s. A write usually reaches all connected peers sooner, and clients have longer
+    /// How long a request can wait for this replica to catch up with the client's metadata.
+    /// Defaults to 1 s. A write usually reaches all connected peers sooner, and clients have longer
     /// timeouts.
     pub causal_wait: Duration,
-    /// Number of ended replica incarnations that triggers a seal: a write that removes their
-    /// entries from version vectors. By default 4, because each replica keeps all seals.
+    /// The number of ended replica incarnations that triggers a seal: a write that removes their
+    /// entries from version vectors. Defaults to 4, because each replica keeps all seals.
     pub seal_from: usize,
-    /// Maximum bytes of keys, values and metadata in the store. Client writes that would grow the
-    /// store beyond this are refused. By default 1 GiB. A process holds all of it in memory, and a
-    /// refused write is better than a process that is killed for lack of memory. Writes from other
-    /// replicas are always accepted, because all replicas have to hold the same data.
+    /// The maximum size of the store's keys, values and metadata, in bytes. Client writes that
+    /// would grow the store beyond this are rejected. Defaults to 1 GiB. The whole store is held in
+    /// memory, and a rejected write is better than running out of memory. Writes from other
+    /// replicas are always accepted, because all replicas must hold the same data.
     pub max_bytes: usize,
-    /// Maximum characters of a key that a client may write. By default 1,024, which is also the
-    /// most that replicas accept from each other.
+    /// The maximum length of a key that a client can write, in characters. Defaults to 1,024, which
+    /// is also the most that replicas accept from each other.
     pub max_key: usize,
 }
 
@@ -400,16 +400,16 @@ pub struct PeerConfig {
     pub store: StoreConfig,
     /// Key-value labels that describe this peer to all members, such as `role=web`.
     pub tags: TagMap,
-    /// Longest time for which a peer that stops passes its writes and messages to other members; by
-    /// default 25 s. With the leave that follows, that fits the 30 s that Kubernetes allows by
-    /// default.
+    /// How long a peer can spend handing its writes and messages to other members on shutdown.
+    /// Defaults to 25 s, so that the hand-over and the leave fit in the 30 s that Kubernetes allows
+    /// by default.
     pub drain_timeout: Duration,
-    /// Time without progress after which a message, request, tag or grant is delivered although the
-    /// writes or messages before it are missing. By default 5 s, which allows for a repair. With
-    /// zero nothing waits.
+    /// How long a message, request, tag or grant waits without progress for earlier writes or
+    /// messages, before it is delivered anyway. Defaults to 5 s, which leaves time for a repair.
+    /// With zero, nothing waits.
     pub delivery_wait: Duration,
-    /// Time for which this peer keeps messages, and for which it fetches earlier ones when it
-    /// starts or was cut off. The default of an hour is also the most.
+    /// How long this peer keeps messages, and how far back it fetches them at startup or after
+    /// being cut off. The default, one hour, is also the maximum.
     pub history: Duration,
     pub(crate) reader: Reader,
     #[cfg(feature = "planted")]
@@ -431,7 +431,7 @@ macro_rules! setters {
 }
 
 impl PeerConfig {
-    /// Defaults of docs/reference/options.md.
+    /// Creates settings with the defaults from docs/reference/options.md.
     pub fn new(me: Addr, network: Network) -> Self {
         Self {
             me,
@@ -485,8 +485,8 @@ impl PeerConfig {
         store.max_key: usize,
     }
 
-    /// Sets `detection.suspect_timeout`. If the default interval of pings is too long for that
-    /// timeout, the interval becomes a third of the timeout.
+    /// Sets `detection.suspect_timeout`. If the default ping interval is too long for that timeout,
+    /// the interval becomes a third of the timeout.
     #[must_use]
     pub fn suspect_timeout(mut self, suspect_timeout: Duration) -> Self {
         let ping = &mut self.detection.ping_interval;
@@ -540,11 +540,11 @@ impl PeerConfig {
         self
     }
 
-    /// Whether a peer can run with these settings.
+    /// Checks that a peer can run with these settings.
     ///
     /// # Errors
     ///
-    /// The first setting that is wrong.
+    /// Returns the first invalid setting.
     pub fn check(&self) -> Result<(), InvalidConfig> {
         check_address(self.me)?;
         self.check_membership()?;

@@ -1,26 +1,32 @@
 //! A message as the program gets it (docs/design/order.md).
 
+use bytes::Bytes;
+
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 use crate::proto::message::Gossip;
-use crate::proto::message::id::MessageId;
+use crate::proto::message::id::{MessageId, MessageIds};
 
-/// A gossip message handed to the application.
+/// A message, as delivered to a subscriber.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Delivery {
-    /// SHA-256 over origin, incarnation, number, time and payload.
+    /// The message's id, which is the same at every peer.
     pub id: MessageId,
-    /// The payload, and its publisher in [`Gossip::origin`].
-    pub gossip: Gossip,
-    /// The neighbour that passed it on, which need not be its publisher. None for this peer's own
-    /// message.
+    /// The message's topic. Empty if it has none.
+    pub topic: String,
+    /// The bytes that were published.
+    pub payload: Bytes,
+    /// The member that published the message.
+    pub origin: Addr,
+    /// The neighbour that forwarded the message, which is not necessarily its publisher. `None` for
+    /// this peer's own messages.
     pub from: Option<Addr>,
-    /// Set if earlier writes or messages of its publisher are missing. The message has waited for
-    /// those until they stopped arriving
-    /// ([`PeerConfig::delivery_wait`](crate::PeerConfig::delivery_wait)). A message that comes too
-    /// late for its turn is incomplete too. A program that only reads the store need not mind any
-    /// reason but [`Incomplete::Writes`].
+    /// Set if earlier writes or messages from the publisher are missing. The message waited for
+    /// them until they stopped arriving
+    /// ([`PeerConfig::delivery_wait`](crate::PeerConfig::delivery_wait)). A message that arrives
+    /// too late to be delivered in order is also incomplete. A program that only reads the store
+    /// can ignore every reason except [`Incomplete::Writes`].
     pub incomplete: Option<Incomplete>,
 }
 
@@ -28,13 +34,13 @@ pub struct Delivery {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Incomplete {
-    /// Earlier writes of its publisher have not arrived, so a read may give an older value. It may
-    /// be out of turn too.
+    /// The publisher's earlier writes have not arrived, so a read may return an older value. The
+    /// message may also be out of order.
     Writes,
-    /// Those writes are here. But an earlier message of its publisher is missing, or a later one
-    /// was delivered.
+    /// The publisher's earlier writes have arrived, but one of its earlier messages is missing, or
+    /// a later one was already delivered.
     OutOfTurn,
-    /// As `OutOfTurn`, for a message that was published before this peer's start.
+    /// Like `OutOfTurn`, for a message that was published before this peer started.
     Old,
 }
 
@@ -64,10 +70,36 @@ impl Audience {
     }
 }
 
-/// One delivery of a message.
+/// A message or a batch that gossip hands to the host.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct DeliveredGossip {
+    pub id: MessageId,
+    pub gossip: Gossip,
+    /// As [`Delivery::from`].
+    pub from: Option<Addr>,
+    /// As [`Delivery::incomplete`]. It holds for all messages of a batch.
+    pub incomplete: Option<Incomplete>,
+}
+
+impl DeliveredGossip {
+    /// Takes a batch apart. Each message has its own id and number, and no signature.
+    #[cfg_attr(not(any(feature = "programs", feature = "planted")), allow(dead_code))]
+    pub fn messages(&self) -> impl Iterator<Item = Self> {
+        let Self { id, gossip, from, incomplete } = self;
+        let ids = MessageIds::of(gossip, *id);
+        gossip.messages().iter().zip(gossip.number..).map(move |(payload, number)| {
+            let id = ids.id(number, payload);
+            let payload = gossip.payload.slice_ref(payload);
+            let gossip = Gossip { number, payload, signature: None, batch: None, ..*gossip };
+            Self { id, gossip, from: *from, incomplete: *incomplete }
+        })
+    }
+}
+
+/// One delivery of a message or a batch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Delivered {
-    pub message: Delivery,
+    pub message: DeliveredGossip,
     /// The time at which the message has its `age`.
     pub at: Time,
     /// The time of its arrival. It is earlier than `at` if the delivery has waited.
@@ -78,7 +110,7 @@ pub struct Delivered {
 impl Delivered {
     /// The message, if this is its delivery to the subscribers that want all. Each message has one
     /// such delivery.
-    pub fn in_turn(&self) -> Option<&Delivery> {
+    pub fn in_turn(&self) -> Option<&DeliveredGossip> {
         self.audience.has(Audience::WITH_HISTORY).then_some(&self.message)
     }
 }

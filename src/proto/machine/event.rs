@@ -11,19 +11,18 @@ use crate::proto::base::time::Time;
 use crate::proto::membership::change::ChangeKind;
 use crate::proto::membership::registry::Status;
 use crate::proto::message::Records;
-use crate::proto::message::gossip::Gossip;
-use crate::proto::message::topic::{split_topic, topic_of};
+use crate::proto::message::topic::split_topic;
 
 /// How important an event is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Severity {
-    /// It ends the process.
+    /// The process exits.
     Error,
-    /// A user should act on it.
+    /// A user should take action.
     Warn,
-    /// It is part of the normal operation of the network.
+    /// Part of the network's normal operation.
     Info,
-    /// It only matters when looking for a fault.
+    /// Only useful for troubleshooting.
     Debug,
 }
 
@@ -33,6 +32,8 @@ pub enum Severity {
 pub(crate) struct CostlyLines {
     /// The level down to which `gossip received` names the origin. None if it never does.
     pub origins_level: Option<Severity>,
+    /// Whether each message with a topic gets a line even in a batch.
+    pub has_batched_topics: bool,
     /// Whether each copy that is sent, or dropped as a duplicate, gets a line.
     pub has_copies: bool,
     /// Whether each write and delete of a key gets a line.
@@ -43,11 +44,16 @@ impl CostlyLines {
     /// The lines that a log of this level shows.
     pub(crate) fn at(level: Severity) -> Self {
         let is_debug = Severity::Debug <= level;
-        Self { origins_level: Some(level), has_copies: is_debug, has_writes: is_debug }
+        Self {
+            origins_level: Some(level),
+            has_batched_topics: is_debug,
+            has_copies: is_debug,
+            has_writes: is_debug,
+        }
     }
 }
 
-/// One line of the log, without its time, its level and the name of the process.
+/// A log line, without its time, level and process name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[allow(missing_docs)] // the names are the keys that docs/reference/log.md explains
 pub enum Event {
@@ -61,17 +67,17 @@ pub enum Event {
     Vote { on: ChangeKind, peer: Addr, accept: bool, reason: String, incarnation: Incarnation },
     /// A quorum has accepted a registration.
     RegistrationCommitted { peer: Addr, incarnation: Incarnation, votes: usize, of: usize },
-    /// A registration got no quorum.
+    /// A registration did not reach a quorum.
     RegistrationRejected { peer: Addr, votes: usize, of: usize, reason: String },
-    /// This seed proposes a death that the reporters have found.
+    /// This seed proposes a death that `reporters` have detected.
     DeadNodeProposed { peer: Addr, reporters: Vec<Addr>, incarnation: Incarnation },
     /// A quorum has accepted a death.
     DeadNodeCommitted { peer: Addr, votes: usize, of: usize, incarnation: Incarnation },
-    /// A death got no quorum.
+    /// A proposed death did not reach a quorum.
     DeadNodeRejected { peer: Addr, votes: usize, of: usize, reason: String },
     /// A quorum has accepted a leave.
     LeaveCommitted { peer: Addr, votes: usize, of: usize, incarnation: Incarnation },
-    /// A leave got no quorum.
+    /// A leave did not reach a quorum.
     LeaveRejected { peer: Addr, votes: usize, of: usize, reason: String },
     /// The registry has this many members after a change.
     PeerList { size: usize },
@@ -86,7 +92,7 @@ pub enum Event {
     },
     /// A link is up. This peer now has `degree` links.
     NeighbourUp { peer: Addr, degree: usize },
-    /// A link is down, and this peer has `degree` left.
+    /// A link is down. This peer has `degree` links left.
     NeighbourDown { peer: Addr, degree: usize },
     /// This peer has published a message.
     GossipSent { message: Bytes },
@@ -98,14 +104,14 @@ pub enum Event {
     SuspectNotice { peer: Addr, from: Addr },
     /// A suspected member is alive.
     SuspicionRefuted { peer: Addr, by: Addr },
-    /// Witnesses have confirmed that the suspected `peer` does not answer.
+    /// Witnesses have confirmed that the suspected `peer` is not responding.
     PeerLevelConsensus { peer: Addr, witnesses: Vec<Addr> },
-    /// This peer reports a death with this text.
+    /// This peer reports a death with this message.
     DeadNodeMessage { text: String },
     /// This peer's member list now records `peer` as dead.
     DeadNodeConfirmed {
         peer: Addr,
-        /// The seed that reported the death. None in a network without seeds.
+        /// The seed that reported the death. `None` in a network without seeds.
         seed: Option<Addr>,
         votes: usize,
         of: usize,
@@ -114,17 +120,17 @@ pub enum Event {
     /// Another process's clock differs from the local clock.
     ClockSkew {
         peer: Addr,
-        /// By how much its clock is ahead, in milliseconds.
+        /// How far ahead its clock is, in milliseconds.
         ahead: i64,
     },
 
-    /// Something was dropped because of a limit. Machines report each case. The host counts them,
-    /// and writes one line an hour for each kind.
+    /// Something was dropped because of a limit. The protocol reports every occurrence. The node
+    /// counts them, and logs one line an hour for each kind.
     OverLimit {
         limit: Limit,
         /// The sender of the dropped item, if known.
         from: Option<Addr>,
-        /// Number of cases.
+        /// Number of occurrences.
         times: u64,
     },
 
@@ -168,16 +174,16 @@ impl Event {
         Event::Note { severity: self.severity(), what, keys: keys.collect() }
     }
 
-    /// The line about a received message. It names the origin if a log of `origins_level` shows it.
+    /// The line about a received message. It names the origin if the log shows it.
     /// [`Event::GossipReceived`] has no field for that, but costs nothing until it is written.
-    pub(crate) fn received(message: &Gossip, from: Addr, origins_level: Option<Severity>) -> Self {
-        let severity = severity_of_gossip(&message.payload);
-        if origins_level.is_none_or(|level| level < severity) {
-            return Event::GossipReceived { message: message.payload.clone(), from };
+    pub(crate) fn received(message: Bytes, origin: Addr, from: Addr, lines: CostlyLines) -> Self {
+        let severity = severity_of_gossip(&message);
+        if lines.origins_level.is_none_or(|level| level < severity) {
+            return Event::GossipReceived { message, from };
         }
 
-        let fields = gossip(&message.payload).into_iter().map(|(key, value)| (key, value.text()));
-        let addresses = [("from", from.to_string()), ("origin", message.origin.to_string())];
+        let fields = gossip(&message).into_iter().map(|(key, value)| (key, value.text()));
+        let addresses = [("from", from.to_string()), ("origin", origin.to_string())];
         Event::Note { severity, what: "gossip received", keys: fields.chain(addresses).collect() }
     }
 
@@ -222,11 +228,11 @@ pub enum Field<'a> {
     Number(u64),
     /// Number of votes and number of eligible voters, shown as `2/3`.
     Votes(usize, usize),
-    /// Any text.
+    /// Any string.
     Text(Cow<'a, str>),
     /// Addresses, in order.
     Addrs(Cow<'a, [Addr]>),
-    /// A published payload. It is cut if it is long.
+    /// A published payload. Long payloads are truncated.
     Payload(&'a [u8]),
 }
 
@@ -312,9 +318,9 @@ impl fmt::Display for Field<'_> {
 
 /// The fields of a message: its payload, and its topic if it has one.
 fn gossip(message: &Bytes) -> Vec<(&'static str, Field<'_>)> {
-    match topic_of(message) {
-        None => vec![("message", Field::Payload(message))],
-        Some((topic, payload)) => vec![
+    match split_topic(message) {
+        (None, payload) => vec![("message", Field::Payload(payload))],
+        (Some(topic), payload) => vec![
             ("topic", Field::Text(topic.into())),
             ("bytes", Field::Text(payload.len().to_string().into())),
         ],
@@ -324,7 +330,7 @@ fn gossip(message: &Bytes) -> Vec<(&'static str, Field<'_>)> {
 /// The level of the line about a message. One with a topic is an application's data, so it is
 /// logged only for debugging, and without its text.
 fn severity_of_gossip(message: &[u8]) -> Severity {
-    if split_topic(message).is_some() { Severity::Debug } else { Severity::Info }
+    if split_topic(message).0.is_some() { Severity::Debug } else { Severity::Info }
 }
 
 /// Whether a character makes a value need quotes in a log line.

@@ -73,7 +73,7 @@ impl MemberDiff {
     }
 }
 
-/// A change of the network, for an embedding program.
+/// A membership change, as reported to a program that embeds a peer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum MemberEvent {
     /// A quorum of seeds has this peer in its registry. Without seeds: this peer's replica has
@@ -81,11 +81,11 @@ pub enum MemberEvent {
     Registered,
     /// A member joined, or came back in a later incarnation.
     Joined(Addr, Incarnation),
-    /// A member left of its own accord or, without seeds, was removed by an operator.
+    /// A member left gracefully or, without seeds, was removed by an operator.
     Left(Addr),
-    /// The seeds committed a member dead or, without seeds, peers found it dead.
+    /// The seeds voted a member dead or, without seeds, peers found it dead.
     Dead(Addr),
-    /// The seeds have lost or dropped this member's record, and it does not answer.
+    /// The seeds have lost or dropped this member's record, and the member is not responding.
     Forgotten(Addr),
     /// This peer suspects a member.
     Suspected(Addr),

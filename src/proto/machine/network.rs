@@ -36,7 +36,7 @@ pub(crate) const MAX_NAMED: usize = 32;
 /// The network that this process belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Network {
-    /// Its name. Networks with different names refuse each other.
+    /// The network's name. Networks with different names reject each other.
     pub name: String,
     /// The lists by number. The last one is in force, unless this process lacks a later one.
     lists: BTreeMap<u64, DigestedList>,
@@ -103,7 +103,7 @@ struct Hint {
 pub const DEFAULT_NETWORK: &str = "rumormill";
 
 impl Network {
-    /// A network with this name and these seeds, in any order.
+    /// Creates a network with this name and these seeds, in any order.
     pub fn new(name: impl Into<String>, seeds: impl IntoIterator<Item = Addr>) -> Self {
         let first = DigestedList::of(SeedList::first(seeds));
         Self {
@@ -121,13 +121,13 @@ impl Network {
         }
     }
 
-    /// A network without seeds. Its members are fixed, or peers exchange them
+    /// Creates a network without seeds. Its member list is either fixed or exchanged between peers
     /// ([`PeerConfig::membership`](super::config::PeerConfig::membership)).
     pub fn without_seeds(name: impl Into<String>) -> Self {
         Self::new(name, [])
     }
 
-    /// Pins a seed's identity. A process with any other identity is refused at that address.
+    /// Pins a seed's identity. A process with any other identity is rejected at that address.
     #[must_use]
     pub fn with_identity(mut self, seed: Addr, identity: Identity) -> Self {
         self.config.identities.retain(|(named, _)| *named != seed);
@@ -136,12 +136,13 @@ impl Network {
         self
     }
 
-    /// The identity of the seed at this address, if it is in the settings or in the list in force.
+    /// Returns the identity of the seed at this address, if the settings or the active seed list
+    /// contain it.
     pub fn identity(&self, seed: &Addr) -> Option<Identity> {
         self.pin_of(seed).or_else(|| self.list().identities.get(seed).copied())
     }
 
-    /// Whether seeds decide on the members.
+    /// Returns whether seeds decide on membership.
     pub fn has_seeds(&self) -> bool {
         !self.seeds().is_empty()
     }
@@ -151,7 +152,7 @@ impl Network {
         &self.list().seeds
     }
 
-    /// ⌊n/2⌋+1 of the n seeds in force, reachable or not.
+    /// Returns the quorum size: ⌊n/2⌋+1 of the n active seeds, reachable or not.
     pub fn quorum(&self) -> usize {
         self.list().quorum()
     }

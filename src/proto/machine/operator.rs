@@ -8,23 +8,24 @@ use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::write::Version;
 use crate::proto::message::id::MessageId;
 
-/// A command of an operator.
+/// An operator command.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum OperatorCommand {
-    /// Request data of another peer.
+    /// Request data from another peer.
     Ask {
-        /// The peer that gets the request.
+        /// The peer to ask.
         peer: Addr,
         /// The requested data.
         topic: Topic,
     },
-    /// Begin a round of anti-entropy now.
+    /// Start a round of anti-entropy now.
     Sync,
-    /// Without seeds: add this peer to the network, whether or not it runs yet.
+    /// Without seeds: add this peer to the network, even if it is not running yet.
     Admit(Addr),
     /// Without seeds: remove this peer from the network.
     Remove(Addr),
-    /// With seeds: report this member as dead without any evidence, to show what they do then.
+    /// With seeds: report this member as dead without any evidence, to demonstrate how the seeds
+    /// react.
     Accuse(Addr),
 }
 
@@ -44,13 +45,13 @@ pub enum Topic {
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum OperatorReply {
-    /// The answer of the other peer, or why there is none.
+    /// The other peer's response, or the reason why there is none.
     Asked(Result<Holding, String>),
-    /// A comparison with this many peers has begun.
+    /// A comparison with this many peers has started.
     Synced(usize),
     /// The peer was added.
     Admitted,
-    /// The peer to add was a member already.
+    /// The peer to add was already a member.
     AlreadyMember,
     /// The peer was removed.
     Removed,
@@ -58,30 +59,30 @@ pub enum OperatorReply {
     Accused,
     /// The peer to remove or to accuse was not a member.
     NoMember,
-    /// This peer cannot do that: it has seeds and the command needs none, or the reverse, or the
-    /// members are fixed.
+    /// The command does not apply to this peer: it needs seeds and the network has none, or the
+    /// reverse, or the member list is fixed.
     NotOurs,
 }
 
-/// Data of a peer, as it reports it.
+/// Data that a peer has reported.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Holding {
-    /// The versions of a key. The default version to display comes first. Empty if there is no such
-    /// key.
+    /// The versions of a key. The version to display by default comes first. Empty if the key does
+    /// not exist.
     Versions(Vec<Version>),
-    /// Its keys, in order.
+    /// The peer's keys, in order.
     Keys(Vec<Arc<str>>),
-    /// The writes that it has seen.
+    /// The writes that the peer has seen.
     Writes(VersionVector),
     /// The arrival of a message.
     Arrival(Arrival),
 }
 
-/// Time at which a message arrived at a peer, by the clock of that peer.
+/// When a message arrived at a peer, according to that peer's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Arrival {
-    /// None if the peer does not hold the message.
+    /// `None` if the peer does not hold the message.
     pub received: Option<Time>,
-    /// Time of the answer.
+    /// The time of the response.
     pub now: Time,
 }

@@ -4,15 +4,15 @@
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
 
-/// Whether a node is ready for use, and why.
+/// Whether a node is ready, and why.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Readiness {
     pub ready: bool,
-    /// The reason in words.
+    /// The reason, in human-readable form.
     pub reason: String,
     /// Number of connected seeds. A seed counts itself.
     pub seeds_reachable: usize,
-    /// Number of seeds in force.
+    /// Number of seeds in the active seed list.
     pub of: usize,
 }
 

@@ -6,18 +6,18 @@ use super::registry::Status;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
 
-/// A seed's bootstrap *stage*: whether its registry is known to hold every change confirmed to a
+/// A seed's bootstrap *stage*: whether its registry is known to hold every change acknowledged to a
 /// peer. The value is persisted. A seed that has lost its disk is [`BootstrapStage::Fresh`] again.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub enum BootstrapStage {
-    /// Its disk is empty. It may be new, or may have lost its data.
+    /// The seed's disk is empty. It may be new, or may have lost its data.
     #[default]
     Fresh,
-    /// It has reached a quorum of seeds, itself included, none of which had ever voted.
+    /// The seed has reached a quorum of seeds, counting itself, none of which had ever voted.
     Founding,
-    /// It holds every confirmed change, and votes.
+    /// The seed holds every acknowledged change, and votes.
     Voting,
 }
 
@@ -72,12 +72,12 @@ pub struct LinkReport {
     pub neighbours: Vec<Addr>,
 }
 
-/// The kind of a change of one record.
+/// The kind of change to a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum ChangeKind {
     /// The peer joins, or rejoins.
     Join,
-    /// The peer leaves of its own accord.
+    /// The peer leaves gracefully.
     Leave,
     /// The peer is dead.
     Dead,
@@ -112,7 +112,7 @@ impl ChangeKind {
     }
 }
 
-/// A proposed change of one record.
+/// A proposed change to one record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Change {
     pub kind: ChangeKind,
@@ -120,8 +120,8 @@ pub struct Change {
     pub peer: Addr,
     /// The incarnation of that peer.
     pub incarnation: Incarnation,
-    /// Time at which the proposer received the request, in Unix milliseconds. For a join this
-    /// becomes the time of joining.
+    /// When the proposer received the request, in Unix milliseconds. For a join, this becomes the
+    /// join time.
     pub at: u64,
     /// For a death, the peers that reported it. For a leave caused by a move, the member's new
     /// address. Empty for a leave that the member requested.

@@ -44,11 +44,11 @@ pub(crate) const RETENTION: Duration = Duration::from_secs(86_400);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
-    /// It is a member.
+    /// The peer is a member.
     Alive,
-    /// It left of its own accord or, without seeds, was removed by an operator.
+    /// The peer left gracefully or, without seeds, was removed by an operator.
     Left,
-    /// The seeds voted it dead or, without seeds, peers found it dead.
+    /// The seeds voted the peer dead or, without seeds, peers found it dead.
     Dead,
 }
 
@@ -97,10 +97,10 @@ fn read_indices<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SeedIndice
 pub struct Facts {
     pub incarnation: Incarnation,
     pub status: Status,
-    /// Time at which this change was requested, in Unix milliseconds. In an alive record, this is
-    /// the time of joining.
+    /// When this change was requested, in Unix milliseconds. In an alive record, this is the join
+    /// time.
     pub at: u64,
-    /// Number of the seed list that was in force when the change was voted on.
+    /// The number of the seed list that was active when the change was voted on.
     pub list: u64,
     /// The seeds that accepted the change, by their index in that list, ascending.
     #[serde(deserialize_with = "read_indices")]
@@ -140,15 +140,15 @@ impl Record {
         }
     }
 
-    /// A changed copy of the record. Other clones stay as they are.
+    /// Returns a modified copy of the record. Other clones are not affected.
     #[must_use]
     pub fn with(mut self, change: impl FnOnce(&mut Facts)) -> Self {
         change(Arc::make_mut(&mut self.0));
         self
     }
 
-    /// A record without signatures and identity: over plain links, or without seeds. Its votes were
-    /// given under the first seed list.
+    /// Creates a record without signatures or identity, as used over plain links or without seeds.
+    /// Its votes were cast under the first seed list.
     pub fn plain(
         incarnation: Incarnation,
         status: Status,

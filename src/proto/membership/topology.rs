@@ -14,7 +14,7 @@ use crate::proto::base::address::Addr;
 /// A peer in the graph.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 pub struct TopologyNode {
-    /// Address at which it listens.
+    /// The peer's address.
     pub address: Addr,
     /// Number of links that both ends report.
     pub degree: usize,
@@ -22,7 +22,7 @@ pub struct TopologyNode {
     pub status: Status,
 }
 
-/// The graph.
+/// The overlay graph.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize)]
 pub struct Topology {
     /// All peers in the registry, by address. Those that are gone have no links.

@@ -35,15 +35,15 @@ pub(crate) const REPEAT: Duration = Duration::from_millis(200);
 /// Minimum time in which a quorum has to answer, also if the caller does not wait for the name.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// One entry in the list of held names.
+/// An entry in the list of held locks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct NamedClaim {
     pub name: Arc<str>,
-    /// The fencing token of the latest grant. It rises with each grant of the name.
+    /// The fencing token of the latest grant. It increases with each grant of the lock.
     pub token: u64,
-    /// None once the name is free again.
+    /// `None` once the lock is free again.
     pub holder: Option<Addr>,
-    /// Milliseconds until the lease ends, unless the holder renews it.
+    /// Milliseconds until the lease expires, unless the holder renews it.
     pub lease: u64,
 }
 

@@ -44,7 +44,7 @@ pub enum Custody {
     /// this much time.
     History(Duration),
     /// Comes before `Inspection::Writes`: the sender has started with its disk, and so has all
-    /// writes of its address.
+    /// writes of the holders at its address.
     Recovered,
     /// The sender has restarted, and requests the time that these values have left.
     AskTimeLeft(Samples),
@@ -64,6 +64,9 @@ pub enum Custody {
     Newcomer,
     /// The sender has received or merged another part of a snapshot. Since protocol version 18.
     TakingSnapshot,
+    /// As `Unconfirmed`, for the writes of any replica. They may be on no disk at all. Since
+    /// protocol version 18.
+    Unwritten(Dot),
 }
 
 /// A hash of a write, which tells it from another write with the same dot.

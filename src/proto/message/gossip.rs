@@ -2,11 +2,13 @@
 //! the overlay, and `AntiEntropy` compares the messages that two peers hold. The layout of these
 //! types is part of the protocol (docs/protocol.md).
 
+use std::num::NonZeroU16;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::batch::{Packed, count_in, surcharge};
 use crate::proto::base::address::{Addr, Incarnation};
 pub use crate::proto::base::runs::Runs;
 use crate::proto::base::signature::Signature;
@@ -19,7 +21,10 @@ pub const MAX_PAYLOAD: usize = 1 << 20;
 /// the age with its own monotonic clock.
 pub const MAX_AGE: Duration = Duration::from_secs(3_600);
 
-/// A gossip message as it is sent.
+/// A message as it is sent, or a [batch](super::batch) of messages.
+///
+/// Gossip treats a batch as one message. Announcements, offers and requests name it by the number
+/// of its first message.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Gossip {
     /// The member that published it.
@@ -28,7 +33,8 @@ pub struct Gossip {
     /// The member's present incarnation may be higher, because it rises without a restart too, as
     /// after a freeze.
     pub life: Incarnation,
-    /// 1 for the first message of that run, then 2, and so on.
+    /// 1 for the first message of that run, then 2, and so on. A batch has the number of its first
+    /// message.
     pub number: u64,
     /// Time of publication, in milliseconds after `life`, which is a Unix time in milliseconds.
     pub offset: i64,
@@ -39,6 +45,32 @@ pub struct Gossip {
     pub payload: Bytes,
     /// Signature of the origin. None over plain links. Not part of the message's identity.
     pub signature: Option<Box<Signature>>,
+    /// The number of messages, if this is a batch. On a link it travels in
+    /// [`Ordered::Batch`](super::order::Ordered::Batch).
+    #[serde(skip)]
+    pub batch: Option<NonZeroU16>,
+}
+
+impl Gossip {
+    /// Number of its messages.
+    pub fn count(&self) -> u64 {
+        count_in(self.batch) as u64
+    }
+
+    /// The number after that of its last message.
+    pub fn end(&self) -> u64 {
+        self.number.saturating_add(self.count())
+    }
+
+    /// Its messages.
+    pub fn messages(&self) -> Packed<'_> {
+        Packed::new(&self.payload, count_in(self.batch))
+    }
+
+    /// The bytes that its messages count against limits.
+    pub(crate) fn weight(&self) -> usize {
+        self.payload.len() + surcharge(count_in(self.batch))
+    }
 }
 
 /// Short name of an origin in one incarnation: the first 8 bytes of SHA-256 over both.

@@ -28,9 +28,9 @@ pub struct NeededWrites {
     pub lost_holders: Vec<Addr>,
     /// Whether some holder is unknown, so that each write of each member is needed.
     pub all: bool,
-    /// For some writers, the first write of `past` that still waited for the disk at the release.
-    /// It and the later ones are *unconfirmed*: they may never have been confirmed, so they are
-    /// needed only while a member has them.
+    /// For some writers, the first write of `past` that was not known to be on a disk at the
+    /// release. It and the later ones are *unconfirmed*: they may never have been confirmed, so
+    /// they are needed only while a member has them.
     ///
     /// The messages and the registry keep this field beside the others.
     #[serde(skip)]
@@ -71,6 +71,15 @@ impl NeededWrites {
         !needed.is_empty()
     }
 
+    /// The writes of `past` that are known to be on a disk.
+    pub(crate) fn confirmed(&self) -> VersionVector {
+        let counts = self.past.iter().map(|(replica, count)| match self.unconfirmed.get(replica) {
+            0 => (replica.clone(), count),
+            first => (replica.clone(), count.min(first - 1)),
+        });
+        counts.collect()
+    }
+
     /// Leaves in `unconfirmed` only the writes of `past`.
     pub(crate) fn forget_needless_notes(&mut self) {
         self.unconfirmed.retain(|replica, first| first <= self.past.get(replica));
@@ -95,6 +104,15 @@ impl NeededWrites {
             && is_past(&self.unconfirmed)
             && self.lost_holders.len() <= MAX_LOST_HOLDERS
     }
+}
+
+/// The first writes that may be on no disk. `firsts` are the first ones that wait for the disk of
+/// some replica, and the `confirmed` ones are known to be on another disk.
+pub(crate) fn first_on_no_disk(firsts: &VersionVector, confirmed: &VersionVector) -> VersionVector {
+    let beyond_confirmed = firsts.iter().map(|(replica, first)| {
+        (replica.clone(), first.max(confirmed.get(replica).saturating_add(1)))
+    });
+    beyond_confirmed.collect()
 }
 
 /// How a holder has given a name up.

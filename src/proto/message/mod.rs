@@ -3,8 +3,8 @@
 //! A connection opens with a [`Hello`], and the other side returns a [`Response`]. After a
 //! welcome, [`Envelope`]s flow both ways. Only `net::codec` converts them to bytes (SECURITY.md).
 
+pub mod batch;
 mod breach;
-pub mod burst;
 pub mod call;
 pub mod claims;
 pub mod custody;
@@ -30,13 +30,11 @@ pub mod tags;
 pub(crate) mod topic;
 mod transport;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::breach::Breach;
-use self::burst::Burst;
 use self::call::Call;
 pub use self::claims::Claims;
 use self::claims::{ToClaimant, ToVoter};
@@ -52,6 +50,7 @@ use self::needs::NeedyMember;
 use self::order::Ordered;
 pub use self::peer::{Detection, Members, Parting};
 use self::progress::Progress;
+pub use self::retired::Burst;
 pub(crate) use self::retired::Retired;
 #[cfg(feature = "planted")]
 pub use self::seed::Round;
@@ -109,8 +108,8 @@ pub enum Envelope {
     KeyProof(Vec<[u8; 16]>),
     /// Keeps the seed lists of all nodes equal.
     ListNews(ListNews),
-    /// Vouches for the gossip messages that follow.
-    Burst(Arc<Burst>),
+    /// Only protocol 17 sends this, and it is ignored.
+    Burst(Box<Burst>),
     /// The probe that `ProbeMe` has requested has failed.
     NotReached { address: address::Addr, incarnation: address::Incarnation },
     /// The sender has no room for a comparison now, and closes the connection.
@@ -228,12 +227,14 @@ impl From<Ordered> for Envelope {
 }
 
 impl Envelope {
-    /// The gossip message in this envelope.
+    /// The message or batch of gossip in this envelope.
     pub fn gossip(&self) -> Option<&Gossip> {
         match self {
             Self::Base(Message::Broadcast(Broadcast::Gossip(gossip))) => Some(gossip),
             Self::Ordered(message) => match &**message {
-                Ordered::Gossip(gossip, _) | Ordered::Unordered(gossip) => Some(gossip),
+                Ordered::Gossip(gossip, _)
+                | Ordered::Unordered(gossip)
+                | Ordered::Batch(gossip, ..) => Some(gossip),
                 _ => None,
             },
             _ => None,

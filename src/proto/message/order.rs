@@ -1,10 +1,12 @@
 //! The messages that name their [past](Ordered) (docs/design/order.md).
 
+use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::batch::Packed;
 use super::call::Call;
 use super::gossip::{Gossip, Tag};
 use super::tags::TaggedMember;
@@ -64,6 +66,8 @@ pub enum Ordered {
     /// The lower numbers of this origin are older than the age in `WantsNew`. It precedes an offer
     /// of them.
     FirstNew(Tag, u64),
+    /// A batch, with the number of its messages. Since protocol version 18.
+    Batch(Gossip, NonZeroU16, VersionVector),
 }
 
 /// When a receiver shows the tags of a member. The name of a tag is *prompt* if its last change was
@@ -121,6 +125,9 @@ impl Ordered {
     pub(crate) fn is_sane(&self) -> bool {
         match self {
             Self::Gossip(_, past) | Self::Call(_, past) => is_own_past(past),
+            Self::Batch(gossip, count, past) => {
+                is_own_past(past) && Packed::is_valid(&gossip.payload, count.get().into())
+            }
             Self::Tags(tagged) => tagged.iter().all(|(_, past)| is_own_past(past)),
             Self::PromptTags(tagged) => tagged
                 .iter()

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::gossip::{Runs, Tag};
 use super::retired::Retired;
 use crate::proto::base::address::{Addr, Incarnation};
-use crate::proto::base::version_vector::VersionVector;
+use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::{Dot, VersionVector};
 
 /// A message that controls the flow of gossip over one link.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -40,6 +41,8 @@ pub enum Signal {
     RoundTrip(Duration),
     /// The sender's own link or processor limits it, or no longer does.
     Limited(Option<RateLimit>),
+    /// Whether the receiver is the sender's *standby*, which announces messages to it at once.
+    Standby(bool),
 }
 
 /// The rate to which a peer's own link or processor limits it.
@@ -113,13 +116,38 @@ pub enum Exchange {
     End,
     /// The sender has no room for the snapshot of this round now.
     NoSnapshot(u64),
+    /// Comes before `Offer`: the sender offers these parts too. Since protocol version 18.
+    OfferedParts(Vec<BatchPart>),
+    /// Comes before `Accept`: the sender has these parts already. Since protocol version 18.
+    HeldParts(Vec<BatchPart>),
+}
+
+/// Maximum number of parts in one message. Each belongs to another writer.
+pub(crate) const MAX_PARTS: usize = 16;
+
+/// A *part*: the first writes of a batch whose end has not arrived. It begins behind the context of
+/// its replica.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct BatchPart {
+    pub last: Dot,
+    /// The time of the batch by its writer's clock.
+    pub written: Time,
 }
 
 impl Exchange {
     pub(crate) fn context(&self) -> Option<&VersionVector> {
         match self {
             Self::Offer(context) | Self::Accept(context) | Self::Decline(context) => Some(context),
-            Self::End | Self::NoSnapshot(_) => None,
+            Self::End | Self::NoSnapshot(_) | Self::OfferedParts(_) | Self::HeldParts(_) => None,
+        }
+    }
+
+    pub(crate) fn is_sane(&self) -> bool {
+        match self {
+            Self::OfferedParts(parts) | Self::HeldParts(parts) => {
+                parts.len() <= MAX_PARTS && parts.iter().all(|part| part.last.is_sane())
+            }
+            _ => self.context().is_none_or(VersionVector::is_sane),
         }
     }
 }

@@ -3,12 +3,7 @@
 //!
 //! The topic is a prefix of the payload, so gossip knows nothing of topics.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-
-use bytes::{BufMut, Bytes, BytesMut};
-
-use crate::proto::base::prefixes::at_prefixes_of;
+use bytes::Bytes;
 
 /// Longest topic in bytes.
 pub(crate) const MAX_TOPIC: usize = 255;
@@ -17,53 +12,29 @@ pub(crate) const MAX_TOPIC: usize = 255;
 const MARK: [u8; 8] = *b"\x00topic\xff\x01";
 
 /// Puts a topic in front of a payload: magic bytes, one byte with the length of the topic, and the
-/// topic. None if the topic is empty or too long.
+/// topic. None if the topic is too long.
+///
+/// An empty topic means that the message has none. Its payload then stays as it is, unless it
+/// begins with the magic bytes itself.
 pub(crate) fn with_topic(topic: &str, payload: &[u8]) -> Option<Bytes> {
-    let length = u8::try_from(topic.len()).ok().filter(|length| *length > 0)?;
-
-    let mut whole = BytesMut::with_capacity(MARK.len() + 1 + topic.len() + payload.len());
-    whole.put_slice(&MARK);
-    whole.put_u8(length);
-    whole.put_slice(topic.as_bytes());
-    whole.put_slice(payload);
-    Some(whole.freeze())
-}
-
-/// Separates the topic from the payload. None if there is no topic.
-pub(crate) fn topic_of(whole: &Bytes) -> Option<(&str, Bytes)> {
-    let (topic, payload) = split_topic(whole)?;
-    Some((topic, whole.slice(whole.len() - payload.len()..)))
-}
-
-/// As [`topic_of`], for borrowed bytes.
-pub(crate) fn split_topic(whole: &[u8]) -> Option<(&str, &[u8])> {
-    let (length, rest) = whole.strip_prefix(&MARK)?.split_first()?;
-    let (topic, payload) = rest.split_at_checked(usize::from(*length))?;
-    let topic = str::from_utf8(topic).ok()?;
-    (!topic.is_empty()).then_some((topic, payload))
-}
-
-/// The topics that a subscriber wants: some by their names, and all that begin with one of the
-/// prefixes.
-#[derive(Debug)]
-pub(crate) struct TopicFilter {
-    pub names: BTreeSet<Arc<str>>,
-    pub prefixes: BTreeMap<Arc<str>, ()>,
-}
-
-impl TopicFilter {
-    pub(crate) fn new(names: &[&str], prefixes: &[&str]) -> Self {
-        Self {
-            names: names.iter().map(|name| Arc::from(*name)).collect(),
-            prefixes: prefixes.iter().map(|prefix| (Arc::from(*prefix), ())).collect(),
-        }
+    let length = u8::try_from(topic.len()).ok()?;
+    if topic.is_empty() && !payload.starts_with(&MARK) {
+        return Some(Bytes::copy_from_slice(payload));
     }
+    Some([&MARK[..], &[length], topic.as_bytes(), payload].concat().into())
+}
 
-    /// Whether a payload has a wanted topic in front.
-    #[cfg_attr(not(feature = "http"), allow(dead_code))]
-    pub(crate) fn matches(&self, whole: &Bytes) -> bool {
-        let Some((topic, _)) = topic_of(whole) else { return false };
-        self.names.contains(topic) || at_prefixes_of(&self.prefixes, topic).next().is_some()
+/// Separates the topic, if there is one, from the payload.
+pub(crate) fn split_topic(whole: &[u8]) -> (Option<&str>, &[u8]) {
+    let split = || {
+        let (length, rest) = whole.strip_prefix(&MARK)?.split_first()?;
+        let (topic, payload) = rest.split_at_checked(usize::from(*length))?;
+        Some((str::from_utf8(topic).ok()?, payload))
+    };
+    match split() {
+        Some(("", payload)) => (None, payload),
+        Some((topic, payload)) => (Some(topic), payload),
+        None => (None, whole),
     }
 }
 
@@ -72,17 +43,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_topic_round_trips_and_other_payloads_have_none() {
-        for (topic, payload) in [("a", &b""[..]), ("jobs/ü", b"hi"), (&"x".repeat(255), &MARK)] {
-            let whole = with_topic(topic, payload).unwrap();
-            assert_eq!(topic_of(&whole), Some((topic, Bytes::copy_from_slice(payload))));
+    fn any_payload_comes_out_unchanged_with_or_without_a_topic() {
+        let longest = "x".repeat(MAX_TOPIC);
+        let like_a_topic = with_topic("jobs", b"hi").unwrap();
+        for topic in ["", "jobs", "é/1", &longest] {
+            for payload in [&b""[..], b"hi", &MARK, &like_a_topic] {
+                let whole = with_topic(topic, payload).unwrap();
+                assert_eq!(split_topic(&whole), ((!topic.is_empty()).then_some(topic), payload));
+            }
         }
-        assert_eq!(with_topic("", b"hi"), None);
-        assert_eq!(with_topic(&"x".repeat(256), b"hi"), None);
+        assert_eq!(with_topic("", b"hi").unwrap(), "hi");
+        assert_eq!(with_topic(&"x".repeat(MAX_TOPIC + 1), b"hi"), None);
+    }
+
+    #[test]
+    fn a_payload_with_a_damaged_topic_has_none() {
         let cut = with_topic("jobs", b"").unwrap().slice(..MARK.len() + 3);
-        let nameless = Bytes::from([&MARK[..], &[0, b'x']].concat());
-        for other in [Bytes::new(), Bytes::from_static(b"1.0:127.0.0.1:1"), cut, nameless] {
-            assert_eq!(topic_of(&other), None, "{other:?}");
+        let not_text = [&MARK[..], b"\x01\xff"].concat();
+        for whole in [&cut[..], &not_text, &MARK] {
+            assert_eq!(split_topic(whole), (None, whole));
         }
     }
 }

@@ -15,8 +15,19 @@ impl Envelope {
     pub(crate) fn since(&self) -> ProtocolVersion {
         match self {
             Self::Rejection(_)
-            | Self::Custody(Custody::Unheard(_) | Custody::Newcomer | Custody::TakingSnapshot)
+            | Self::Flow(Signal::Standby(_))
+            | Self::Exchange(Exchange::OfferedParts(_) | Exchange::HeldParts(_))
+            | Self::Custody(
+                Custody::Unheard(_)
+                | Custody::Newcomer
+                | Custody::TakingSnapshot
+                | Custody::Unwritten(_),
+            )
             | Self::DataDisks(DataDisks::Holds { .. } | DataDisks::LocksUsed) => VERSION_18,
+            Self::Ordered(message) if matches!(**message, Ordered::Batch(..)) => VERSION_18,
+            Self::Needs(members) if members.iter().any(|member| member.need.since() > LOWEST) => {
+                VERSION_18
+            }
             _ => LOWEST,
         }
     }
@@ -55,6 +66,7 @@ impl Envelope {
                 | Signal::Answer(_)
                 | Signal::Evicted(_)
                 | Signal::Stream(_)
+                | Signal::Standby(_)
                 | Signal::Busy
                 | Signal::RoundTrip(_)
                 | Signal::Limited(_) => true,
@@ -64,8 +76,11 @@ impl Envelope {
             },
 
             Self::Exchange(step) => match step {
-                Exchange::Accept(_) | Exchange::Decline(_) => true,
-                Exchange::Offer(_) | Exchange::End | Exchange::NoSnapshot(_) => false,
+                Exchange::Accept(_) | Exchange::HeldParts(_) | Exchange::Decline(_) => true,
+                Exchange::Offer(_)
+                | Exchange::OfferedParts(_)
+                | Exchange::End
+                | Exchange::NoSnapshot(_) => false,
             },
 
             Self::Custody(message) => match message {
@@ -79,6 +94,7 @@ impl Envelope {
                 | Custody::Copied(..)
                 | Custody::Blocked(_)
                 | Custody::Unconfirmed(_)
+                | Custody::Unwritten(_)
                 | Custody::History(_)
                 | Custody::Recovered
                 | Custody::AskTimeLeft(_)
@@ -99,6 +115,7 @@ impl Envelope {
 
             Self::Ordered(message) => match **message {
                 Ordered::Gossip(..)
+                | Ordered::Batch(..)
                 | Ordered::Call(..)
                 | Ordered::Tags(_)
                 | Ordered::Unordered(_)

@@ -1,20 +1,16 @@
 //! The start of a peer, and the commands of its program.
 
-use bytes::Bytes;
-
 use super::membership::authority::Authority;
 use super::{PeerMachine, failure_detector, inspect};
 #[cfg(feature = "http")]
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
-use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::durability::DeferredAction;
 use crate::proto::kv::request::StoreError;
 use crate::proto::machine::RequestId;
-use crate::proto::machine::commands::{AboutSeeds, PeerCommand, PublishError, ToHost};
+use crate::proto::machine::commands::{AboutSeeds, PeerCommand};
 use crate::proto::machine::event::Event;
 use crate::proto::machine::operator::{OperatorCommand, OperatorReply, Topic};
-use crate::proto::message::id::MessageId;
 
 impl PeerMachine {
     /// Starts all parts of the peer. It is the first input of a run.
@@ -66,11 +62,8 @@ impl PeerMachine {
     /// Passes a command of the program to the part that executes it.
     pub(super) fn command(&mut self, command: PeerCommand) {
         match command {
-            // Messages and tags carry the past of this peer: its writes, which receivers have to
-            // get first.
-            PeerCommand::Publish { token, payload } => {
-                self.publish(token, payload, Some(self.replica.own_past()))
-            }
+            PeerCommand::Publish { token, payload } => self.publish(token, payload),
+            // Tags carry the past of this peer: its writes, which receivers have to get first.
             PeerCommand::Tag(tags) => {
                 self.tags.change(&mut self.cx, tags, Some(self.replica.own_past()))
             }
@@ -83,7 +76,10 @@ impl PeerMachine {
             PeerCommand::Store(request) => self.store_as_holder(request),
             PeerCommand::StopAwaitingCopies(token) => self.copy_waits.cancel(token),
             PeerCommand::GiveUpLostWrites { held, token } => self.give_up_lost_writes(held, token),
-            PeerCommand::Leave { posted } => self.begin_stop(posted),
+            PeerCommand::Leave { posted } => {
+                self.send_batch();
+                self.begin_stop(posted);
+            }
             // The store moves to another address, so the stop hands no writes over.
             PeerCommand::KeepStore => self.keeps_store = true,
             // Giving up all lost writes is a write, so it needs a replica.
@@ -109,7 +105,7 @@ impl PeerMachine {
                     seedless.resolved(&mut self.cx, name, addresses);
                 }
             }
-            PeerCommand::PublishUnordered { token, payload } => self.publish(token, payload, None),
+            PeerCommand::SendBatch => self.send_batch(),
             PeerCommand::PublishAll { request, payloads, is_ordered } => {
                 self.publish_all(request, payloads, is_ordered)
             }
@@ -137,62 +133,6 @@ impl PeerMachine {
             }
             AboutSeeds::Reached { seed, at } => seeds.lists.reached(&mut self.cx, seed, at),
         }
-    }
-
-    /// Publishes a message of the program. Without a past the message is unordered.
-    fn publish(&mut self, token: u64, payload: Bytes, past: Option<VersionVector>) {
-        let result = self.accept_message(payload, past);
-        self.cx.turn().reply(ToHost::Published { token, result });
-    }
-
-    /// Publishes payloads in their order, up to the first one that is refused. The reply has the
-    /// ids of the published ones, and the reason why the rest were not.
-    fn publish_all(&mut self, request: RequestId, payloads: Vec<Bytes>, is_ordered: bool) {
-        let mut ids = Vec::with_capacity(payloads.len());
-        let mut rest = Ok(());
-        for payload in payloads {
-            // `accept_message` would report a flood at the rate limit. The sender of a list waits
-            // for room and is no flood, so it only gets `Busy`.
-            if self.gossip.is_over_rate(self.cx.now(), 1) {
-                rest = Err(PublishError::Busy);
-                break;
-            }
-
-            let past = is_ordered.then(|| self.replica.own_past());
-            match self.accept_message(payload, past) {
-                Ok(id) => ids.push(id),
-                Err(error) => {
-                    rest = Err(error);
-                    break;
-                }
-            }
-        }
-
-        self.cx.turn().reply(ToHost::Accepted { request, ids, rest });
-    }
-
-    /// Passes a message of the program to gossip, unless this peer stops, or has no room to keep
-    /// the message until its neighbours have it.
-    fn accept_message(
-        &mut self,
-        payload: Bytes,
-        past: Option<VersionVector>,
-    ) -> Result<MessageId, PublishError> {
-        if !self.takes_messages() {
-            return Err(PublishError::Leaving);
-        }
-        if !self.can_keep(self.cx.now(), payload.len(), past.is_some()) {
-            return Err(PublishError::Busy);
-        }
-
-        let id = self.gossip.publish(&mut self.cx.turn(), &mut self.flow, payload, past)?;
-
-        // During a stop, only messages that were posted before it get here. The hand-over counts
-        // them down, and waits for the rest.
-        if let Some(hand_over) = &mut self.hand_over {
-            hand_over.posted_published();
-        }
-        Ok(id)
     }
 
     /// Executes an operator's command, and replies under `token`: at once, or when the data that

@@ -373,10 +373,14 @@ impl Context {
     /// come.
     pub(crate) fn flood(&mut self, from: Option<Conn>, message: Envelope) {
         let mut links = self.links();
-        links.retain(|conn| {
-            Some(*conn) != from && self.connections.version(*conn) >= message.since()
-        });
-        self.turn().send_many(links, message);
+        links.retain(|conn| Some(*conn) != from);
+        self.send_if_understood(links, message);
+    }
+
+    /// Sends a message over those connections whose protocol version has it.
+    pub(crate) fn send_if_understood(&mut self, mut conns: Vec<Conn>, message: Envelope) {
+        conns.retain(|conn| self.connections.version(*conn) >= message.since());
+        self.turn().send_many(conns, message);
     }
 
     /// Whether `peer` is a member or a neighbour. A neighbour counts because its member record may

@@ -84,7 +84,9 @@ pub(super) fn has_second_member(cx: &Context) -> bool {
 
 /// Whether a link to `peer` can bring a copy on another machine.
 pub(super) fn leads_to_other_machine(cx: &Context, peer: &Addr, link: &Neighbour) -> bool {
-    let is_broken = link.is_blocked || link.is_hanging;
+    // If this peer is slow itself, a further link would only add to its load.
+    let is_slower = cx.is_slow(peer) && !cx.is_slow(&cx.me());
+    let is_broken = link.is_blocked || link.is_hanging || is_slower;
     !peer.shares_machine(&cx.me()) && link.replica != NeighbourReplica::Absent && !is_broken
 }
 

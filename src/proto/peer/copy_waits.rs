@@ -111,6 +111,8 @@ pub(super) struct CopyWaits {
     backlog: CopyBacklog,
     /// The link whose report has last ended a wait.
     quickest: Option<Conn>,
+    /// The last write whose confirmation was requested before it was on this peer's disk.
+    requested_ahead: Option<Dot>,
 }
 
 impl CopyWaits {
@@ -145,13 +147,29 @@ impl CopyWaits {
         has_waiting_writer && self.backlog.is_catching_up(now)
     }
 
+    /// Requests the confirmation of the writes up to `last`, which are sent while this peer's disk
+    /// syncs. So their copies may be known when their waits begin.
+    pub(crate) fn request_ahead(&mut self, cx: &mut Context, parts: &Parts<'_>, last: Dot) {
+        if self.awaits_candidate(cx, parts.states) {
+            let mut links = cx.links();
+            links.retain(|conn| parts.replica.feeds.supplies(*conn));
+            cx.turn().send_many(links, Custody::AwaitCopy(last.clone()));
+            self.requested_ahead = Some(last);
+        }
+    }
+
+    /// Whether a new write waits for a candidate.
+    fn awaits_candidate(&self, cx: &Context, states: &PeerStates) -> bool {
+        !self.backlog.skips_waits(cx.now())
+            && CopyRule::of(cx).candidates(cx, states).next().is_some()
+    }
+
     /// Begins the waits of the writes that have reached the disk in this turn. Those that need no
     /// wait are answered.
     pub(crate) fn begin(&mut self, cx: &mut Context, parts: &mut Parts<'_>) {
         let now = cx.now();
         let rule = CopyRule::of(cx);
-        let awaits_candidate =
-            !self.backlog.skips_waits(now) && rule.candidates(cx, parts.states).next().is_some();
+        let awaits_candidate = self.awaits_candidate(cx, parts.states);
         let mut awaited = VersionVector::new();
         let mut needs_all = false;
 
@@ -195,6 +213,9 @@ impl CopyWaits {
             self.waiting.insert(token, wait);
         }
 
+        if !needs_all && let Some(requested) = &self.requested_ahead {
+            awaited.remove_up_to(&requested.replica, requested.count);
+        }
         let mut links = cx.links();
         links.retain(|conn| needs_all || parts.replica.feeds.supplies(*conn));
         request_confirmation(cx, &links, &awaited);

@@ -10,14 +10,15 @@ use super::leave_hand_over::{self, LeaveHandOver};
 use super::order::DeliveryOrder;
 use super::overlay::neighbours::NeighbourReplica;
 use crate::proto::base::address::Addr;
+use crate::proto::base::planted::Flaw;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::base::{advice, replica_name};
 use crate::proto::flow::OpenPaths;
 use crate::proto::kv::key_life::KeyLife;
 use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::{Conn, Remote};
+use crate::proto::message::Breach;
 use crate::proto::message::custody::{Custody, PeerState, ReplicaState};
-use crate::proto::message::{Breach, Envelope};
 
 impl PeerMachine {
     /// Number of writes at this peer's address that no other replica is known to have on disk.
@@ -94,10 +95,8 @@ impl PeerMachine {
 
     /// Reports over a new link that this replica has never had the data. The state has to follow.
     pub(super) fn send_if_newcomer(&mut self, conn: Conn) {
-        let message = Envelope::from(Custody::Newcomer);
-        let is_newcomer = self.cx.config.store.replicates && !self.data.has_had_data();
-        if is_newcomer && self.cx.connections.version(conn) >= message.since() {
-            self.cx.turn().send(conn, message);
+        if self.cx.config.store.replicates && !self.data.has_had_data() {
+            self.cx.send_if_understood(vec![conn], Custody::Newcomer.into());
         }
     }
 
@@ -134,6 +133,23 @@ impl PeerMachine {
             paths.eager.push(quickest);
         }
         paths
+    }
+
+    /// Sends the writes that do not wait for this peer's disk, and requests their copies.
+    pub(super) fn push_own_writes(&mut self) {
+        // Only tests plant flaws, to show that the checkers find them.
+        if self.cx.config.flaw() == Flaw::SkipsSync {
+            let paths = self.paths_of_own_writes();
+            self.replica.persisted(&mut self.cx.turn(), &self.flow.uplink, u64::MAX, &paths);
+        }
+
+        if self.replica.disk.has_due_push() {
+            let paths = self.paths_of_own_writes();
+            self.replica.push_due(&mut self.cx.turn(), &self.flow.uplink, &paths);
+        }
+        if let Some(last) = self.replica.disk.sent_ahead.take() {
+            self.with_copy_waits(|waits, cx, parts| waits.request_ahead(cx, parts, last));
+        }
     }
 
     /// Counts a neighbour's receipt or ping as progress of this peer's writes, if those are still
@@ -273,7 +289,9 @@ impl PeerMachine {
                 self.replica.on_version_list(&mut self.cx.turn(), conn, *list)
             }
             // These are parts of the answer to `Inspection::AskWrites`, which does not use a link.
-            Custody::Unconfirmed(_) | Custody::Recovered => return Err(Breach),
+            Custody::Unconfirmed(_) | Custody::Unwritten(_) | Custody::Recovered => {
+                return Err(Breach);
+            }
 
             // A client waits for copies of a write: at the neighbour, or at this peer.
             Custody::AwaitCopy(dot) | Custody::Copied(dot) if !dot.is_sane() => return Err(Breach),

@@ -8,9 +8,9 @@ use super::order::{DeliveryOrder, Due, Sources};
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::request::{ClientRequest, StoreError};
 use crate::proto::machine::{Conn, Remote};
-use crate::proto::message::Breach;
 use crate::proto::message::call::Call;
 use crate::proto::message::order::{Ordered, TagOrder};
+use crate::proto::message::{Breach, Gossip};
 
 impl PeerMachine {
     /// Number of incomplete deliveries of each kind.
@@ -113,6 +113,10 @@ impl PeerMachine {
             (Session::Neighbour(_) | Session::Sync { .. }, Ordered::Gossip(gossip, past)) => {
                 return self.gossip_received(conn, gossip, Some(past));
             }
+            (Session::Neighbour(_) | Session::Sync { .. }, Ordered::Batch(gossip, count, past)) => {
+                let batch = Gossip { batch: Some(count), ..gossip };
+                return self.gossip_received(conn, batch, Some(past));
+            }
             (Session::Neighbour(_) | Session::Sync { .. }, Ordered::Unordered(gossip)) => {
                 return self.gossip_received(conn, gossip, None);
             }
@@ -182,6 +186,10 @@ impl PeerMachine {
             // The hand-over would not cover the write.
             self.cx.turn().stored(token, Err(StoreError::Stopped));
         } else {
+            if client.request.writes() {
+                // A peer of protocol 17 takes each received write for one that is on a disk.
+                self.replica.holds_writes = self.claims.has_grant() || !self.are_all_upgraded();
+            }
             let paths = self.paths();
             self.replica.on_request(&mut self.cx.turn(), client, &paths);
         }

@@ -3,8 +3,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use super::PeerMachine;
 use super::connections::Session;
 use super::copy_waits;
@@ -71,19 +69,6 @@ impl PeerMachine {
     /// The longest round trip to a neighbour, without waits in queues.
     pub fn longest_distance(&self) -> Option<Duration> {
         self.cx.neighbours.values().filter_map(|neighbour| neighbour.round_trip()).max()
-    }
-
-    /// Whether the first of these payloads would be published now, and the rate allows all of them.
-    /// The messages of a list share a signature only if they are published together.
-    pub(crate) fn can_publish(&self, now: Time, payloads: &[Bytes], is_ordered: bool) -> bool {
-        self.takes_messages()
-            && !self.gossip.is_over_rate(now, payloads.len())
-            && self.can_keep(now, payloads.first().map_or(0, Bytes::len), is_ordered)
-    }
-
-    /// Whether an own payload of this length could be kept until it is passed on.
-    pub(super) fn can_keep(&self, now: Time, bytes: usize, is_ordered: bool) -> bool {
-        self.gossip.room(now).can_keep(&self.flow, bytes, is_ordered, self.is_only_member())
     }
 
     /// Whether no other member could want this peer's messages.
@@ -272,6 +257,7 @@ impl PeerMachine {
             }
             ReplicaMessage::Exchange(Exchange::Offer(_)) => {
                 self.replica.sources.supplier(conn).patience = self.patience_with(link);
+                self.replica.sources.supplier(conn).is_on_tree = self.gossip.is_on_tree(conn);
             }
             // The neighbour announces the writes on its disk: all of them, or those that are new.
             ReplicaMessage::Sync(StoreSync::Context { context, .. }) if context.is_sane() => {
@@ -359,8 +345,7 @@ impl PeerMachine {
                     gossip.make_offer(turn, &mut flow.uplink, conn)
                 }
                 NextOffer::Now { class: Traffic::Writes, conn } => {
-                    let context = replica.disk.deliverable(replica.store().context());
-                    replica.feeds.make_offer(turn, &mut flow.uplink, conn, context)
+                    replica.make_offer(turn, &mut flow.uplink, conn)
                 }
                 NextOffer::Wait(at) => return at,
             }

@@ -159,8 +159,8 @@ impl HandOver {
         self.posted += count;
     }
 
-    pub(crate) fn posted_published(&mut self) {
-        self.posted = self.posted.saturating_sub(1);
+    pub(crate) fn posted_published(&mut self, count: u64) {
+        self.posted = self.posted.saturating_sub(count);
     }
 
     /// Notes a member that cannot take anything, because it stops too or no longer runs.
@@ -212,7 +212,7 @@ impl HandOver {
     /// The writes and messages that no member which stays has confirmed.
     fn remaining(&self, own: &Holdings<'_>) -> LeaveReport {
         let writes = own.store.count_unseen(&self.writes, &self.passed_writes, |_| true);
-        let open = own.gossip.custody.open(&own.gossip.list).count() as u64;
+        let open = own.gossip.list.count_at(own.gossip.custody.open(&own.gossip.list));
         LeaveReport { writes, messages: open + self.posted, may_others_stay: true }
     }
 

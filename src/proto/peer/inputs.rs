@@ -586,6 +586,9 @@ impl PeerMachine {
                 let first = [(first.replica, first.count)].into_iter().collect();
                 self.order.poll.unconfirmed_reported(member, &first);
             }
+            Envelope::Custody(Custody::Unwritten(first)) if first.is_sane() => {
+                self.order.poll.unwritten_reported(member, &first)
+            }
             Envelope::Custody(Custody::Recovered) => self.order.poll.recovery_reported(member),
             _ => return Err(Breach),
         }
@@ -614,7 +617,7 @@ impl PeerMachine {
     }
 
     /// Sends what a peer needs to judge this replica's writes: the state of the replica, whether it
-    /// has restarted with all writes of its address, and which own writes still wait for the disk.
+    /// has restarted with all writes of its holders, and which writes still wait for its disk.
     fn describe_replica(&mut self, conn: Conn) {
         self.send_first_state(conn);
         if self.replica.runs.is_recovered() {
@@ -623,6 +626,10 @@ impl PeerMachine {
         for (replica, count) in self.replica.disk.first_unconfirmed().iter() {
             let first = Dot { replica: replica.clone(), count };
             self.cx.turn().send(conn, Custody::Unconfirmed(first));
+        }
+        for (replica, count) in self.replica.disk.first_unwritten().iter() {
+            let first = Dot { replica: replica.clone(), count };
+            self.cx.send_if_understood(vec![conn], Custody::Unwritten(first).into());
         }
     }
 
@@ -698,7 +705,7 @@ impl PeerMachine {
             // Gossip and tags.
             Base(Message::Broadcast(message)) => return self.broadcast_received(link, message),
             Envelope::Flow(signal) => return self.signal_received(link, signal),
-            Envelope::Burst(burst) => return self.gossip.links.on_burst(conn, burst),
+            Envelope::Burst(_) => {}
             Base(Message::AntiEntropy(message)) => return self.sync_received(conn, message),
             Base(Message::Tags(message)) => {
                 let paths = self.gossip.paths(cx.now(), &self.flow.uplink);

@@ -256,7 +256,7 @@ pub(super) fn holding(
         Topic::Key(key) => Holding::Versions(store.get(&key).to_vec()),
         Topic::Writes => Holding::Writes(store.context().clone()),
         Topic::Message(id) => {
-            let received = list.find(&id).map(|entry| entry.received());
+            let received = list.find(&id).map(|(entry, _)| entry.received());
             Holding::Arrival(Arrival { received, now })
         }
     }
@@ -309,7 +309,7 @@ fn answer(
             return turn.close(conn);
         }
         Topic::Message(id) => {
-            let received = list.find(&id).map(|entry| entry.received().micros());
+            let received = list.find(&id).map(|(entry, _)| entry.received().micros());
             vec![Inspection::Arrival { received, now: turn.now.micros() }]
         }
     };

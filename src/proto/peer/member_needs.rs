@@ -1,8 +1,9 @@
 //! What some member of the network needs of all others, so that a setting can change one process
 //! at a time (docs/design/upgrades.md).
 //!
-//! The only need is that for signed messages. Neighbours report to each other one member that has
-//! it. That report ends with the member's incarnation, so it cannot circle for ever.
+//! A member may need signed messages, or messages that are not in batches. Neighbours report to
+//! each other one member for each need. That report ends with the member's incarnation, so it
+//! cannot circle for ever.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,12 +14,16 @@ use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::{Conn, Remote};
+use crate::proto::membership::registry::Status;
 use crate::proto::message::needs::{Need, NeedyMember};
 use crate::proto::message::{Breach, Envelope};
 
 /// Time for which a need is still met after its member has gone. The report of a further member
 /// arrives meanwhile.
 const LINGER: Duration = Duration::from_secs(5);
+/// The same for single messages, if their member was declared dead. It may only be frozen or cut
+/// off, and could never fetch the batches of that time.
+const LINGER_AFTER_DEATH: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default)]
 pub(super) struct MemberNeeds {
@@ -30,6 +35,8 @@ pub(super) struct MemberNeeds {
     known: Vec<NeedyMember>,
     /// The needs that are still met although no member is known to have them.
     lingering: Timers<Need>,
+    /// The dead member for which single messages linger.
+    awaited: Option<NeedyMember>,
     /// Whether any neighbour's needs are known.
     is_informed: bool,
 }
@@ -45,14 +52,22 @@ impl MemberNeeds {
     }
 
     pub(crate) fn wake(&mut self, now: Time) {
-        self.lingering.due(now);
+        while self.lingering.due(now).is_some() {}
     }
 
-    /// Whether this peer has to meet a need. Until a neighbour has reported, it signs to be safe.
+    /// Whether this peer has to meet a need. Until a neighbour has reported, it meets all to be
+    /// safe.
     pub(crate) fn has(&self, need: Need) -> bool {
-        let is_known = self.known.iter().any(|member| member.need == need);
-        let signs_to_be_safe = need == Need::Signatures && !self.is_informed;
-        is_known || self.lingering.is_set(&need) || signs_to_be_safe
+        // A neighbour may report a member before this peer has that member's record.
+        let mut members = self.known.iter().chain(self.reported.values().flatten());
+        members.any(|member| member.need == need)
+            || self.lingering.is_set(&need)
+            || !self.is_informed
+    }
+
+    /// Whether any neighbour has ever reported.
+    pub(crate) fn is_informed(&self) -> bool {
+        self.is_informed
     }
 
     /// Whether a neighbour has reported that it checks signatures itself.
@@ -65,12 +80,21 @@ impl MemberNeeds {
     pub(crate) fn link_up(&mut self, cx: &mut Context, conn: Conn) {
         let is_sent_to_all = self.update(cx);
         if !is_sent_to_all {
-            cx.turn().send(conn, Envelope::Needs(self.known.clone()));
+            self.report(cx, conn);
         }
     }
 
+    /// Sends a neighbour those of the known needs that its protocol version has.
+    fn report(&self, cx: &mut Context, conn: Conn) {
+        let version = cx.connections.version(conn);
+        let members = self.known.iter().filter(|member| member.need.since() <= version);
+        cx.turn().send(conn, Envelope::Needs(members.copied().collect()));
+    }
+
     pub(crate) fn link_down(&mut self, cx: &mut Context, conn: Conn) {
-        self.reported.remove(&conn);
+        if let Some(members) = self.reported.remove(&conn) {
+            self.linger(cx, &members);
+        }
         self.update(cx);
     }
 
@@ -86,7 +110,9 @@ impl MemberNeeds {
         }
 
         self.is_informed = true;
-        let is_first = self.reported.insert(link.conn, members).is_none();
+        let before = self.reported.insert(link.conn, members);
+        let is_first = before.is_none();
+        self.linger(cx, &before.unwrap_or_default());
 
         // Once for each link, operators are told if only one of its two peers checks signatures.
         if is_first && self.checks_signatures(link) != self.checks_signatures {
@@ -101,23 +127,46 @@ impl MemberNeeds {
     /// Finds out which [needs](Need) this peer has to meet, after a change of the links or the
     /// members. Returns whether the result has changed, and was sent to the neighbours.
     pub(crate) fn update(&mut self, cx: &mut Context) -> bool {
-        let known = Vec::from_iter(self.find(cx, Need::Signatures));
+        // The dead member is back, or another process has taken its address.
+        if let Some(member) = self.awaited.take_if(|member| !is_dead(cx, member))
+            && self.lingering.is_set(&member.need)
+        {
+            self.lingering.set(member.need, cx.now() + LINGER);
+        }
+
+        let needs = [Need::Signatures, Need::SingleMessages];
+        let known: Vec<_> = needs.into_iter().filter_map(|need| self.find(cx, need)).collect();
         if known == self.known {
             return false;
         }
 
-        // A need whose member has gone is met for a little longer, because the report of a further
-        // member may be on its way.
         let before = std::mem::replace(&mut self.known, known);
-        for member in before {
-            if !self.known.iter().any(|other| other.need == member.need) {
+        self.linger(cx, &before);
+
+        for conn in cx.links() {
+            self.report(cx, conn);
+        }
+        true
+    }
+
+    /// Goes on meeting the needs of these members, which are no longer reported. The report of a
+    /// further member may be on its way.
+    fn linger(&mut self, cx: &Context, former: &[NeedyMember]) {
+        for member in former {
+            let is_single = member.need == Need::SingleMessages;
+            if is_single && is_dead(cx, member) {
+                self.awaited = Some(*member);
+                self.lingering.set(member.need, cx.now() + LINGER_AFTER_DEATH);
+                continue;
+            }
+
+            let is_known = self.known.iter().any(|other| other.need == member.need);
+            let lingers_longer =
+                is_single && self.awaited.is_some() && self.lingering.is_set(&member.need);
+            if !is_known && !lingers_longer {
                 self.lingering.set(member.need, cx.now() + LINGER);
             }
         }
-
-        let links = cx.links();
-        cx.turn().send_many(links, Envelope::Needs(self.known.clone()));
-        true
     }
 
     /// A running member that requires `need` of all others, such as signed messages. The member
@@ -128,14 +177,29 @@ impl MemberNeeds {
             return Some(NeedyMember { need, peer: cx.me(), incarnation: cx.own.incarnation() });
         }
 
+        // A neighbour of protocol 17 cannot report that it takes no batches.
+        let older = cx.neighbours.iter().filter_map(|(peer, neighbour)| {
+            let incarnation = cx.incarnation_of(peer)?;
+            let is_older = cx.connections.version(neighbour.conn) < need.since();
+            is_older.then_some(NeedyMember { need, peer: *peer, incarnation })
+        });
+
         // Neighbours repeat each other's reports. One counts only while its member runs in the
         // named incarnation, or it could circle for ever.
         let reported = self.reported.values().flatten();
-        let mut candidates = self.known.iter().chain(reported).copied();
+        let mut candidates = self.known.iter().chain(reported).copied().chain(older);
         candidates.find(|member| {
             member.need == need
                 && member.peer != cx.me()
                 && cx.incarnation_of(&member.peer) == Some(member.incarnation)
         })
     }
+}
+
+/// Whether a member was declared dead in the incarnation in which it had its need.
+fn is_dead(cx: &Context, member: &NeedyMember) -> bool {
+    let record = cx.members.get(&member.peer);
+    record.is_some_and(|record| {
+        record.status == Status::Dead && record.incarnation == member.incarnation
+    })
 }

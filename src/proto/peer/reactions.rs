@@ -237,8 +237,9 @@ impl PeerMachine {
     // Links.
 
     /// Makes all parts use a new link, and sends the neighbour the first messages of each.
-    fn link_up(&mut self, Remote { conn, addr: peer }: Remote, opened_here: bool) {
-        self.send_recap(Remote { conn, addr: peer });
+    fn link_up(&mut self, link: Remote, opened_here: bool) {
+        let Remote { conn, addr: peer } = link;
+        self.send_recap(link);
 
         // The neighbour then gets this peer's state: the needs of members, the anchors of the
         // store, whether this peer stops or is synced, and whether it is slow.
@@ -256,7 +257,8 @@ impl PeerMachine {
         // Gossip and the store announce which messages and writes they can pass on.
         let cx = &mut self.cx;
         self.flow.link_up(conn, LinkKind::Neighbour);
-        self.gossip.links.add(cx.now(), &self.gossip.list, conn, peer, LinkKind::Neighbour);
+        let version = cx.connections.version(conn);
+        self.gossip.links.add(cx.now(), &self.gossip.list, link, LinkKind::Neighbour, version);
         cx.turn().send(conn, Signal::Hello);
         self.replica.report_progress_to(&mut cx.turn(), conn);
         self.replica.ask_time_left(&mut cx.turn(), conn);
@@ -271,7 +273,7 @@ impl PeerMachine {
 
         // Offers of writes, new messages and tags can flow from now on.
         let cx = &mut self.cx;
-        self.replica.offer_to(&mut cx.turn(), conn);
+        self.replica.offer_to(&mut cx.turn(), conn, version);
         self.order.request_new_first(cx, vec![conn]);
         self.tags.link_up(cx, conn);
         self.own_messages.link_up(cx, &mut self.gossip, &mut self.flow);

@@ -173,7 +173,14 @@ impl SyncRounds {
         let since = cx.now();
         cx.connections.insert_short(since, conn, Session::Sync { peer, since, opened_here });
         flow.link_up(conn, LinkKind::Guest);
-        gossip.links.add(cx.now(), &gossip.list, conn, peer, LinkKind::Guest);
+        let version = cx.connections.version(conn);
+        gossip.links.add(
+            since,
+            &gossip.list,
+            Remote { conn, addr: peer },
+            LinkKind::Guest,
+            version,
+        );
         gossip.links.send_history(&mut cx.turn(), conn);
     }
 

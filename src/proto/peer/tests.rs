@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::connections::Dial;
+use super::connections::{Dial, Session};
 use super::*;
 use crate::proto::base::protocol_version::HIGHEST;
 use crate::proto::base::version_vector::{Seen, VersionVector};
@@ -11,7 +11,7 @@ use crate::proto::kv::value::Value;
 use crate::proto::machine::OpenError;
 use crate::proto::machine::commands::{PeerCommand, ToHost};
 use crate::proto::machine::event::Event;
-use crate::proto::machine::interface::OpenFailure;
+use crate::proto::machine::interface::{EffectOf, Input, OpenFailure, StateMachine};
 use crate::proto::machine::network::Network;
 use crate::proto::membership::registry::{Record, Status};
 use crate::proto::message::custody::{Custody, PeerState, ReplicaState};
@@ -199,6 +199,7 @@ impl Stage {
             age: 0,
             payload,
             signature: None,
+            batch: None,
         }
     }
 }

@@ -16,8 +16,9 @@ use std::time::Duration;
 use super::context::{Context, older, seniority};
 use super::event::PeerEvent;
 use super::membership::seed_reports::Changes;
-use super::overlay::neighbours::is_far;
+use super::overlay::neighbours::{Neighbour, is_far};
 use crate::proto::base::address::Addr;
+use crate::proto::base::protocol_version::VERSION_18;
 use crate::proto::base::time::{Backoff, Time};
 use crate::proto::base::timers::Alarm;
 use crate::proto::flow::Flow;
@@ -110,25 +111,15 @@ impl Tree {
         };
 
         gossip.set_parent(&mut cx.turn(), flow, position.parent, position.is_root);
+        let standby = choose_standby(cx, position.parent);
+        gossip.links.standbys.choose(&mut cx.turn(), standby);
         self.announce_distance(cx, position.distance, announces_now);
     }
 
-    /// Chooses the parent among the neighbours that do not hang, and are not in another region.
+    /// Chooses the parent among the `candidates`.
     fn choose_position(&mut self, cx: &Context) -> Position {
-        let working = cx.neighbours.iter().filter(|(_, neighbour)| !neighbour.is_hanging);
-
-        // A neighbour that is far compared with the nearest older one is no candidate, so that a
-        // message enters a region once.
-        let mine = seniority(&cx.members, &cx.me());
-        let older = working.clone().filter(|(peer, _)| seniority(&cx.members, peer) < mine);
-        let nearest = older.filter_map(|(_, neighbour)| neighbour.round_trip()).min();
-        let near = working.filter(|(_, neighbour)| match (neighbour.round_trip(), nearest) {
-            (Some(round_trip), Some(nearest)) => !is_far(round_trip, nearest),
-            _ => true,
-        });
-
         let unknown = RootDistance::default();
-        let candidates = near.map(|(peer, neighbour)| {
+        let candidates = candidates(cx).map(|(peer, neighbour)| {
             (*peer, neighbour.conn, self.paths.get(&neighbour.conn).unwrap_or(&unknown))
         });
         self.choice.choose(cx.me(), cx.now(), &cx.members, cx.older_hanging(), candidates)
@@ -203,6 +194,35 @@ impl Tree {
             path_changed(cx, &link.addr);
         }
     }
+}
+
+/// The neighbours that can be the parent or the standby: the older ones that do not hang. One that
+/// is far compared with the nearest is left out, so that a message enters a region once.
+fn candidates(cx: &Context) -> impl Iterator<Item = (&Addr, &Neighbour)> {
+    let mine = seniority(&cx.members, &cx.me());
+    let older = cx.neighbours.iter().filter(move |(peer, neighbour)| {
+        !neighbour.is_hanging && seniority(&cx.members, peer) < mine
+    });
+
+    let nearest = older.clone().filter_map(|(_, neighbour)| neighbour.round_trip()).min();
+    older.filter(move |(_, neighbour)| match (neighbour.round_trip(), nearest) {
+        (Some(round_trip), Some(nearest)) => !is_far(round_trip, nearest),
+        _ => true,
+    })
+}
+
+/// The link to this peer's standby (`gossip::link::standby`). There is none if the settings ask for
+/// few messages, and not for quick ones.
+fn choose_standby(cx: &Context, parent: Option<Conn>) -> Option<Conn> {
+    if cx.config.topology.overlay != Shape::ScaleFree || !cx.config.broadcast.gather.is_zero() {
+        return None;
+    }
+
+    let others = candidates(cx).filter(|(_, neighbour)| {
+        Some(neighbour.conn) != parent && cx.connections.version(neighbour.conn) >= VERSION_18
+    });
+    let (_, oldest) = others.min_by_key(|(peer, _)| seniority(&cx.members, peer))?;
+    Some(oldest.conn)
 }
 
 /// Reports that the path through a neighbour has changed. Younger neighbours are skipped: they

@@ -17,8 +17,6 @@ use crate::storage::registry::{
     CLAIMS, HoldersRow, LAST_HOLDERS, MISSED_TOKEN_KEY, MISSED_UNTIL_KEY, json,
 };
 
-pub(in crate::storage) const FORMATS: &[u64] = &[1, 4];
-
 /// The last holders of a name in format 4.
 #[derive(Deserialize)]
 struct EarlierRow {
@@ -67,7 +65,7 @@ impl EarlierRow {
     }
 }
 
-/// Converts a registry of one of the [`FORMATS`] to the current format.
+/// Converts a registry of an earlier format to the current format.
 pub(in crate::storage) fn migrate(transaction: &WriteTransaction) -> Result<(), redb::Error> {
     let mut table = transaction.open_table(LAST_HOLDERS)?;
 

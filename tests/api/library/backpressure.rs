@@ -1,10 +1,12 @@
 //! Publishers whose neighbours do not take their messages at once.
 
+use std::pin::pin;
 use std::sync::mpsc;
 
 use rumormill::{Messages, PublishError};
 use tokio::time::timeout;
 
+use super::cancelling::cancel_at;
 use super::*;
 
 const MIB: usize = 1 << 20;
@@ -49,7 +51,7 @@ fn read(mut messages: Messages, count: usize) -> tokio::task::JoinHandle<Vec<u8>
         let (mut firsts, mut missed) = (Vec::new(), 0);
         while firsts.len() + missed < count {
             match timeout(TIMEOUT, messages.next()).await.unwrap().unwrap() {
-                Received::Message(message) => firsts.push(message.gossip.payload[0]),
+                Received::Message(message) => firsts.push(message.payload[0]),
                 Received::Missed(more) => missed += more as usize,
             }
         }
@@ -58,60 +60,94 @@ fn read(mut messages: Messages, count: usize) -> tokio::task::JoinHandle<Vec<u8>
     })
 }
 
+/// Publishes a payload if the peer accepts it at once. Otherwise this cancels the call, and returns
+/// false.
+async fn is_accepted_at_once(peer: &Peer, payload: &[u8]) -> bool {
+    let mut publishing = pin!(tokio::task::unconstrained(peer.publish("", payload)));
+    let mut result = cancel_at(1, &mut publishing).await;
+    if result.is_none() {
+        wait_for_turn(peer).await;
+        result = cancel_at(1, &mut publishing).await;
+    }
+    result.map(Result::unwrap).is_some()
+}
+
+/// Returns once the peer has handled all earlier calls, and has served its line of publishers.
+async fn wait_for_turn(peer: &Peer) {
+    for _ in 0..2 {
+        peer.status().await.unwrap();
+    }
+}
+
+/// Publishes payloads of 1 MiB until one would have to wait, and returns their number. Each is
+/// filled with its own number.
+async fn fill_room(peer: &Peer) -> u8 {
+    let mut count = 0;
+    while is_accepted_at_once(peer, &vec![count; MIB]).await {
+        count += 1;
+    }
+
+    // The cancelled call leaves the line.
+    wait_for_turn(peer).await;
+    count
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "deep suite"]
-async fn a_publisher_is_busy_until_its_only_neighbour_takes_its_messages() {
+async fn a_publisher_waits_until_its_only_neighbour_takes_its_messages() {
     let (peers, _seeds) = linked_peers(2).await;
-    let received = read(peers[1].messages().await.unwrap(), 30);
-    let (publisher, blocked) = (peers[0].publisher(), block(&peers[1]).await);
-    for number in 0..15 {
-        peers[0].publish(vec![number; MIB]).await.unwrap();
-    }
-    assert_eq!(peers[0].publish(vec![99; MIB]).await, Err(PublishError::Busy));
-    (15..25).for_each(|number| publisher.post(vec![number; MIB]).unwrap());
+    let received = read(peers[1].subscribe(without_topic()).await.unwrap(), 30);
+    let blocked = block(&peers[1]).await;
+    assert_eq!(fill_room(&peers[0]).await, 15);
+    (15..25).for_each(|number| peers[0].try_publish("", vec![number; MIB]).unwrap());
+
     drop(blocked);
     for number in 25..30 {
-        publisher.publish_waiting(vec![number; MIB]).await.unwrap();
+        peers[0].publish("", vec![number; MIB]).await.unwrap();
     }
-    let mut received = received.await.unwrap();
-    received.sort_unstable();
-    assert_eq!(received, (0..30).collect::<Vec<u8>>());
+    assert_eq!(received.await.unwrap(), (0..30).collect::<Vec<u8>>());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_an_unordered_message_takes_the_room_that_is_reserved_for_the_line() {
+async fn only_an_unordered_message_passes_the_publishers_that_wait() {
     let (peers, _seeds) = linked_peers(2).await;
-    let (publisher, _blocked) = (peers[0].publisher(), block(&peers[1]).await);
-    while peers[0].publish(vec![0; MIB]).await.is_ok() {}
-    while publisher.post(vec![0; MIB]).is_ok() {}
+    let _blocked = block(&peers[1]).await;
+    fill_room(&peers[0]).await;
+    assert!(is_accepted_at_once(&peers[0], b"fits").await);
 
-    // A caller that does not wait passes the line until it finds no room.
-    peers[0].publish("fits").await.unwrap();
-    assert_eq!(peers[0].publish(vec![0; MIB]).await, Err(PublishError::Busy));
-    assert_eq!(peers[0].publish("fits").await, Err(PublishError::Busy));
+    peers[0].try_publish("", vec![0; MIB]).unwrap();
+    assert!(!is_accepted_at_once(&peers[0], b"fits").await);
 
+    // It passes even if the queue has no room for another message of its size.
+    while peers[0].try_publish("", vec![0; MIB]).is_ok() {}
+    while peers[0].try_publish("", "alarm").is_ok() {}
     let unordered = peers[0].unordered();
-    unordered.publish("alarm").await.unwrap();
-    unordered.publisher().publish_waiting("alarm").await.unwrap();
+    timeout(TIMEOUT, unordered.publish("", "alarm")).await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn posts_are_refused_once_too_many_wait() {
+async fn try_publish_is_busy_while_its_queue_is_full() {
     let (peers, _seeds) = linked_peers(2).await;
-    let (publisher, _blocked) = (peers[0].publisher(), block(&peers[1]).await);
-    while peers[0].publish(vec![0; MIB]).await.is_ok() {}
-    let posted = (0..100).take_while(|_| publisher.post(vec![0; MIB]).is_ok()).count();
-    assert_eq!(posted, 31);
+    let blocked = block(&peers[1]).await;
+    fill_room(&peers[0]).await;
+
+    let try_publish = || peers[0].try_publish("", vec![0; MIB]);
+    assert_eq!((0..100).take_while(|_| try_publish().is_ok()).count(), 31);
+    assert_eq!(try_publish(), Err(PublishError::Busy));
+
+    drop(blocked);
+    until_async("room in the queue", async || try_publish(), Result::is_ok).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "deep suite"]
 async fn a_slow_member_blocks_no_publisher_and_reports_missed_messages() {
     let (peers, _seeds) = linked_peers(3).await;
-    let received = read(peers[1].messages().await.unwrap(), 24);
-    let (late, blocked) = (peers[2].messages().await.unwrap(), block(&peers[2]).await);
+    let received = read(peers[1].subscribe(without_topic()).await.unwrap(), 24);
+    let (late, blocked) =
+        (peers[2].subscribe(without_topic()).await.unwrap(), block(&peers[2]).await);
     for number in 0..24 {
-        peers[0].publisher().publish_waiting(vec![number; MIB]).await.unwrap();
+        peers[0].publish("", vec![number; MIB]).await.unwrap();
     }
     assert_eq!(received.await.unwrap().len(), 24);
     drop(blocked);
@@ -125,8 +161,8 @@ async fn a_slow_member_blocks_no_publisher_and_reports_missed_messages() {
 async fn a_large_message_that_is_published_just_before_a_leave_arrives() {
     let (mut peers, _seeds) = linked_peers(3).await;
     let publisher = peers.remove(0);
-    let received = read(peers[0].messages().await.unwrap(), 3);
-    (0..3).for_each(|number| publisher.publisher().post(vec![number; 50_000]).unwrap());
+    let received = read(peers[0].subscribe(without_topic()).await.unwrap(), 3);
+    (0..3).for_each(|number| publisher.try_publish("", vec![number; 50_000]).unwrap());
     publisher.leave().await;
     assert_eq!(received.await.unwrap().len(), 3);
 }

@@ -37,15 +37,10 @@ fn methods() -> Vec<Method> {
         peer.member_events().await.unwrap(),
         peer.member_events().await.unwrap(),
         peer.tag_changes().await.unwrap(),
-        peer.messages().await.unwrap(),
-        peer.messages_of("t").await.unwrap().next_many(&mut Vec::new(), 0).await,
-        peer.new_messages().await.unwrap(),
-        peer.new_messages_of("t").await.unwrap(),
-        peer.new_messages_matching(&["t"], &["p"]).await.unwrap(),
-        peer.publish("m").await.unwrap(),
-        peer.publish_to("t", "m").await.unwrap(),
-        peer.publisher().publish_waiting("m").await.unwrap(),
-        peer.publisher().publish_to_waiting("t", "m").await.unwrap(),
+        peer.subscribe("t").await.unwrap().next_many(&mut Vec::new(), 0).await,
+        peer.subscribe(Filter::topic("t").or_prefix("p").with_history()).await.unwrap(),
+        peer.publish("t", "m").await.unwrap(),
+        peer.publish_many([("t", "m"), ("", "m")]).await.unwrap(),
         peer.requests().await.unwrap(),
         peer.request(other, "?").await.unwrap(),
         peer.request_within(other, "?", TIMEOUT).await.unwrap(),
@@ -82,7 +77,7 @@ fn methods() -> Vec<Method> {
 }
 
 /// Polls a future until it has waited this many times, and drops it. None if it has not ended by then.
-async fn cancel_at<T>(wait: usize, future: impl Future<Output = T>) -> Option<T> {
+pub(super) async fn cancel_at<T>(wait: usize, future: impl Future<Output = T>) -> Option<T> {
     let (mut future, mut waits) = (pin!(future), 0);
     poll_fn(|cx| match future.as_mut().poll(cx) {
         Poll::Ready(result) => Poll::Ready(Some(result)),
@@ -154,7 +149,7 @@ async fn a_cancelled_wait_for_an_item_loses_none() {
         panic!("the item is lost");
     }
     let (mut messages, mut tags) =
-        (peer.messages().await.unwrap(), peer.tag_changes().await.unwrap());
+        (peer.subscribe(without_topic()).await.unwrap(), peer.tag_changes().await.unwrap());
     let (mut members, mut events) =
         (peer.members().await.unwrap(), peer.member_events().await.unwrap());
     let mut values = peer.store().watch_prefix_as::<u8>("").await.unwrap();
@@ -162,7 +157,7 @@ async fn a_cancelled_wait_for_an_item_loses_none() {
         (peer.store().changes(None).await.unwrap(), peer.requests().await.unwrap());
     members.next().await;
 
-    other.publish("m").await.unwrap();
+    other.publish("", "m").await.unwrap();
     assert_eq!(payload_of(Some(next(async || messages.next().await).await)), "m");
     other.set_tag("a", "b").await.unwrap();
     assert_eq!(next(async || members.next().await).await[&other.address()].len(), 1);

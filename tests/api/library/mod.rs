@@ -5,6 +5,7 @@ mod cancelling;
 mod members;
 mod nesting;
 mod operating;
+mod publishing;
 mod readiness;
 mod requests;
 mod setup;
@@ -26,8 +27,8 @@ use rumormill::internals::proto::peer::PeerMachine;
 use rumormill::internals::storage::OpenReplica;
 use rumormill::testing::TestNetwork;
 use rumormill::{
-    Addr, ClaimError, ClaimRequest, InvalidConfig, Membership, Network, Peer, PeerConfig, Received,
-    RequestError, Seed, SeedConfig, Setup, StoreError, TopicError, Value, bind,
+    Addr, ClaimError, ClaimRequest, Filter, InvalidConfig, Membership, Network, Peer, PeerConfig,
+    Received, RequestError, Seed, SeedConfig, Setup, StoreError, Value, bind,
 };
 use serde_json::json;
 use tokio::time::{sleep, timeout};
@@ -69,9 +70,14 @@ fn fresh_keys() -> NetworkKeys {
     NetworkKeys::of(NetworkKey::fresh().unwrap())
 }
 
+/// The messages without a topic, including earlier ones.
+fn without_topic() -> Filter {
+    Filter::topic("").with_history()
+}
+
 fn payload_of(received: Option<Received>) -> bytes::Bytes {
     match received {
-        Some(Received::Message(message)) => message.gossip.payload,
+        Some(Received::Message(message)) => message.payload,
         other => panic!("{other:?}"),
     }
 }
@@ -425,19 +431,18 @@ async fn the_leader_steps_down_without_a_quorum_and_has_no_successor() {
 async fn a_program_gets_the_messages_of_its_topics_and_no_others() {
     let (network, _seeds) = start_seeds(1).await;
     let (first, second) = (start_peer(&network).await, start_peer(&network).await);
-    let mut jobs = second.messages_of("jobs").await.unwrap();
-    let mut plain = second.messages().await.unwrap();
+    let mut jobs = second.subscribe(Filter::topic("jobs").with_history()).await.unwrap();
+    let mut plain = second.subscribe(without_topic()).await.unwrap();
     first.ready().await.unwrap();
     second.ready().await.unwrap();
-    first.publish_to("news", "one").await.unwrap();
-    first.publish_to("jobs", "two").await.unwrap();
-    first.publish("three").await.unwrap();
+    first.publish("news", "one").await.unwrap();
+    first.publish("jobs", "two").await.unwrap();
+    first.publish("", "three").await.unwrap();
     for (messages, expected) in [(&mut jobs, "two"), (&mut plain, "three")] {
         let received = tokio::time::timeout(TIMEOUT, messages.next()).await.unwrap().unwrap();
         let Received::Message(delivery) = received else { panic!("{received:?}") };
-        assert_eq!(delivery.gossip.payload, expected);
+        assert_eq!(delivery.payload, expected);
     }
-    assert_eq!(first.publish_to("", "no").await, Err(TopicError::Length));
 }
 
 #[tokio::test]

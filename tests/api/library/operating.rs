@@ -191,8 +191,8 @@ async fn a_seed_waits_for_its_name_and_knows_it_after_a_restart() {
 async fn the_metrics_count_the_bytes_of_all_connections() {
     let (network, seeds) = in_memory(1).await;
     let (sender, receiver) = (ready_peer(&network, 0).await, ready_peer(&network, 1).await);
-    let mut messages = receiver.messages().await.unwrap();
-    sender.publish(vec![7; 100_000]).await.unwrap();
+    let mut messages = receiver.subscribe(without_topic()).await.unwrap();
+    sender.publish("", vec![7; 100_000]).await.unwrap();
     messages.next().await.unwrap();
     let all = [sender.metrics().await, receiver.metrics().await, seeds[0].metrics().await]
         .map(Result::unwrap);

@@ -46,16 +46,17 @@ async fn set_tags_fails_at_a_peer_that_has_stopped() {
 }
 
 #[tokio::test]
-async fn a_leave_passes_on_the_messages_that_were_posted_before_it() {
+async fn a_leave_passes_on_the_messages_that_were_queued_before_it() {
     let (network, _seeds) = start_seeds(1).await;
     let peers = [start_peer(&network).await, start_peer(&network).await];
     registered(&peers).await;
     let [leaving, staying] = peers;
-    let (publisher, mut messages) = (leaving.publisher(), staying.messages().await.unwrap());
+    let publisher = leaving.handle();
+    let mut messages = staying.subscribe(without_topic()).await.unwrap();
     // A peer keeps only 16 MiB of one origin, so some of these have to wait for room.
-    (0..30).for_each(|_| publisher.post(vec![0; 1_000_000]).unwrap());
+    (0..30).for_each(|_| publisher.try_publish("", vec![0; 1_000_000]).unwrap());
     assert!(leaving.leave_with_report().await.unwrap().is_complete());
-    assert_eq!(publisher.post("late"), Err(rumormill::PublishError::Leaving));
+    assert_eq!(publisher.try_publish("", "late"), Err(rumormill::PublishError::Leaving));
     let mut received = Vec::new();
     messages.next_many(&mut received, 100).await;
     assert_eq!(

@@ -5,9 +5,9 @@ use super::*;
 #[tokio::test]
 async fn subscriptions_share_64_mib_of_unread_messages_and_get_them_after_the_stop() {
     let peer = start_alone().await;
-    let all = [peer.messages().await.unwrap(), peer.new_messages().await.unwrap()];
+    let all = [peer.subscribe(without_topic()).await.unwrap(), peer.subscribe("").await.unwrap()];
     for _ in 0..64 {
-        peer.publish(vec![7; 1 << 20]).await.unwrap();
+        peer.publish("", vec![7; 1 << 20]).await.unwrap();
     }
     let metrics = peer.metrics().await.unwrap();
     let kept = metrics.iter().find(|metric| metric.name == "subscriber_memory_bytes").unwrap();
@@ -26,11 +26,11 @@ async fn subscriptions_share_64_mib_of_unread_messages_and_get_them_after_the_st
 #[ignore = "deep suite"]
 async fn a_subscription_that_is_too_far_behind_misses_its_oldest_messages() {
     let peer = start_alone().await;
-    let mut stalled = peer.messages().await.unwrap();
-    let mut alerts = peer.messages_of("alerts").await.unwrap();
-    peer.publish_to("alerts", "early").await.unwrap();
+    let mut stalled = peer.subscribe(without_topic()).await.unwrap();
+    let mut alerts = peer.subscribe(Filter::topic("alerts").with_history()).await.unwrap();
+    peer.publish("alerts", "early").await.unwrap();
     for number in 0..150 {
-        peer.publish(vec![number; 1 << 20]).await.unwrap();
+        peer.publish("", vec![number; 1 << 20]).await.unwrap();
     }
     peer.leave().await;
 
@@ -59,18 +59,19 @@ async fn unread_tag_changes_are_bounded_and_end_with_the_present_tags() {
     assert_eq!(changes.missed(), 10_000 - 4_096); // new API
 }
 
-#[tokio::test]
+/// The age of a message lacks its time on the link. In real time, a stall of the machine during the
+/// fetch could therefore make the old message count as new.
+#[tokio::test(start_paused = true)]
 async fn new_messages_leave_out_those_that_a_newcomer_fetches() {
-    let (network, _seeds) = super::start_seeds(1).await;
-    let first = super::start_peer(&network).await;
-    first.ready().await.unwrap();
-    first.publish("old").await.unwrap();
-    // The message has to be older than the subscriptions, and its age counts whole milliseconds.
-    tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    let second = super::start_peer(&network).await;
-    let (all, new) = tokio::join!(second.messages(), second.new_messages());
+    let (network, _seeds) = in_memory(1).await;
+    let first = ready_peer(&network, 0).await;
+    first.publish("", "old").await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+
+    let second = network.peer(1).peer().await.unwrap();
+    let (all, new) = tokio::join!(second.subscribe(without_topic()), second.subscribe(""));
     assert_eq!(payload_of(all.unwrap().next().await), "old");
-    first.publish("new").await.unwrap();
+    first.publish("", "new").await.unwrap();
     assert_eq!(payload_of(new.unwrap().next().await), "new");
 }
 
@@ -105,8 +106,8 @@ async fn the_first_subscription_of_a_newcomer_begins_with_the_last_hour_whenever
     for (index, pause) in (2..).zip([0, 1, 3, 10, 100, 600_000]) {
         let mut publish = async |count| {
             for _ in 0..count {
-                publisher.publish(published.to_string()).await.unwrap();
-                publisher.publish_to("topic", published.to_string()).await.unwrap();
+                publisher.publish("", published.to_string()).await.unwrap();
+                publisher.publish("topic", published.to_string()).await.unwrap();
                 published += 1;
             }
         };
@@ -114,8 +115,10 @@ async fn the_first_subscription_of_a_newcomer_begins_with_the_last_hour_whenever
         let newcomer = ready_peer(&network, index).await;
         publish(3).await;
         sleep(Duration::from_millis(pause)).await;
-        let mut all =
-            [newcomer.messages().await.unwrap(), newcomer.messages_of("topic").await.unwrap()];
+        let mut all = [
+            newcomer.subscribe(without_topic()).await.unwrap(),
+            newcomer.subscribe(Filter::topic("topic").with_history()).await.unwrap(),
+        ];
         publish(3).await;
         for messages in &mut all {
             for number in 0..published {
@@ -123,9 +126,11 @@ async fn the_first_subscription_of_a_newcomer_begins_with_the_last_hour_whenever
                 assert_eq!(payload_of(next), number.to_string());
             }
         }
-        let mut second = newcomer.messages().await.unwrap();
+        let mut second = newcomer.subscribe(without_topic()).await.unwrap();
         assert!(timeout(TIMEOUT, second.next()).await.is_err());
     }
     // This peer was ready before all those messages.
-    assert!(timeout(TIMEOUT, later.messages().await.unwrap().next()).await.is_err());
+    assert!(
+        timeout(TIMEOUT, later.subscribe(without_topic()).await.unwrap().next()).await.is_err()
+    );
 }

@@ -199,17 +199,17 @@ async fn seeds_that_all_crash_keep_their_members_and_their_tokens() {
 async fn a_cut_holds_messages_back_and_a_delay_slows_them() {
     let network = TestNetwork::new(1);
     let (one, other) = (ready_peer(&network, 0).await, ready_peer(&network, 1).await);
-    let mut messages = other.messages().await.unwrap();
+    let mut messages = other.subscribe(without_topic()).await.unwrap();
     let delay = Duration::from_millis(80);
     network.delay(one.address(), other.address(), delay);
     let sent = tokio::time::Instant::now();
-    one.publish("slow").await.unwrap();
+    one.publish("", "slow").await.unwrap();
     messages.next().await.unwrap();
     assert!(sent.elapsed() >= delay);
 
     network.cut([one.address()], [other.address()]);
     // This is more than a connection takes without a reader.
-    one.publish(vec![7; 1 << 20]).await.unwrap();
+    one.publish("", vec![7; 1 << 20]).await.unwrap();
     assert!(timeout(Duration::from_secs(3), messages.next()).await.is_err());
     network.heal();
     assert_eq!(payload_of(messages.next().await).len(), 1 << 20);

@@ -108,7 +108,7 @@ test('the spread of a message sets a member apart that has fetched it after a re
 
   await t.test('the replicas have no count that a restart lowers', async () => {
     await tab.click('nav a', 'Store');
-    await tab.lists('#replicas td:not(:first-child)', Array(3).fill('✓ has all'));
+    await tab.lists('#replicas td:not(:first-child)', Array(3).fill('✓ up to date'));
   });
 
   await t.test('without its origin a spread says where its times begin', async () => {
@@ -130,7 +130,7 @@ test('on a phone the error of a message is at its button, and its text is kept',
   await kill(peer);
   await tab.fill('#payload', 'too late');
   await tab.click('button', 'Send to all');
-  assert.ok(await tab.isInView('[role=alert]', 'The peer has not answered'));
+  assert.ok(await tab.isInView('[role=alert]', 'The peer did not respond'));
   assert.equal(await tab.page.$eval('#payload', ({ value }) => value), 'too late');
   await tab.shot('unsent');
 });

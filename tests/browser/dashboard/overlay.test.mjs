@@ -103,12 +103,12 @@ test('each seed shows a false accusation as rejected, and not as a report of the
   }
 
   await accuse(peers[0]);
-  for (const tab of tabs) await tab.shows('#card p', 'A vote needs the reports of 2 members');
+  for (const tab of tabs) await tab.shows('#card p', 'A vote needs reports from 2 members');
 
   await accuse(peers[1]);
   for (const tab of tabs) {
     await tab.shows('#card article', /^dead-node rejected(.*✕ refuses: answered the probe){3}/s);
-    await tab.shows('#reports', /(answered since.*){2}/s);
+    await tab.shows('#reports', /(responded since.*){2}/s);
   }
   await tabs[0].inspect('rejected');
   const accusations = await tabs[0].texts('#reports time');
@@ -119,7 +119,7 @@ test('each seed shows a false accusation as rejected, and not as a report of the
   await kill(accused);
 
   const [tab] = tabs;
-  const absence = `${stopped.address} was not reachable`;
+  const absence = `${stopped.address} was unreachable`;
   await tab.shows('#card article', new RegExp(`^dead-node committed.*${absence}`, 's'), 60_000);
   const reports = await tab.until('#reports time', ({ length }) => length > 0);
   assert.ok(new Set(reports).isDisjointFrom(new Set(accusations)), `${reports}`);

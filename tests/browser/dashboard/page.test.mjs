@@ -109,7 +109,9 @@ test('without a quorum the page says what has stopped, what works and what to do
 
   await kill(lost[0]);
   for (const tab of [seed, peer])
-    await tab.lists('#feed', ['degraded: 1 seed does not answer; one more loss ends the quorum']);
+    await tab.lists('#feed', [
+      'degraded: 1 seed is not responding; one more failure breaks the quorum',
+    ]);
   await seed.shows('#seed-row .dead', lost[0].address);
   await seed.shows('#health', '▲ 2 of 3 seeds, quorum 2');
 
@@ -119,7 +121,7 @@ test('without a quorum the page says what has stopped, what works and what to do
   await peer.shows('#feed', /^no quorum: /);
   await peer.shows('#claims', /^Unknown: .*seeds/);
   for (const tab of [seed, peer]) {
-    await tab.shows('#notice', /Nothing can be decided.*1 of 3 seeds.*still works.*What to do/s);
+    await tab.shows('#notice', /No decisions are possible.*1 of 3 seeds.*still works.*What to do/s);
     for (const { address } of lost) await tab.shows('#notice', address);
   }
 
@@ -128,7 +130,7 @@ test('without a quorum the page says what has stopped, what works and what to do
   await seed.shows('#card', /suspect · .*Suspected and reported by/s);
   await seed.shows(
     '#card article',
-    /^dead-node undecided.*no quorum.*accepts.*has not voted.*has not voted/s,
+    /^dead-node undecided.*no quorum.*accepts.*did not vote.*did not vote/s,
     60_000,
   );
   assert.doesNotMatch((await seed.texts('#card h3')).join(), /rejected/);
@@ -256,7 +258,7 @@ test('the events', async (t) => {
 
   await t.test('a held list shows its age, and gets no lines', async () => {
     await tab.click('[name=hold]');
-    await tab.shows('#lines', /Held as of \d+ s ago/);
+    await tab.shows('#lines', /Paused as of \d+ s ago/);
     const { address } = await addPeer();
     await tab.polls('ready', 2);
     assert.ok(!(await tab.texts('#lines')).join().includes(address));

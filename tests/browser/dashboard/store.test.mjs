@@ -48,12 +48,12 @@ test('siblings can be listed, and stand beside each other until one is kept', as
 
   await (await keepButtonOf(tab, '"red"')).click();
   await tab.lists('.version pre', ['"red"']);
-  await tab.shows('#keys', 'No key.');
+  await tab.shows('#keys', 'No keys.');
 
   // A change at another peer appears without a reload.
   await until('it is at the other peer', async () => !(await ask(other, 'kvs/colour')).siblings);
   await ask(other, 'kvs/colour', 'PUT', { value: 'green', ttl: '1day 1h' });
-  await tab.shows('.version', /green.*written .* \d{4}.*24 h left, of the ttl 1day 1h/s);
+  await tab.shows('.version', /green.*written .* \d{4}.*24 h left \(ttl 1day 1h\)/s);
 });
 
 test('a kept sibling has its own digits and the time that it had left', async (t) => {
@@ -239,7 +239,7 @@ test('a large value is cut between two letters, and is sent only once', async (t
 
   const [shown] = await tab.shows('.version pre', /^"(👩‍👩‍👧|ü|語)+…$/u);
   assert.ok(shown.length <= 10_001);
-  await tab.shows('.version', 'Open the whole text');
+  await tab.shows('.version', 'Open the full text');
 
   await until('it has asked again', () => statuses.length >= 2);
   assert.deepEqual(statuses.slice(0, 2), [200, 304]);

@@ -103,9 +103,12 @@ export class Tab {
 
   /** The texts of the elements that a selector finds, unless they are in a hidden view. */
   texts(selector) {
-    return this.page.$$eval(selector, (all) =>
-      all.filter((one) => one.checkVisibility()).map((one) => one.innerText ?? one.textContent),
-    );
+    // Each wait repeats this call, and `$$eval` would take several requests for each element.
+    const read = (all) =>
+      [...document.querySelectorAll(all)]
+        .filter((one) => one.checkVisibility())
+        .map((one) => one.innerText ?? one.textContent);
+    return this.page.evaluate(read, selector);
   }
 
   /** Waits until `holds` accepts the texts of a selector, and returns them. */

@@ -70,7 +70,7 @@ fn a_handler_survives_a_restart_of_its_peer_and_runs_each_message_once() {
     let _handler = fleet.handler(&peer, "log", "on topic deploy -- sh -c 'cat >> got'");
     // The message with the latest time comes first.
     let fast = free_address();
-    let line = format!("exec {PEER} 127.0.0.1 {} c --gossip-count 0 --http {fast}", fast.port());
+    let line = fleet.sandbox.node_line(PEER, fast, &format!("--gossip-count 0 --http {fast}"));
     let mut command = fleet.sandbox.sh(&line);
     command
         .env("LD_PRELOAD", faketime())

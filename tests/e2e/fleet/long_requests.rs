@@ -62,7 +62,7 @@ fn simultaneous_queries_are_all_answered() {
 #[test]
 fn a_request_only_for_events_waits_in_an_open_stream() {
     let (sandbox, addr) = (Sandbox::new(), free_address());
-    let line = format!("exec {PEER} 127.0.0.1 {} c --http {addr}", addr.port());
+    let line = sandbox.node_line(PEER, addr, &format!("--http {addr}"));
     let _peer = sandbox.start(&line);
     let lines = |path, accept| {
         open(addr, &format!("GET {path}?watch=true"), accept).lines().map(Result::unwrap)

@@ -84,9 +84,11 @@ fn each_line_of_stdin_becomes_a_message() {
     for line in [" a \"b\""].into_iter().chain(numbers.iter().map(String::as_str)) {
         assert_eq!(stream.event().1["message"], Value::from(line));
     }
-    std::fs::write(fleet.sandbox.path("lines"), b"good\n\xff\nnever\n").unwrap();
+
+    // A byte order mark declares the input to be text.
+    std::fs::write(fleet.sandbox.path("lines"), b"\xef\xbb\xbfgood\n\xff\nnever\n").unwrap();
     let (code, _, error) = fleet.attach(&peer, "publish --lines < lines");
-    assert!(code == 2 && error.contains("after 1 messages: line 2 is not valid UTF-8"), "{error}");
+    assert!(code == 2 && error.contains("after 1 messages: line 2 is not valid"), "{error}");
     assert_eq!(peer.get("/gossip?last=1")["messages"][0]["message"], "good");
 }
 

@@ -9,7 +9,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 
-use crate::harness::{Running, Sandbox};
+use crate::harness::{Running, Sandbox, fresh_key};
 use crate::support::depth::{from_env, quick_or_deep};
 use crate::support::namespaces::Namespaces;
 use crate::support::process::PEER;
@@ -307,6 +307,32 @@ fn prometheus_discovers_and_scrapes_the_web_servers() {
     };
     assert_eq!(target["labels"]["instance"], format!("{}:9100", Namespaces::host(WEB)));
     assert_eq!(target["labels"]["name"], "web1");
+}
+
+#[test]
+fn a_busy_topic_reaches_only_the_machines_of_its_own_network() {
+    require!(Namespaces, Program("curl"));
+    let mut hosts = Hosts::with(3);
+    let [second_peer, subscribe, publish] = &blocks("A busy topic")[..] else {
+        panic!("three blocks")
+    };
+    let [publisher, subscriber] = [WEB, WEB + 1];
+
+    hosts.sandbox.write_as("key", &fresh_key(), 0o600);
+    for host in [publisher, subscriber] {
+        let (ip, first) = (Namespaces::host(host), Namespaces::host(publisher));
+        hosts.start(host, &format!("IP={ip} FIRST={first}\n{second_peer}"));
+        hosts.until(host, "peer --attach 127.0.0.1:8001 ready && echo yes", "yes");
+    }
+    hosts.start(subscriber, subscribe);
+    hosts.until(subscriber, "cat errors-$HOST", "following the topic readings");
+
+    hosts.run(publisher, publish).unwrap();
+    hosts.until(subscriber, "seq 10000 | cmp - readings.txt && echo same", "same");
+    for host in [BALANCER, publisher, subscriber] {
+        let held = hosts.run(host, "curl -sf '127.0.0.1:8000/gossip?topic=readings'");
+        assert_eq!(held.unwrap(), "{\"messages\":[]}\n");
+    }
 }
 
 const MACHINES: usize = 5;

@@ -61,7 +61,7 @@ fn a_key_is_not_absent_for_a_peer_that_has_not_heard_from_the_others() {
     let others = [&fleet.seed, &holder.process];
     others.iter().for_each(|other| other.signal("STOP"));
     let addr = free_address();
-    let line = format!("exec {PEER} 127.0.0.1 {} c --http {addr}", addr.port());
+    let line = fleet.sandbox.node_line(PEER, addr, &format!("--http {addr}"));
     let new = Member { addr, process: fleet.sandbox.start(&line) };
     let _handler = fleet.handler(&new, "log", "on key v -- sh -c 'echo $RUMORMILL_EVENT >> runs'");
     until("it takes writes", || {

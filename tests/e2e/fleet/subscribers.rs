@@ -52,7 +52,8 @@ fn a_client_that_pauses_gets_more_messages_than_the_list_keeps() {
     let fleet = Fleet::new();
     let peer = fleet.start(QUIET);
     let mut stream = follow(&peer, ALL);
-    publish(&peer, "t", 0..20_000, 10);
+    publish(&peer, "t", 0..20_000, 1_000);
+    assert!(metric(peer.addr, "dropped_total{limit=\"messages\"}") > 0, "the list keeps them all");
     expect(&mut stream, 0..20_000);
 }
 
@@ -68,7 +69,7 @@ fn a_burst_that_turns_the_message_list_over_is_no_warning() {
         log.lines().find(|line| line.contains("over the limit limit=messages")).map(str::to_owned)
     });
     assert!(line.contains(" INFO ") && line.contains("subscribers"), "{line}");
-    assert!(line.contains("a message was dropped from the message list early: the list is full"));
+    assert!(line.contains("a message was evicted from the message list: the list is full"));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
@@ -48,6 +48,15 @@ impl Network {
         Self::within(Sandbox::on(hosts, seeds), Ipv4Addr::LOCALHOST)
     }
 
+    /// Moves this thread to the clients of these hosts, and lists three seeds there. No cut affects those.
+    pub fn at_hub_of(hosts: Namespaces) -> Self {
+        hosts.entry()();
+        let IpAddr::V4(hub) = Namespaces::clients() else { unreachable!() };
+        let mut network = Self::of_seeds_on(hub, 3);
+        network.sandbox.hosts = Some(hosts);
+        network
+    }
+
     fn within(sandbox: Sandbox, host: Ipv4Addr) -> Self {
         let log = Log::of(sandbox.path("outputfile.txt"));
         Self { running: BTreeMap::new(), sandbox, log, host, started: 0, env: Vec::new() }
@@ -64,9 +73,15 @@ impl Network {
         let mut network = Self::of_seeds(3);
         network.env.extend(env.iter().map(|(name, value)| (*name, (*value).to_owned())));
         network.start_three_seeds();
-        network.wait_for("three seeds that vote", |log| {
-            (log.events("voting from now on").count() == 3).then_some(())
-        });
+        network.wait_for_three_voters();
+        network
+    }
+
+    /// Three connected seeds. They and all later processes have this key, in the file `key`.
+    pub fn with_key(key: &str) -> Self {
+        let mut network = Self::of_seeds(3);
+        network.give_keys("key", &[key]);
+        network.start_three_seeds();
         network
     }
 
@@ -77,6 +92,12 @@ impl Network {
         }
         self.wait_for("three connected seeds", |log| {
             (log.events("seed connected").count() == 6).then_some(())
+        });
+    }
+
+    pub fn wait_for_three_voters(&mut self) {
+        self.wait_for("three seeds that vote", |log| {
+            (log.events("voting from now on").count() == 3).then_some(())
         });
     }
 
@@ -93,7 +114,7 @@ impl Network {
     }
 
     pub fn seeds(&self) -> Vec<SocketAddr> {
-        self.sandbox.seeds.clone()
+        self.sandbox.seed_addresses().to_vec()
     }
 
     pub fn hosts(&self) -> Option<&Namespaces> {
@@ -102,9 +123,7 @@ impl Network {
 
     /// Reserves the address of another seed, which CONFIG does not list yet.
     pub fn one_more_seed(&mut self) -> SocketAddr {
-        let seed = self.sandbox.reserve(self.host);
-        self.sandbox.seeds.push(seed);
-        seed
+        self.sandbox.reserve_seed(self.host)
     }
 
     /// Writes a key file for all processes that start from here on.
@@ -189,7 +208,7 @@ impl Network {
     }
 
     pub fn pid(&self, addr: SocketAddr) -> u32 {
-        self.running[&addr].0.id()
+        self.running[&addr].pid()
     }
 
     /// Memory of a process in bytes, without the pages of its program. The system loads and drops those at any time.

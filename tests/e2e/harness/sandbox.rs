@@ -1,29 +1,23 @@
 //! A directory with a CONFIG, in which the programs run on loopback or on hosts of their own.
 
-use std::fs::{self, Permissions};
+use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
-#[cfg(unix)]
-use std::os::unix::fs::PermissionsExt;
+use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
-use std::sync::Mutex;
 
-use super::process::{Running, output};
+use ::harness::{Launch, Launcher, Running, generate_key, output};
+
 use crate::support::namespaces::Namespaces;
 use crate::support::ports::Reserved;
-use crate::support::process::{PEER, SEED, clean_command};
+use crate::support::process::{PEER, SEED};
 use crate::support::require::name_omitted_tests;
 use crate::support::wait::until;
 
-/// The name of the file with the seeds.
-pub const CONFIG: &str = "c";
-
+/// A [`Launcher`] with the hosts of one test. The stderr of its commands is a pipe.
 pub struct Sandbox {
-    /// The seeds that the test may start.
-    pub seeds: Vec<SocketAddr>,
     pub hosts: Option<Namespaces>,
-    dir: tempfile::TempDir,
-    reserved: Vec<Reserved>,
+    launcher: Launcher,
 }
 
 impl Sandbox {
@@ -34,71 +28,39 @@ impl Sandbox {
 
     /// A directory whose CONFIG has that many seeds at this IP.
     pub fn of_seeds(ip: Ipv4Addr, count: usize) -> Self {
-        name_omitted_tests();
-        let dir = tempfile::tempdir().unwrap();
-        let mut sandbox = Self { seeds: Vec::new(), hosts: None, dir, reserved: Vec::new() };
-        sandbox.seeds = (0..count).map(|_| sandbox.reserve(ip)).collect();
-        sandbox.write_config(&sandbox.seeds);
+        let mut sandbox = Self::prepare(None, &[]);
+        let seeds: Vec<_> = (0..count).map(|_| sandbox.reserve_seed(ip)).collect();
+        sandbox.write_config(&seeds);
         sandbox
     }
 
     /// A directory that these hosts share, with these seeds in CONFIG.
     pub fn on(hosts: Namespaces, seeds: &[SocketAddr]) -> Self {
-        let mut sandbox = Self::of_seeds(Ipv4Addr::LOCALHOST, 0);
-        (sandbox.seeds, sandbox.hosts) = (seeds.to_vec(), Some(hosts));
-        sandbox.write_config(seeds);
-        sandbox
+        Self::prepare(Some(hosts), seeds)
+    }
+
+    fn prepare(hosts: Option<Namespaces>, seeds: &[SocketAddr]) -> Self {
+        name_omitted_tests();
+        let launch = Launch { scratch: std::env::temp_dir(), ..Launch::default() };
+        Self { hosts, launcher: Launcher::new(launch, seeds) }
     }
 
     /// The first seed.
     pub fn seed(&self) -> SocketAddr {
-        self.seeds[0]
-    }
-
-    /// An address that no other program gets until the end of the test.
-    pub fn reserve(&mut self, ip: Ipv4Addr) -> SocketAddr {
-        self.reserved.push(Reserved::on(ip));
-        self.reserved.last().unwrap().addr
-    }
-
-    // Files.
-
-    pub fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
-    }
-
-    pub fn write(&self, name: &str, text: &str) {
-        fs::write(self.path(name), text).unwrap();
-    }
-
-    /// Writes a file with these permissions, such as a key or a script.
-    #[cfg_attr(windows, expect(unused_variables, reason = "Windows has no such permissions"))]
-    pub fn write_as(&self, name: &str, text: &str, mode: u32) {
-        self.write(name, text);
-        #[cfg(unix)]
-        fs::set_permissions(self.path(name), Permissions::from_mode(mode)).unwrap();
-    }
-
-    pub fn write_config(&self, seeds: &[SocketAddr]) {
-        self.write(CONFIG, &seeds.iter().map(|seed| format!("{seed}\n")).collect::<String>());
-    }
-
-    /// The present content of the shared log.
-    pub fn log(&self) -> String {
-        fs::read_to_string(self.path("outputfile.txt")).unwrap_or_default()
+        self.seed_address(0)
     }
 
     // Commands.
 
-    /// A command in this directory, without the tester's environment variables. It runs on a host, if
-    /// one is named. Its stderr is a pipe.
+    /// The words that run a program on a host. There are none on loopback.
+    fn wrapper(&self, host: Option<usize>) -> Vec<&str> {
+        self.hosts.iter().zip(host).flat_map(|(hosts, host)| hosts.wrapper(host)).collect()
+    }
+
+    /// A command in this directory. It runs on a host, if one is named.
     pub fn command_on(&self, host: Option<usize>, program: &str, args: &[&str]) -> Command {
-        let mut command = match self.hosts.as_ref().zip(host) {
-            Some((hosts, host)) => hosts.command(host, program),
-            None => clean_command(program),
-        };
-        command.args(args).current_dir(self.dir.path());
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+        let mut command = self.wrapped(&self.wrapper(host), program);
+        command.args(args).stderr(Stdio::piped());
         command
     }
 
@@ -110,7 +72,7 @@ impl Sandbox {
         self.command("sh", &["-c", line])
     }
 
-    /// The command for a seed or a peer with CONFIG. It runs on the host of that address.
+    /// The command for a seed or a peer. It runs on the host of that address.
     pub fn node(&self, program: &str, addr: SocketAddr, options: &[&str]) -> Command {
         self.node_on(Namespaces::place_of(addr.ip()), program, addr, options)
     }
@@ -122,12 +84,18 @@ impl Sandbox {
         addr: SocketAddr,
         options: &[&str],
     ) -> Command {
-        let (ip, port) = (addr.ip().to_string(), addr.port().to_string());
-        self.command_on(host, program, &[&[&ip, &port, CONFIG], options].concat())
+        let mut command = self.node_command(&self.wrapper(host), program, addr);
+        command.args(options).stderr(Stdio::piped());
+        command
+    }
+
+    /// A line of the shell that runs a seed or a peer.
+    pub fn node_line(&self, program: &str, addr: SocketAddr, options: &str) -> String {
+        format!("exec {program} {} {options}", self.node_arguments(addr).join(" "))
     }
 
     pub fn seed_line(&self, options: &str) -> String {
-        format!("exec {SEED} {} {} {CONFIG} {options}", self.seed().ip(), self.seed().port())
+        self.node_line(SEED, self.seed(), options)
     }
 
     // Processes.
@@ -152,19 +120,31 @@ impl Sandbox {
 
     /// Starts a peer at that address and waits until it is registered.
     pub fn start_peer(&self, at: SocketAddr, options: &str) -> Running {
-        let (ip, port) = (at.ip(), at.port());
-        let running =
-            self.start(&format!("exec {PEER} {ip} {port} {CONFIG} --gossip-count 0 {options}"));
+        let running = self.start(&self.node_line(PEER, at, &format!("--gossip-count 0 {options}")));
         let registered = format!("registration committed peer={at} ");
         until("it is registered", || self.log().contains(&registered).then_some(()));
         running
     }
 }
 
+impl Deref for Sandbox {
+    type Target = Launcher;
+
+    fn deref(&self) -> &Launcher {
+        &self.launcher
+    }
+}
+
+impl DerefMut for Sandbox {
+    fn deref_mut(&mut self) -> &mut Launcher {
+        &mut self.launcher
+    }
+}
+
 impl Drop for Sandbox {
     /// Keeps the log of a failed test.
     fn drop(&mut self) {
-        let name = format!("e2e{}.log", self.dir.path().file_name().unwrap().display());
+        let name = format!("e2e{}.log", self.root().file_name().unwrap().display());
         let kept = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
         if std::thread::panicking() && fs::copy(self.path("outputfile.txt"), &kept).is_ok() {
             eprintln!("the log is kept in {}", kept.display());
@@ -175,18 +155,10 @@ impl Drop for Sandbox {
 /// An address that is returned only once and that no other program gets. So log lines about it are
 /// always about the same process.
 pub fn free_address() -> SocketAddr {
-    static HAD: Mutex<Vec<Reserved>> = Mutex::new(Vec::new());
-    let reserved = Reserved::new();
-    let address = reserved.addr;
-    HAD.lock().unwrap().push(reserved);
-    address
+    Box::leak(Box::new(Reserved::new())).addr
 }
 
 /// A new key as `peer --generate-key` prints it.
 pub fn fresh_key() -> String {
-    let output = output(clean_command(PEER).arg("--generate-key"));
-    assert!(output.status.success() && output.stderr.is_empty());
-    let key = String::from_utf8(output.stdout).unwrap();
-    assert!(key.trim_end().len() == 64 && key.ends_with('\n'), "{key:?}");
-    key
+    generate_key(PEER.as_ref())
 }

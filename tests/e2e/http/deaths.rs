@@ -16,9 +16,7 @@ impl Cluster {
         let mut network = Network::of_seeds_on(Ipv4Addr::LOCALHOST, 3);
         let seeds = network.seeds().into_iter();
         let seeds = seeds.map(|seed| start(&mut network, SEED, seed, &[])).collect();
-        network.wait_for("three seeds that vote", |log| {
-            (log.events("voting from now on").count() == 3).then_some(())
-        });
+        network.wait_for_three_voters();
 
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
         let peers: Vec<_> =

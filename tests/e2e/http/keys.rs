@@ -399,8 +399,7 @@ fn a_dot_key_is_refused_but_a_replicated_one_is_kept() {
 
 /// Writes a key into the data of a stopped peer, as an older version may have done.
 fn plant(network: &Nodes, addr: SocketAddr, key: &str) {
-    let name = format!("data/peer-{}-{}", addr.ip(), addr.port());
-    let mut open = OpenReplica::open(&network.processes.sandbox.path(&name)).unwrap();
+    let mut open = OpenReplica::open(&network.processes.sandbox.data("peer", addr)).unwrap();
     let mut store = open.take_store();
     let writer = open.start(|_| {}, |error| panic!("{error}")).unwrap();
     let value = rumormill::Value::new(&json!("old")).unwrap();

@@ -87,7 +87,10 @@ fn many_objects_are_refused_outside_of_a_value() {
     assert_eq!(put(json!({ "vaule": objects })).1["error"], "unknown field \"vaule\"");
     let (status, body) = put(json!({ "value": 1, "causal-metadata": { "x": objects } }));
     assert_eq!((status, &body["causal-metadata"]), (400, &Value::Null));
-    assert_eq!(body["error"], "the body has too many objects or items outside of a value");
+    assert_eq!(
+        body["error"],
+        "the body has too many objects or items outside of a value; split a long list into several requests"
+    );
 }
 
 #[test]

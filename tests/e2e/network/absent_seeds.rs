@@ -163,7 +163,7 @@ fn a_seed_that_comes_back_empty_catches_up() {
     });
     let so_far = network.log.len();
     // The seed loses its disk, too.
-    let dir = network.path(&format!("data/seed-{}-{}", seed.ip(), seed.port()));
+    let dir = network.sandbox.data("seed", seed);
     std::fs::remove_dir_all(dir).unwrap();
     network.start_seed(seed);
     network.wait_for("six peers at the seed that is back", |log| {

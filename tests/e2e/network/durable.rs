@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use crate::harness::{CONFIG, Network};
-use crate::support::process::{SEED, clean_command};
+use crate::harness::{Network, output};
+use crate::support::process::SEED;
 
 const QUIET: [&str; 2] = ["--gossip-count", "0"];
 
@@ -48,15 +48,11 @@ fn a_damaged_registry_is_refused_and_left_as_it_is() {
     let mut network = Network::with_three_seeds();
     let seed = network.seeds()[0];
     network.kill(seed);
-    let dir = network.path(&format!("data/seed-{}-{}", seed.ip(), seed.port()));
+    let dir = network.sandbox.data("seed", seed);
     let file = dir.join("registry.redb");
     let foreign = b"this is no registry ".repeat(1_000);
     fs::write(&file, &foreign).unwrap();
-    let output = clean_command(SEED)
-        .args([&seed.ip().to_string(), &seed.port().to_string(), CONFIG])
-        .current_dir(network.path("."))
-        .output()
-        .unwrap();
+    let output = output(&mut network.sandbox.node(SEED, seed, &[]));
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{stderr}");
     assert_eq!(stderr.lines().count(), 1, "{stderr}");

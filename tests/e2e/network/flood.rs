@@ -9,7 +9,7 @@ use rumormill::internals::proto::base::signature::Signer;
 use rumormill::internals::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
 use rumormill::internals::proto::message::id::{message_id, statement};
 use rumormill::internals::proto::message::{Broadcast, Gossip, Message, Purpose};
-use rumormill::{Addr, Delivery, Messages, Peer, PeerConfig, Port, Received};
+use rumormill::{Addr, Filter, Messages, Peer, PeerConfig, Port, Received};
 
 use crate::harness::{Network, fresh_key};
 use crate::support::cpu::heavy_load;
@@ -35,7 +35,7 @@ async fn listener(name: &Name, key: &str) -> (Peer, Messages) {
     let socket = rumormill::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let config = PeerConfig::new(socket.local_addr().unwrap().into(), name.clone()).gossip_count(0);
     let peer = Peer::start(Port::from(socket).with_security(security), config).unwrap();
-    let messages = peer.messages().await.unwrap();
+    let messages = peer.subscribe(Filter::topic("").with_history()).await.unwrap();
     (peer, messages)
 }
 
@@ -58,6 +58,7 @@ fn flood_of(stub: &Stub, name: &Name, start: u64) -> Vec<Message> {
             age: 0,
             payload: Bytes::from_static(b"a message of forty bytes, as any may be."),
             signature: None,
+            batch: None,
         };
         let statement = statement(&name.name, &message_id(&gossip));
         gossip.signature = Some(Box::new(signer.sign(&statement)));
@@ -83,7 +84,8 @@ async fn flood(messages: Vec<Message>, mut line: Line) -> usize {
     sent
 }
 
-/// Receives all expected messages, and returns the latency of each.
+/// Receives all expected messages, and returns the latency of each. Its payload is the time at
+/// which it was published.
 async fn hear(mut messages: Messages, flooder: Addr, expected: usize) -> Vec<Duration> {
     let mut latencies = Vec::new();
     while latencies.len() < expected {
@@ -91,10 +93,10 @@ async fn hear(mut messages: Messages, flooder: Addr, expected: usize) -> Vec<Dur
         let Ok(Some(received)) = next else {
             panic!("{} of {expected} messages came", latencies.len())
         };
-        let Received::Message(Delivery { gossip, .. }) = received else { panic!("{received:?}") };
-        if gossip.origin != flooder {
-            let sent = gossip.life.saturating_add_signed(gossip.offset);
-            latencies.push(Duration::from_millis((micros() / 1_000).saturating_sub(sent)));
+        let Received::Message(message) = received else { panic!("{received:?}") };
+        if message.origin != flooder {
+            let sent: u64 = str::from_utf8(&message.payload).unwrap().parse().unwrap();
+            latencies.push(Duration::from_micros(micros().saturating_sub(sent)));
         }
     }
     latencies
@@ -127,8 +129,8 @@ async fn attack(network: &Network, name: &Name, key: &str, peers: &[SocketAddr])
     let mut clock = tokio::time::interval(FLOOD / u32::try_from(SAID).unwrap());
     for _ in 0..SAID {
         clock.tick().await;
-        one.publish("one").await.unwrap();
-        other.publish("other").await.unwrap();
+        one.publish("", micros().to_string()).await.unwrap();
+        other.publish("", micros().to_string()).await.unwrap();
     }
     let mut sent = 0;
     for flood in floods {
@@ -159,10 +161,8 @@ async fn wait_for_members(peer: &Peer, members: usize) {
 #[test]
 fn a_flooding_member_neither_exhausts_memory_nor_displaces_other_messages() {
     let _load = heavy_load();
-    let mut network = Network::of_seeds(3);
     let key = fresh_key();
-    network.give_keys("key", &[&key]);
-    network.start_three_seeds();
+    let mut network = Network::with_key(&key);
     let peers = network.start_peers(4, &["--gossip-count", "0"]);
     let name = Name::new(DEFAULT_NETWORK, network.seeds().into_iter().map(Into::into));
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();

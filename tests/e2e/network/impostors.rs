@@ -76,10 +76,8 @@ fn incarnation_of(network: &mut Network, peer: SocketAddr) -> u64 {
 
 #[test]
 fn an_impostor_cannot_act_as_a_living_member() {
-    let mut network = Network::of_seeds(3);
     let key = fresh_key();
-    network.give_keys("key", &[&key]);
-    network.start_three_seeds();
+    let mut network = Network::with_key(&key);
     let peers = network.start_peers(3, &["--gossip-count", "0"]);
     network.wait_for_members(&peers);
     network.wait_for_overlay(&peers);
@@ -115,10 +113,8 @@ fn an_impostor_cannot_act_as_a_living_member() {
 
 #[test]
 fn an_impostor_cannot_register_the_address_of_a_member() {
-    let mut network = Network::of_seeds(3);
     let key = fresh_key();
-    network.give_keys("key", &[&key]);
-    network.start_three_seeds();
+    let mut network = Network::with_key(&key);
     let peers = network.start_peers(2, &["--gossip-count", "0"]);
     network.wait_for_members(&peers);
     let life = incarnation_of(&mut network, peers[0]);
@@ -150,10 +146,8 @@ fn an_impostor_cannot_register_the_address_of_a_member() {
 
 #[test]
 fn an_impostor_cannot_publish_as_another_member() {
-    let mut network = Network::of_seeds(3);
     let key = fresh_key();
-    network.give_keys("key", &[&key]);
-    network.start_three_seeds();
+    let mut network = Network::with_key(&key);
     let peers = network.start_peers(3, &["--gossip-interval", "100ms", "--gossip-count", "20"]);
     network.wait_for_members(&peers);
     network.wait_for_overlay(&peers);
@@ -174,6 +168,7 @@ fn an_impostor_cannot_publish_as_another_member() {
             age: 0,
             payload,
             signature: None,
+            batch: None,
         };
         Message::Broadcast(Broadcast::Gossip(gossip))
     };

@@ -28,10 +28,8 @@ fn wait_for_refusal(network: &mut Network, peer: SocketAddr, reason: &str) {
 
 #[test]
 fn an_encrypted_network_works_and_refuses_peers_without_the_key() {
-    let mut network = Network::of_seeds(3);
     let key = fresh_key();
-    network.give_keys("key", &[&key]);
-    network.start_three_seeds();
+    let mut network = Network::with_key(&key);
     let peers = network.start_peers(4, &TALKATIVE);
     network.wait_for_members(&peers);
     network.wait_for_overlay(&peers);
@@ -61,10 +59,8 @@ fn an_encrypted_network_works_and_refuses_peers_without_the_key() {
 
 #[test]
 fn keys_change_while_the_network_runs() {
-    let mut network = Network::of_seeds(3);
     let (old, new) = (fresh_key(), fresh_key());
-    network.give_keys("key", &[&old]);
-    network.start_three_seeds();
+    let mut network = Network::with_key(&old);
     let mut peers = network.start_peers(2, &TALKATIVE);
     network.wait_for_members(&peers);
     let mut everybody: Vec<_> = network.seeds().into_iter().chain(peers.clone()).collect();
@@ -107,15 +103,13 @@ fn keys_change_while_the_network_runs() {
 
 #[test]
 fn a_seed_with_another_identity_is_refused_until_config_names_it() {
-    let mut network = Network::of_seeds(3);
-    network.give_keys("key", &[&fresh_key()]);
-    network.start_three_seeds();
+    let mut network = Network::with_key(&fresh_key());
     let peers = network.start_peers(2, &TALKATIVE);
     network.wait_for_members(&peers);
     // A process with the network's key, but without the seed's identity, takes the seed's address.
     let seed = network.seeds()[0];
     network.kill(seed);
-    let dir = network.path(&format!("data/seed-{}-{}", seed.ip(), seed.port()));
+    let dir = network.sandbox.data("seed", seed);
     fs::remove_file(dir.join("identity")).unwrap();
     network.start_seed(seed);
     let others = network.seeds()[1..].to_vec();

@@ -56,14 +56,16 @@ fn the_client_repeats_a_refused_write_at_another_peer_but_not_one_that_has_begun
     let put = |key| run(async { Client::new(http.map(|at| at.to_string())).put(key, 1).await });
     assert!(matches!(put("begun"), Err(ClientError::Unanswered { .. })));
     put("refused").unwrap();
-    assert_eq!(
-        ["begun", "refused"].map(|key| ask_json(http[1], &format!("GET /kvs/{key}"), "").0),
-        [404, 200]
-    );
+    // The write that has begun may reach the other peer too, but not from the client.
+    assert_eq!(ask_json(http[1], "GET /kvs/refused", "").0, 200);
+    assert_eq!(metric(http[1], "store_writes_total"), 1);
+
+    // The peer exits with 1 if that write may be lost.
+    let is_copied = ask_json(http[1], "GET /kvs/begun", "").0 == 200;
     network.signal(peers[0], "TERM");
     network.wait_for("a warning", |log| log.events("stop incomplete").next().map(drop));
     drop(disk);
-    assert_eq!(network.end(peers[0]).0, Some(1));
+    assert_eq!(network.end(peers[0]).0, Some(if is_copied { 0 } else { 1 }));
 }
 
 #[test]
@@ -93,7 +95,7 @@ fn a_change_of_tags_ends_although_its_file_hangs_and_so_does_the_peer() {
     network.start_peer_on(peer, &["--http", &peer.to_string()]);
     wait_until_ready(peer);
     // Opening a pipe without a reader blocks for good.
-    let file = network.path(&format!("data/peer-{}-{}/tags.json.new", peer.ip(), peer.port()));
+    let file = network.sandbox.data("peer", peer).join("tags.json.new");
     nix::unistd::mkfifo(&file, nix::sys::stat::Mode::S_IRWXU).unwrap();
     let (status, answer) = ask_json(peer, "PATCH /tags", r#"{"state": "drained"}"#);
     assert!(status == 503 && answer["error"].as_str().unwrap().contains("disk"), "{answer}");

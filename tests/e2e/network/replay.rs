@@ -112,6 +112,7 @@ async fn attack(network: &mut Network, key: &str, peer: SocketAddr) {
         age: 0,
         payload: "said once".into(),
         signature: None,
+        batch: None,
     };
     let statement = statement(&name.name, &message_id(&message));
     message.signature = Some(Box::new(member.security.as_ref().unwrap().sign(&statement)));
@@ -144,10 +145,8 @@ async fn attack(network: &mut Network, key: &str, peer: SocketAddr) {
 
 #[test]
 fn encrypted_traffic_cannot_be_replayed() {
-    let mut network = Network::of_seeds(3);
     let key = fresh_key();
-    network.give_keys("key", &[&key]);
-    network.start_three_seeds();
+    let mut network = Network::with_key(&key);
     let peer = network.start_peer(&["--gossip-count", "0"]);
     network.wait_for_members(&[peer]);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();

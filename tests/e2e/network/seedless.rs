@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use super::moving::at;
 use crate::harness::{Network, ask_json, wait_until_ready};
 use crate::support::namespaces::Namespaces;
-use crate::support::process::PEER;
 use crate::support::require::require;
 use crate::support::wait::until;
 
@@ -26,14 +25,11 @@ fn on_host(host: usize, ports: Range<u16>) -> Vec<SocketAddr> {
 /// Starts these peers one after another, and waits until each lists all. All name the first one.
 fn start(network: &mut Network, peers: &[SocketAddr]) {
     for peer in peers {
-        let (ip, port, first) = (peer.ip(), peer.port(), peers[0]);
         let line = format!(
-            "{ip} {port} --peers {first} --http {peer} --insecure --ephemeral --gossip-count 0 \
-             --suspect-timeout 4s"
+            "--peers {} --http {peer} --insecure --ephemeral --gossip-count 0 --suspect-timeout 4s",
+            peers[0]
         );
-        let args: Vec<&str> = line.split(' ').collect();
-        let command = network.sandbox.command_on(Namespaces::place_of(ip), PEER, &args);
-        network.start_by(command, *peer);
+        network.start_peer_on(*peer, &line.split(' ').collect::<Vec<_>>());
         wait_until_ready(*peer);
     }
     wait_for_view(peers);

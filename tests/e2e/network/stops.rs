@@ -11,9 +11,7 @@ use crate::support::wait::until;
 
 /// Three seeds with a key, and the addresses for this many peers.
 fn with_key(peers: usize) -> (Network, Vec<Reserved>) {
-    let mut network = Network::of_seeds(3);
-    network.give_keys("key", &[&fresh_key()]);
-    network.start_three_seeds();
+    let network = Network::with_key(&fresh_key());
     let ports = (0..peers).map(|_| Reserved::on(network.host)).collect();
     (network, ports)
 }

@@ -98,10 +98,7 @@ fn a_fleet_is_replaced_under_writes_and_loses_none() {
     let (size, rounds) = if long.is_some() { (10, 30) } else { (3, quick_or_deep(3, 6)) };
     let Some(hosts) = Namespaces::make(size as u8 + 1) else { return };
     (0..=size).for_each(|host| hosts.limit(host, 20));
-    hosts.entry()();
-    let IpAddr::V4(hub) = Namespaces::clients() else { unreachable!() };
-    let mut fleet = Fleet { network: Network::of_seeds_on(hub, 3), started: 0 };
-    fleet.network.sandbox.hosts = Some(hosts);
+    let mut fleet = Fleet { network: Network::at_hub_of(hosts), started: 0 };
     fleet.network.give_keys("key", &[&fresh_key()]);
     fleet.network.start_three_seeds();
     let serving = Mutex::new((0..size).map(|host| (host, fleet.start(host))).collect::<Vec<_>>());

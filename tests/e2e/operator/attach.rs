@@ -224,8 +224,7 @@ fn an_interrupt_ends_a_stream_before_it_ends_the_peer() {
     let sandbox = Sandbox::new();
     let _seed = sandbox.start_seed("--ephemeral");
     let at = free_address();
-    let line =
-        format!("exec {PEER} {} {} c --gossip-count 0 --ephemeral --console", at.ip(), at.port());
+    let line = sandbox.node_line(PEER, at, "--gossip-count 0 --ephemeral --console");
     let mut command = sandbox.sh(&line);
     let command = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut peer = Running::start(command);

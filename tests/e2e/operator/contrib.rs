@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
-use std::process::Stdio;
 
 use super::follow::{ask, http_of};
 use crate::harness::{Running, Sandbox, free_address};
@@ -212,8 +211,8 @@ fn the_pods_of_the_manifest_get_ready_with_either_kind_of_address() {
         let (sandbox, spaces) = (Sandbox::new(), Namespaces::make(1).unwrap());
         fs::write(sandbox.path("c"), format!("{host}:5000")).unwrap();
         let shell = |line: &str| {
-            let mut command = spaces.command(0, "sh");
-            command.args(["-c", line]).current_dir(sandbox.path("")).stdout(Stdio::null());
+            let mut command = sandbox.wrapped(&spaces.wrapper(0), "sh");
+            command.args(["-c", line]);
             command
         };
         let start = |args: &str, more: &str| {
@@ -282,8 +281,7 @@ fn a_service_pings_the_watchdog_and_reports_a_lost_quorum() {
     let next = |text: &str| until(text, || note().contains(text).then_some(()));
     next("STATUS=connected to 1 of 2 seeds; no quorum");
     next("WATCHDOG=1");
-    let line = format!("exec {SEED} {} {} c --ephemeral", other.ip(), other.port());
-    let other = sandbox.start(&line);
+    let other = sandbox.start(&sandbox.node_line(SEED, other, "--ephemeral"));
     next("READY=1");
     drop(other);
     next("STATUS=connected to 1 of 2 seeds; no quorum");
@@ -310,8 +308,7 @@ fn a_service_reports_its_status_and_readiness_to_systemd() {
     let sandbox = Sandbox::new();
     let note = notes(&sandbox);
     let at = free_address();
-    let line = format!("exec {PEER} {} {} c --gossip-count 0 --ephemeral", at.ip(), at.port());
-    let mut command = sandbox.sh(&line);
+    let mut command = sandbox.sh(&sandbox.node_line(PEER, at, "--gossip-count 0 --ephemeral"));
     let mut peer = Running::start(command.env("NOTIFY_SOCKET", sandbox.path("notify")));
     let waits = note();
     assert!(waits.starts_with("STATUS=") && waits.contains("0 of 1 seeds"), "{waits}");

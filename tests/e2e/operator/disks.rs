@@ -30,11 +30,7 @@ fn a_seed_reports_a_full_disk_and_the_fix() {
     );
     let _ = clean_command("sh").args(["-c", &fill]).output().unwrap();
     let peers: Vec<Running> = (0..3)
-        .map(|_| {
-            let at = free_address();
-            let line = format!("exec {PEER} {} {} c --ephemeral", at.ip(), at.port());
-            sandbox.start(&line)
-        })
+        .map(|_| sandbox.start(&sandbox.node_line(PEER, free_address(), "--ephemeral")))
         .collect();
     let (code, said, _) = seed.end();
     drop(peers);
@@ -86,16 +82,10 @@ fn a_log_on_a_full_disk_cuts_only_its_last_line_and_is_reported_once() {
 fn a_file_of_zero_bytes_is_refused_as_damaged() {
     let sandbox = Sandbox::new();
     let at = free_address();
-    let peer = format!("exec {PEER} {} {} c", at.ip(), at.port());
     for (dir, name, line) in [
-        (
-            format!("seed-127.0.0.1-{}", sandbox.seed().port()),
-            "registry.redb",
-            sandbox.seed_line(""),
-        ),
-        (format!("peer-127.0.0.1-{}", at.port()), "store.redb", peer),
+        (sandbox.data("seed", sandbox.seed()), "registry.redb", sandbox.seed_line("")),
+        (sandbox.data("peer", at), "store.redb", sandbox.node_line(PEER, at, "")),
     ] {
-        let dir = sandbox.path("data").join(dir);
         fs::create_dir_all(&dir).unwrap();
         fs::write(dir.join(name), "").unwrap();
         let (code, said, _) = sandbox.start(&line).end();

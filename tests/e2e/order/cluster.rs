@@ -1,6 +1,6 @@
 //! Three seeds with a key, and peers that are processes or run in the library.
 
-use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::ops::Range;
 use std::process::Command;
 use std::thread;
@@ -9,7 +9,7 @@ use rumormill::{Peer, Setup};
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::harness::{CONFIG, Network, ask, fresh_key, output, wait_until_ready};
+use crate::harness::{Network, ask, fresh_key, output, wait_until_ready};
 use crate::http::openapi::judge;
 use crate::support::namespaces::Namespaces;
 use crate::support::process::PEER;
@@ -44,14 +44,8 @@ impl Cluster {
     pub fn on_hosts(count: usize, test: impl FnOnce(Self) + Send) {
         let Some(hosts) = Namespaces::make(count.try_into().unwrap()) else { return };
         (0..count).for_each(|host| hosts.limit(host, MBIT));
-        let IpAddr::V4(hub) = Namespaces::clients() else { unreachable!() };
         thread::scope(|scope| {
-            scope.spawn(|| {
-                hosts.entry()();
-                let mut network = Network::of_seeds_on(hub, 3);
-                network.sandbox.hosts = Some(hosts);
-                test(Self::with_seeds(network));
-            });
+            scope.spawn(|| test(Self::with_seeds(Network::at_hub_of(hosts))));
         });
     }
 
@@ -66,9 +60,7 @@ impl Cluster {
     fn with_seeds(mut network: Network) -> Self {
         network.give_keys(KEY, &[&fresh_key()]);
         network.start_three_seeds();
-        network.wait_for("three seeds that vote", |log| {
-            (log.events("voting from now on").count() == 3).then_some(())
-        });
+        network.wait_for_three_voters();
         Self { network, delivery_wait: NEVER }
     }
 
@@ -103,10 +95,9 @@ impl Cluster {
     /// runs it, if there is one. It need not write the shared log.
     pub fn start_process_with(&mut self, wrapper: &[&str], options: &[&str]) -> SocketAddr {
         let peer = self.address_on(0);
-        let (ip, port, http) = (peer.ip().to_string(), peer.port().to_string(), peer.to_string());
-        let own = [PEER, &ip, &port, CONFIG, "--http", &http, "--gossip-count", "0"];
-        let words = [wrapper, &own, options].concat();
-        self.network.launch(self.network.sandbox.command(words[0], &words[1..]), peer);
+        let mut command = self.network.sandbox.node_command(wrapper, PEER, peer);
+        command.args(["--http", &peer.to_string(), "--gossip-count", "0"]).args(options);
+        self.network.launch(command, peer);
         until("it listens", || TcpStream::connect(peer).ok());
         wait_until_ready(peer);
         peer

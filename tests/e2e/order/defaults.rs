@@ -89,7 +89,7 @@ fn after_power_cut(cluster: &mut Cluster) -> (Vec<SocketAddr>, [SocketAddr; 2]) 
 
     let network = &mut cluster.network;
     for seed in network.seeds() {
-        let list = network.path(&format!("data/seed-{}-{}/data-disks", seed.ip(), seed.port()));
+        let list = network.sandbox.data("seed", seed).join("data-disks");
         until("both disks", || {
             (fs::read_to_string(&list).ok()?.lines().count() == 2).then_some(())
         });

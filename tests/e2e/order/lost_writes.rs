@@ -23,8 +23,7 @@ fn restored_after_writes_under(cluster: &mut Cluster, names: &[&str]) -> SocketA
     let export = output(&mut cluster.attach(peer, &["export"])).stdout;
     fs::write(cluster.network.path("store.jsonl"), export).unwrap();
     cluster.network.stop(peer, "TERM");
-    fs::remove_dir_all(cluster.network.path(&format!("data/peer-{}-{}", peer.ip(), peer.port())))
-        .unwrap();
+    fs::remove_dir_all(cluster.network.sandbox.data("peer", peer)).unwrap();
     cluster.start_at(&[peer]);
     assert!(output(&mut cluster.attach(peer, &["import", "store.jsonl"])).status.success());
     peer
@@ -162,8 +161,7 @@ fn a_wiped_peer_waits_for_the_disk_of_one_that_has_stopped_before_it() {
     }
 
     let wiped = peers[1];
-    let dir = format!("data/peer-{}-{}", wiped.ip(), wiped.port());
-    fs::remove_dir_all(cluster.network.path(&dir)).unwrap();
+    fs::remove_dir_all(cluster.network.sandbox.data("peer", wiped)).unwrap();
     cluster.network.start_peer_on(wiped, &["--http", &wiped.to_string()]);
     cluster.network.wait_for("the reason", |log| {
         let mut reasons = log.events("waiting for the data").map(|line| line.value("reason"));

@@ -83,7 +83,7 @@ fn a_reused_address_joins_two_networks_with_one_key_only_on_request() {
 fn the_lineage_is_stored_once_the_disk_allows_it() {
     let mut replicas = Replicas::on_loopback(1);
     let addrs = replicas.addrs.clone();
-    let dir = replicas.path(&format!("data/peer-{}-{}", addrs[0].ip(), addrs[0].port()));
+    let dir = replicas.network.sandbox.data("peer", addrs[0]);
     // A directory in place of the unfinished file makes each write fail.
     fs::create_dir_all(dir.join("lineage.new")).unwrap();
     replicas.start(0, &addrs, &[]);

@@ -11,7 +11,7 @@ use crate::harness::{fresh_key, output};
 use crate::support::wait::until;
 
 fn dir_of(replicas: &Replicas, addr: SocketAddr) -> PathBuf {
-    replicas.path(&format!("data/peer-{}-{}", addr.ip(), addr.port()))
+    replicas.network.sandbox.data("peer", addr)
 }
 
 /// Starts a replica that names only itself.

@@ -50,9 +50,8 @@ impl Replicas {
 
     fn start_at(&mut self, place: usize, addr: SocketAddr, named: &[SocketAddr], options: &[&str]) {
         let peers: Vec<String> = named.iter().map(ToString::to_string).collect();
-        let mut command = self.network.sandbox.command_on(Some(place), PEER, &[]);
+        let mut command = self.network.sandbox.node_on(Some(place), PEER, addr, &[]);
         command
-            .args([&addr.ip().to_string(), &addr.port().to_string()])
             .args(["--peers", &peers.join(","), "--http", &addr.to_string(), "--insecure"])
             .args(["--gossip-count", "0"])
             .args(options);

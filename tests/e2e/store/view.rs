@@ -96,7 +96,7 @@ fn a_replica_that_is_killed_in_its_first_moments_starts_again() {
     for delay in 0..20_u64 {
         let mut replicas = Replicas::on_loopback(1);
         let addrs = replicas.addrs.clone();
-        let dir = replicas.path(&format!("data/peer-{}-{}", addrs[0].ip(), addrs[0].port()));
+        let dir = replicas.network.sandbox.data("peer", addrs[0]);
         replicas.start(0, &addrs, &[]);
         let begun = || dir.read_dir().ok()?.next().map(drop);
         until("it begins to make its file", begun);

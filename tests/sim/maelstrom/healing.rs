@@ -45,11 +45,11 @@ fn healing(workload: Workload, batch: Duration, many: usize, number: u64) -> Dur
     network.now.since(healed)
 }
 
-/// 80,000 messages are more than a peer keeps of one publisher, so it is busy until the first have
+/// 300,000 messages are more than a peer keeps of one publisher, so it is busy until the first have
 /// left. Without links it keeps only what fits.
 #[test]
 fn a_burst_of_additions_is_queued_and_sent_later() {
-    for (has_links, count) in [(true, 80_000), (false, 8_000)] {
+    for (has_links, count) in [(true, 300_000), (false, 8_000)] {
         let mut network = Network::new(3, DEFAULT_BATCH, 1);
         network.run_for(ms(if has_links { 2_000 } else { 0 }));
         let messages: Vec<usize> = (0..count).collect();
@@ -81,4 +81,29 @@ fn a_set_converges_as_fast_as_a_broadcast_after_a_partition() {
         }
     }
     assert!(late.is_empty(), "{late:#?}");
+}
+
+/// Nodes that are 100 ms apart publish 50 values a second, and a third of them are cut off for 17 s.
+#[test]
+fn catching_up_takes_a_few_round_trips_however_many_nodes_have_published() {
+    for many in [25, 100] {
+        let mut network = Network::new(many, DEFAULT_BATCH, 1);
+        network.run_for(ms(5_000));
+        network.groups = Some((0..many).map(|place| usize::from(place % 3 == 2)).collect());
+        let values = 17 * 50;
+        for value in 0..values {
+            network.ask(value % many, json!({"type": "broadcast", "message": value}));
+            network.run_for(ms(20));
+        }
+
+        network.groups = None;
+        let healed = network.now;
+        while network.nodes.iter().any(|node| node.known() < values) {
+            network.run_for(ms(20));
+            assert!(network.now.since(healed) < ms(60_000), "never whole");
+        }
+        let took = network.now.since(healed);
+        println!("{many} nodes: whole after {took:?}");
+        assert!(took < ms(3_000), "{many} nodes: {took:?}");
+    }
 }

@@ -5,13 +5,14 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use harness::client::Client;
-use harness::load::{Kind, Worker};
+use harness::load::{Kind, PAYLOADS, Worker};
+use harness::subscribers::MARKER;
 use harness::{Cluster, Launch};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, sleep_until, timeout};
 
-use crate::nats;
+use crate::nats::{self, Mode};
 
 /// Time for which the subscriber works on each message.
 const WORK: Duration = Duration::from_micros(100);
@@ -39,17 +40,17 @@ pub async fn of_peers(launch: &Launch) -> f64 {
 
 pub async fn of_nats(scratch: &Path) -> f64 {
     largest(async |burst| {
-        let (_running, servers) = nats::start(scratch, 2, false).await;
+        let (_running, servers) = nats::start(scratch, 2, Mode::Plain).await;
         let stream = nats::connect(servers[1], "SUB t 1\r\n").await;
         let mut publisher = nats::connect(servers[0], "").await;
         sleep(nats::SETTLING).await;
 
-        let batch = nats::batch("");
+        let batch = nats::publish_command("t", 128).repeat(PAYLOADS);
         let publish = async || {
             publisher.write_all(batch.as_bytes()).await.unwrap();
-            harness::load::PAYLOADS as u64
+            PAYLOADS as u64
         };
-        is_whole(stream, b'~', burst, publish).await
+        is_whole(stream, MARKER, burst, publish).await
     })
     .await
 }

@@ -7,6 +7,7 @@
 mod bursts;
 mod etcd;
 mod locks;
+mod messages;
 mod nats;
 mod watchers;
 
@@ -15,18 +16,18 @@ use std::time::Duration;
 
 use harness::figures::{Figures, median};
 use harness::load::{self, Kind};
-use harness::{Cluster, Launch, client, subscribers};
+use harness::{Cluster, Launch, client};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use self::etcd::Etcd;
+use self::messages::{LISTS, SINGLES, SPREAD, Traffic};
+use self::nats::Mode;
 
 const ROUNDS: usize = 5;
 const WARM_UP: Duration = Duration::from_millis(500);
 const TIME: Duration = Duration::from_secs(3);
 /// Number of peers, and of etcd's members.
 const MEMBERS: usize = 3;
-/// Number of peers, and of NATS servers, that get each message.
-const RECEIVERS: usize = 5;
 
 #[derive(Clone, Copy)]
 enum Row {
@@ -36,9 +37,7 @@ enum Row {
         clients: usize,
         used: usize,
     },
-    Messages {
-        has_jetstream: bool,
-    },
+    Messages(Traffic),
     /// So many clients take one lock in turn. Each has a peer of its own, or one of etcd's members.
     Turns {
         clients: usize,
@@ -54,7 +53,7 @@ const PUTS: &[(Kind, &str)] =
 
 const BURST: &str = "messages of a burst that a slow subscriber gets whole";
 
-const ROWS: [(&str, Row); 13] = [
+const ROWS: [(&str, Row); 19] = [
     ("lock", Row::Requests { kinds: LOCKS, clients: 16, used: 1 }),
     ("lock-spread", Row::Requests { kinds: LOCKS, clients: 16, used: MEMBERS }),
     ("lock-alone", Row::Requests { kinds: LOCKS, clients: 1, used: 1 }),
@@ -65,8 +64,14 @@ const ROWS: [(&str, Row); 13] = [
     ("counter", Row::Turns { clients: 8, counts: true }),
     ("counter-3", Row::Turns { clients: 3, counts: true }),
     ("watchers", Row::Watchers),
-    ("messages", Row::Messages { has_jetstream: false }),
-    ("jetstream", Row::Messages { has_jetstream: true }),
+    ("messages-128", Row::Messages(LISTS)),
+    ("messages-1k", Row::Messages(Traffic { bytes: 1 << 10, ..LISTS })),
+    ("messages-16k", Row::Messages(Traffic { bytes: 16 << 10, ..LISTS })),
+    ("plain-stream", Row::Messages(Traffic { has_batches: false, ..LISTS })),
+    ("singles", Row::Messages(SINGLES)),
+    ("topics", Row::Messages(Traffic { topics: 2_000, ..SINGLES })),
+    ("publishers", Row::Messages(SPREAD)),
+    ("jetstream", Row::Messages(Traffic { rival: Mode::JetStream, ..LISTS })),
     ("burst", Row::Burst),
 ];
 
@@ -86,21 +91,7 @@ async fn ours(launch: &Launch, row: Row) -> Figures {
             }
             return figures;
         }
-        Row::Messages { .. } => {
-            let launch = Launch { options: &["--log-level", "warn"], ..launch.clone() };
-            let cluster = Cluster::start(&launch, RECEIVERS).await;
-            let mut streams = Vec::new();
-            for peer in cluster.peer_addresses() {
-                streams.push(
-                    client::Client::connect(peer).await.into_stream("/gossip?watch=true").await,
-                );
-            }
-            let mut publisher =
-                load::Worker::connect(cluster.peers[0].addr, 0, Kind::PublishMany).await;
-            let rate = subscribers::rate(streams, b'{', TIME, async || publisher.step().await);
-            let pids: Vec<u32> = cluster.peers.iter().map(|peer| peer.process.pid()).collect();
-            return nats::with_processor_time(&pids, rate).await;
-        }
+        Row::Messages(traffic) => return messages::of_peers(launch, traffic, TIME).await,
         Row::Turns { clients, counts } => {
             let cluster = Cluster::start(launch, clients).await;
             locks::turns::<client::Client>(&cluster.peer_addresses(), counts, TIME).await
@@ -122,9 +113,7 @@ async fn theirs(launch: &Launch, row: Row) -> Figures {
             let rate = etcd.run(kind, clients, used, TIME).await;
             return kinds.iter().map(|(_, unit)| (rate, *unit)).collect();
         }
-        Row::Messages { has_jetstream } => {
-            return nats::rate(&launch.scratch, RECEIVERS, TIME, has_jetstream).await;
-        }
+        Row::Messages(traffic) => return messages::of_nats(&launch.scratch, traffic, TIME).await,
         Row::Turns { clients, counts } => {
             let etcd = Etcd::start(&launch.scratch, MEMBERS).await;
             let servers: Vec<_> = etcd.members.iter().copied().cycle().take(clients).collect();

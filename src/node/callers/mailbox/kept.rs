@@ -1,9 +1,11 @@
-//! A delivered message in the form in which the mailbox keeps it.
+//! Delivered messages in the form in which the mailbox keeps them.
 //!
 //! A [`Delivered`] takes three times as much memory as a short payload. So the facts that
-//! consecutive messages of a publisher have in common are stored once.
+//! consecutive deliveries of a publisher have in common are stored once, and the messages of a
+//! batch stay packed until a subscriber reads them.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -11,11 +13,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::proto::base::address::{Addr, Incarnation};
-use crate::proto::base::signature::{SIGNATURE, Signature};
 use crate::proto::base::time::Time;
-use crate::proto::machine::delivery::{Audience, Delivered, Delivery, Incomplete};
-use crate::proto::message::id::{MessageId, published, tag};
-use crate::proto::message::{Gossip, Tag};
+use crate::proto::machine::delivery::{Audience, Delivered, DeliveredGossip, Delivery, Incomplete};
+use crate::proto::message::Tag;
+use crate::proto::message::batch::{Packed, pack};
+use crate::proto::message::id::{BatchIds, MessageId, MessageIds, published, tag};
+use crate::proto::message::topic::split_topic;
 
 /// Bytes of the longest payload that is copied. A longer one is shared with the message list and
 /// with the programs that read it.
@@ -33,10 +36,9 @@ struct Facts {
     from: Option<Addr>,
     mark: Option<Incomplete>,
     audience: Audience,
-    is_signed: bool,
 }
 
-/// The part that several messages share.
+/// The part that several runs share.
 struct Common {
     facts: Facts,
     tag: Tag,
@@ -54,62 +56,64 @@ impl Drop for Common {
     }
 }
 
-/// A payload with its topic in front, and the signature if there is one.
+/// The payloads of a run, packed as in a batch.
 enum Body {
-    /// The signature follows the payload.
     Copied(Box<[u8]>),
-    Shared(Box<SharedBody>),
+    Shared(Box<Bytes>),
 }
 
-struct SharedBody {
-    payload: Bytes,
-    signature: Option<Signature>,
-}
-
-impl Body {
-    fn of(gossip: &Gossip) -> Self {
-        let signature = gossip.signature.as_deref().copied();
-        if gossip.payload.len() > MAX_COPIED_PAYLOAD {
-            let payload = gossip.payload.clone();
-            return Self::Shared(Box::new(SharedBody { payload, signature }));
-        }
-
-        match signature {
-            Some(signature) => {
-                Self::Copied([&gossip.payload[..], &signature.to_bytes()].concat().into())
-            }
-            None => Self::Copied(gossip.payload[..].into()),
-        }
-    }
-}
-
-/// One delivery of a message. All subscribers that want it share this copy.
-pub struct KeptMessage {
+/// A *run*: a message, or consecutive messages of one batch. All subscribers that want it share
+/// this copy.
+///
+/// A run that is only a part of its batch has a copy of that part. So the subscriber of a quiet
+/// topic keeps no messages of a busy one in memory.
+pub struct KeptRun {
     common: Arc<Common>,
-    pub id: MessageId,
-    /// Its number among the messages of its publisher.
+    /// The id of a message that has travelled alone, or the base of the ids in a batch.
+    id: MessageId,
+    is_of_batch: bool,
+    count: u16,
+    /// The number of its first message among those of its publisher.
     number: u64,
     offset: i64,
     /// The time of its arrival at this peer.
     pub arrived: Time,
     /// Its age at the arrival, in milliseconds.
     age: u32,
-    /// Milliseconds from its arrival to its delivery.
-    waited: u32,
     body: Body,
 }
 
-impl KeptMessage {
-    /// The payload with its topic in front.
-    pub(crate) fn whole_payload(&self) -> &[u8] {
+impl KeptRun {
+    /// Number of its messages.
+    pub fn count(&self) -> usize {
+        self.count.into()
+    }
+
+    /// The payloads of its messages, each with its topic in front.
+    pub(crate) fn messages(&self) -> Packed<'_> {
         match &self.body {
-            Body::Copied(bytes) if self.common.facts.is_signed => &bytes[..bytes.len() - SIGNATURE],
-            Body::Copied(bytes) => bytes,
-            Body::Shared(body) => &body.payload,
+            Body::Copied(bytes) => Packed::new(bytes, self.count()),
+            Body::Shared(bytes) => Packed::new(bytes, self.count()),
         }
     }
 
-    /// Why it is incomplete, if it is.
+    /// The number of the message at an index, among the messages of its publisher.
+    pub(crate) fn number(&self, index: usize) -> u64 {
+        self.number + index as u64
+    }
+
+    /// The id of the message at an index.
+    pub fn id(&self, index: usize) -> MessageId {
+        if !self.is_of_batch {
+            return self.id;
+        }
+
+        let Facts { origin, life, .. } = self.common.facts;
+        let ids = BatchIds { origin, life, offset: self.offset, base: self.id };
+        ids.id(self.number(index), self.messages().get(index))
+    }
+
+    /// Why its messages are incomplete, if they are.
     pub(crate) fn mark(&self) -> Option<Incomplete> {
         self.common.facts.mark
     }
@@ -125,44 +129,55 @@ impl KeptMessage {
         self.arrived.saturating_sub(Duration::from_millis(self.age.into()))
     }
 
-    /// The message as a program gets it, with the topic in front of the payload.
-    pub(crate) fn to_delivery(&self) -> Delivery {
-        let Facts { origin, life, from, is_signed, .. } = self.common.facts;
+    /// The message at an index, as a program gets it.
+    pub(crate) fn delivery(&self, index: usize) -> Delivery {
+        let (topic, payload) = split_topic(self.messages().get(index));
         let payload = match &self.body {
-            Body::Copied(_) => Bytes::copy_from_slice(self.whole_payload()),
-            Body::Shared(body) => body.payload.clone(),
-        };
-        let signature = match &self.body {
-            Body::Copied(bytes) if is_signed => bytes.last_chunk().map(Signature::from_bytes),
-            Body::Copied(_) => None,
-            Body::Shared(body) => body.signature,
+            Body::Shared(body) if payload.len() > MAX_COPIED_PAYLOAD => body.slice_ref(payload),
+            _ => Bytes::copy_from_slice(payload),
         };
 
-        let gossip = Gossip {
-            origin,
-            life,
-            number: self.number,
-            offset: self.offset,
-            age: u64::from(self.age) + u64::from(self.waited),
-            payload,
-            signature: signature.map(Box::new),
-        };
-        Delivery { id: self.id, gossip, from, incomplete: self.mark() }
+        let Facts { origin, from, mark, .. } = self.common.facts;
+        let topic = topic.unwrap_or_default().to_owned();
+        Delivery { id: self.id(index), topic, payload, origin, from, incomplete: mark }
     }
 
-    /// The bytes that it takes, without the part that it shares with other messages.
+    /// The bytes that it takes, without the part that it shares with other runs.
     pub(super) fn bytes(&self) -> usize {
         let body = match &self.body {
             Body::Copied(bytes) => bytes.len(),
-            Body::Shared(body) => size_of::<SharedBody>() + body.payload.len(),
+            Body::Shared(bytes) => size_of::<Bytes>() + bytes.len(),
         };
         ARC_BYTES + size_of::<Self>() + body
+    }
+
+    /// The run of the messages at these indices.
+    pub(crate) fn part(self: &Arc<Self>, indices: Range<usize>) -> Arc<Self> {
+        if indices.len() == self.count() {
+            return Arc::clone(self);
+        }
+
+        let messages = self.messages();
+        Self {
+            common: Arc::clone(&self.common),
+            count: indices.len() as u16,
+            number: self.number(indices.start),
+            body: Body::Copied(pack(indices.map(|index| messages.get(index))).into()),
+            ..**self
+        }
+        .counted()
+    }
+
+    /// Adds its bytes to the count of its [`Packer`], until it is dropped.
+    fn counted(self) -> Arc<Self> {
+        self.common.packed_bytes.fetch_add(self.bytes(), Ordering::Relaxed);
+        Arc::new(self)
     }
 }
 
 /// The facts that only HTTP streams read.
 #[cfg_attr(not(feature = "http"), allow(dead_code))]
-impl KeptMessage {
+impl KeptRun {
     pub(crate) fn origin(&self) -> Addr {
         self.common.facts.origin
     }
@@ -172,26 +187,22 @@ impl KeptMessage {
         &self.common.tag
     }
 
-    pub(crate) fn number(&self) -> u64 {
-        self.number
-    }
-
     /// The time of its publication by the origin's clock. It is the same at every peer.
     pub(crate) fn published(&self) -> Time {
         published(self.common.facts.life, self.offset)
     }
 }
 
-impl Drop for KeptMessage {
+impl Drop for KeptRun {
     fn drop(&mut self) {
         self.common.packed_bytes.fetch_sub(self.bytes(), Ordering::Relaxed);
     }
 }
 
-/// Makes kept messages, and counts the bytes of those that still exist.
+/// Makes runs, and counts the bytes of those that still exist.
 #[derive(Default)]
-pub(super) struct Packer {
-    /// The common part of each publisher's last message.
+pub(crate) struct Packer {
+    /// The common part of each publisher's last run.
     last: BTreeMap<Addr, Arc<Common>>,
     packed_bytes: Arc<AtomicUsize>,
 }
@@ -205,37 +216,44 @@ impl Packer {
         self.last.clear();
     }
 
-    pub(crate) fn pack(&mut self, delivered: &Delivered) -> Arc<KeptMessage> {
-        let Delivery { id, gossip, from, incomplete } = &delivered.message;
+    /// The run of all messages of a delivery.
+    pub(crate) fn pack(&mut self, delivered: &Delivered) -> Arc<KeptRun> {
+        let DeliveredGossip { id, gossip, from, incomplete } = &delivered.message;
         let common = self.common_part(Facts {
             origin: gossip.origin,
             life: gossip.life,
             from: *from,
             mark: *incomplete,
             audience: delivered.audience,
-            is_signed: gossip.signature.is_some(),
         });
 
         // The age of a delivery includes its wait at this peer.
         let waited = delivered.at.since(delivered.arrived).as_millis();
-        let waited = u32::try_from(waited).unwrap_or(u32::MAX);
-        let age = u32::try_from(gossip.age).unwrap_or(u32::MAX).saturating_sub(waited);
+        let age = u128::from(gossip.age).saturating_sub(waited);
 
-        let message = KeptMessage {
+        let (MessageIds::Single(id) | MessageIds::Batch(BatchIds { base: id, .. })) =
+            MessageIds::of(gossip, *id);
+        let body = if gossip.payload.len() > MAX_COPIED_PAYLOAD {
+            Body::Shared(Box::new(gossip.payload.clone()))
+        } else {
+            Body::Copied(gossip.payload[..].into())
+        };
+
+        let run = KeptRun {
             common,
-            id: *id,
+            id,
+            is_of_batch: gossip.batch.is_some(),
+            count: gossip.count() as u16,
             number: gossip.number,
             offset: gossip.offset,
             arrived: delivered.arrived,
-            age,
-            waited,
-            body: Body::of(gossip),
+            age: u32::try_from(age).unwrap_or(u32::MAX),
+            body,
         };
-        self.packed_bytes.fetch_add(message.bytes(), Ordering::Relaxed);
-        Arc::new(message)
+        run.counted()
     }
 
-    /// The common part of the publisher's last message if that has the same facts, or a new one.
+    /// The common part of the publisher's last run if that has the same facts, or a new one.
     fn common_part(&mut self, facts: Facts) -> Arc<Common> {
         if let Some(last) = self.last.get(&facts.origin)
             && last.facts == facts

@@ -6,37 +6,50 @@ use std::ops::{Bound, Range};
 
 use super::selector::Selector;
 use crate::proto::base::time::Time;
-use crate::proto::gossip::list::MAX_MESSAGES;
 use crate::proto::machine::delivery::{Audience, Delivered};
+use crate::proto::message::batch::Packed;
 use crate::proto::message::topic::split_topic;
 
-/// Maximum number of positions in an index that the list has forgotten. Beyond it the index is made
-/// anew, so that it does not grow in a flood.
-const MAX_FORGOTTEN: u64 = MAX_MESSAGES as u64;
+/// Bytes of an index beyond which it names no further topics. Each search then looks at the later
+/// deliveries itself.
+const MAX_INDEX_BYTES: usize = 16 << 20;
+/// Approximate bytes that a topic takes in an index beside its text.
+const TOPIC_BYTES: usize = 128;
 /// The key of the messages without a topic. No topic is empty.
 const NO_TOPIC: &str = "";
+
+/// Ascending ranges of positions.
+type Stretches = Vec<Range<u64>>;
 
 /// The deliveries whose messages the message list may still have.
 pub struct Listed<'a> {
     pub positions: Range<u64>,
-    /// Returns the outline of the message at a position, if the list has it. Unlike `get`, it
-    /// copies nothing.
+    /// Returns the outline of the delivery that includes a position. Unlike `get`, it copies
+    /// nothing.
     pub outline: &'a dyn Fn(u64) -> Option<Outline<'a>>,
-    /// Returns the delivery at a position, if the list has its message.
+    /// Returns the delivery that includes a position, if the list has its messages.
     pub get: &'a dyn Fn(u64) -> Option<Delivered>,
-    /// Returns the subscribers that the delivery at a position is for, also if its message is gone.
-    pub audience: &'a dyn Fn(u64) -> Audience,
 }
 
-/// The facts by which a listed message is searched.
+/// The facts by which the delivery of a message or a batch is searched.
 pub struct Outline<'a> {
-    /// The payload with its topic in front.
-    pub whole_payload: &'a [u8],
-    /// The time of its publication, counted back from the arrival by its age.
-    pub published: Time,
+    /// The positions of its messages.
+    pub positions: Range<u64>,
+    pub audience: Audience,
+    /// Its messages, and the time of their publication counted back from the arrival by their age.
+    /// None if the list has dropped them.
+    pub held: Option<(Packed<'a>, Time)>,
 }
 
-/// A message that was published later than all that were delivered before it.
+impl<'a> Listed<'a> {
+    /// The deliveries that include these positions.
+    pub(super) fn outlines(&self, positions: Range<u64>) -> impl Iterator<Item = Outline<'a>> {
+        let at = move |position| (position < positions.end).then(|| (self.outline)(position))?;
+        std::iter::successors(at(positions.start), move |last| at(last.positions.end))
+    }
+}
+
+/// A delivery that was published later than all that were delivered before it.
 struct Latest {
     published: Time,
     position: u64,
@@ -54,14 +67,13 @@ struct Latest {
 pub(super) struct ListIndex {
     /// The positions that were visited.
     covered: Range<u64>,
-    /// The positions of each topic's messages, in ascending order.
-    by_topic: BTreeMap<Box<str>, Vec<u64>>,
+    by_topic: BTreeMap<Box<str>, Stretches>,
+    /// The deliveries whose topics are unknown: their messages were gone at the visit, or the index
+    /// had no room.
+    unknown: Stretches,
     /// In ascending order of both time and position.
     latest: Vec<Latest>,
-    /// The deliveries for all subscribers whose messages were gone at the visit, in ascending order.
-    gone: Vec<u64>,
-    /// Likewise those that were only for some subscribers.
-    gone_for_some: Vec<u64>,
+    bytes: usize,
 }
 
 impl ListIndex {
@@ -72,27 +84,29 @@ impl ListIndex {
         self.latest.get(earlier).map_or(end, |latest| latest.position.max(start))
     }
 
-    /// Those of these positions at which the list may have a message of a selector, in any order.
+    /// Those of these positions whose messages may match one of the selectors, in any order. No
+    /// message may match two of them.
     pub(crate) fn find(
         &mut self,
-        selector: &Selector,
+        selectors: &[&Selector],
         positions: Range<u64>,
         listed: &Listed<'_>,
-    ) -> Vec<u64> {
+    ) -> Stretches {
         let positions = self.cover(positions, listed);
-        if positions.is_empty() {
-            return Vec::new();
-        }
+        let mut found = Vec::from_iter(within(&self.unknown, &positions));
 
-        // The topics of a selector are consecutive keys.
-        let first = match selector {
-            Selector::All | Selector::WithoutTopic => Bound::Included(NO_TOPIC),
-            Selector::Prefix(prefix) if prefix.is_empty() => Bound::Excluded(NO_TOPIC),
-            Selector::Topic(text) | Selector::Prefix(text) => Bound::Included(&**text),
-        };
-        let topics = self.by_topic.range::<str, _>((first, Bound::Unbounded));
-        let topics = topics.take_while(|(topic, _)| has_key(selector, topic));
-        topics.flat_map(|(_, of_topic)| within(of_topic, &positions)).copied().collect()
+        for selector in selectors.iter().filter(|_| !positions.is_empty()) {
+            // The topics of a selector are consecutive keys.
+            let first = match selector {
+                Selector::All | Selector::WithoutTopic => Bound::Included(NO_TOPIC),
+                Selector::Prefix(prefix) if prefix.is_empty() => Bound::Excluded(NO_TOPIC),
+                Selector::Topic(text) | Selector::Prefix(text) => Bound::Included(&**text),
+            };
+            let topics = self.by_topic.range::<str, _>((first, Bound::Unbounded));
+            let topics = topics.take_while(|(topic, _)| selector.matches(topic));
+            found.extend(topics.flat_map(|(_, of_topic)| within(of_topic, &positions)));
+        }
+        found
     }
 
     /// Counts the deliveries at these positions that are gone, and that a subscriber with these
@@ -104,20 +118,15 @@ impl ListIndex {
         positions: Range<u64>,
         listed: &Listed<'_>,
     ) -> u64 {
-        let forgotten = listed.positions.start.min(positions.end).saturating_sub(positions.start);
-        let positions = self.cover(positions, listed);
-        let is_for_it = |position: &&u64| (listed.audience)(**position).has(began);
-
-        // The topics of the messages that were gone at the visit are unknown, so all of them count.
-        let mut count = within(&self.gone, &positions).len();
-        count += within(&self.gone_for_some, &positions).iter().filter(is_for_it).count();
-
-        for selector in selectors {
-            let mut gone_since = self.find(selector, positions.clone(), listed);
-            gone_since.retain(|position| (listed.outline)(*position).is_none());
-            count += gone_since.iter().filter(is_for_it).count();
+        let mut count = listed.positions.start.min(positions.end).saturating_sub(positions.start);
+        for stretch in self.find(selectors, positions, listed) {
+            for Outline { positions, audience, held } in listed.outlines(stretch.clone()) {
+                if held.is_none() && audience.has(began) {
+                    count += positions.end.min(stretch.end) - positions.start.max(stretch.start);
+                }
+            }
         }
-        forgotten + count as u64
+        count
     }
 
     /// Extends the index to those of these positions that the list remembers, and returns them.
@@ -129,58 +138,65 @@ impl ListIndex {
         }
 
         // A lone client that was away for a moment needs only the end of the list. The index grows
-        // only forwards, so a client that needs more has it begin at the start of the list.
-        let is_stale = self.covered.start + MAX_FORGOTTEN < listed.positions.start;
-        if self.covered.is_empty() || is_stale {
+        // only forwards, so a client that needs more has it begin at the start of the list. An
+        // index that the list has left behind is made anew, so that it does not grow in a flood.
+        if self.covered.end <= listed.positions.start {
             *self = Self::beginning_at(start);
-        } else if start < self.covered.start {
+        } else if start < self.covered.start || self.is_mostly_forgotten(listed) {
             *self = Self::beginning_at(listed.positions.start);
         }
 
-        while self.covered.end < end {
-            self.add(self.covered.end, listed);
-            self.covered.end += 1;
+        for outline in listed.outlines(self.covered.end..end) {
+            self.covered.end = outline.positions.end;
+            self.add(outline);
         }
         start..end
+    }
+
+    fn is_mostly_forgotten(&self, listed: &Listed<'_>) -> bool {
+        self.covered.start.midpoint(self.covered.end) < listed.positions.start
     }
 
     fn beginning_at(position: u64) -> Self {
         Self { covered: position..position, ..Self::default() }
     }
 
-    fn add(&mut self, position: u64, listed: &Listed<'_>) {
-        let Some(Outline { whole_payload, published }) = (listed.outline)(position) else {
-            match (listed.audience)(position) {
-                Audience::All => self.gone.push(position),
-                Audience::Since(_) | Audience::Before(_) => self.gone_for_some.push(position),
-            }
-            return;
-        };
-
-        let topic = split_topic(whole_payload).map_or(NO_TOPIC, |(topic, _)| topic);
-        match self.by_topic.get_mut(topic) {
-            Some(positions) => positions.push(position),
-            None => _ = self.by_topic.insert(topic.into(), vec![position]),
-        }
-
+    fn add(&mut self, Outline { positions, held, .. }: Outline<'_>) {
+        let Some((messages, published)) = held else { return append(&mut self.unknown, positions) };
         if self.latest.last().is_none_or(|latest| latest.published < published) {
-            self.latest.push(Latest { published, position });
+            self.latest.push(Latest { published, position: positions.start });
+        }
+        if self.bytes >= MAX_INDEX_BYTES {
+            return append(&mut self.unknown, positions);
+        }
+
+        for (position, payload) in positions.zip(messages.iter()) {
+            let topic = split_topic(payload).0.unwrap_or(NO_TOPIC);
+            let Some(of_topic) = self.by_topic.get_mut(topic) else {
+                self.by_topic.insert(topic.into(), Vec::from_iter(Some(position..position + 1)));
+                self.bytes += TOPIC_BYTES + topic.len();
+                continue;
+            };
+
+            let count_before = of_topic.len();
+            append(of_topic, position..position + 1);
+            self.bytes += (of_topic.len() - count_before) * size_of::<Range<u64>>();
         }
     }
 }
 
-/// Whether a selector wants the messages with this key of [`ListIndex::by_topic`].
-fn has_key(selector: &Selector, key: &str) -> bool {
-    match selector {
-        Selector::All => true,
-        Selector::WithoutTopic => key == NO_TOPIC,
-        Selector::Topic(topic) => key == &**topic,
-        Selector::Prefix(prefix) => key != NO_TOPIC && key.starts_with(&**prefix),
+/// Adds positions that follow all others.
+fn append(stretches: &mut Stretches, positions: Range<u64>) {
+    match stretches.last_mut() {
+        Some(last) if last.end == positions.start => last.end = positions.end,
+        _ => stretches.push(positions),
     }
 }
 
-/// The part of an ascending list of positions that is in a range.
-fn within<'a>(positions: &'a [u64], range: &Range<u64>) -> &'a [u64] {
-    let before_end = &positions[..positions.partition_point(|position| *position < range.end)];
-    &before_end[before_end.partition_point(|position| *position < range.start)..]
+/// The parts of some stretches that are in a range.
+fn within(stretches: &[Range<u64>], range: &Range<u64>) -> impl Iterator<Item = Range<u64>> {
+    let later = &stretches[stretches.partition_point(|stretch| stretch.end <= range.start)..];
+    let parts =
+        later.iter().map(|stretch| stretch.start.max(range.start)..stretch.end.min(range.end));
+    parts.take_while(|part| !part.is_empty())
 }

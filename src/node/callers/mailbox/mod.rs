@@ -18,7 +18,7 @@
 
 // | module | job |
 // | --- | --- |
-// | `kept` | the packed form of a message |
+// | `kept` | the packed form of messages |
 // | `selector` | the parts of a filter, and the search for those that match |
 // | `queue`, `queues` | the messages of one selector; all queues, and their memory |
 // | `gaps` | the places at which messages have not reached the peer |
@@ -50,20 +50,20 @@ use std::time::Duration;
 
 use self::gaps::Gaps;
 #[cfg(feature = "http")]
-pub(crate) use self::kept::KeptMessage;
+pub(crate) use self::kept::KeptRun;
+pub(crate) use self::kept::Packer;
 #[cfg(feature = "http")]
 use self::list_index::ListIndex;
 #[cfg(feature = "http")]
 pub(crate) use self::list_index::{Listed, Outline};
 use self::newest::Newest;
-pub(crate) use self::queue::Positioned;
 use self::queues::Queues;
 use self::reader::Reader;
-pub(crate) use self::reader::{Mail, Portion};
+pub(crate) use self::reader::{Mail, Piece, Portion};
 #[cfg(feature = "http")]
 pub(crate) use self::resuming::{Resumed, Resumption};
 use self::selector::QueueId;
-pub(crate) use self::selector::Selector;
+pub(crate) use self::selector::{Selector, SelectorIndex};
 use crate::proto::base::mutex::lock;
 use crate::proto::base::time::Time;
 use crate::proto::machine::delivery::Delivered;
@@ -298,7 +298,7 @@ impl State {
 #[derive(Default)]
 pub struct Mailbox {
     state: Arc<Mutex<State>>,
-    /// Number of deliveries so far, which is the position of the next one.
+    /// Number of the messages delivered so far, which is the position of the next one.
     deliveries: u64,
     newest: Newest,
     /// The subscribers that have got mail in this turn. They are woken at its end, so that each
@@ -345,16 +345,16 @@ impl Mailbox {
     /// Keeps a delivery for the subscribers that want it.
     pub fn add(&mut self, delivered: &Delivered) {
         let position = self.deliveries;
-        self.deliveries += 1;
-        let queues = if self.is_used() { self.keep(position, delivered) } else { 0 };
-        self.newest.add(position, delivered.message.gossip.payload.len(), queues);
+        self.deliveries += delivered.message.gossip.count();
+        let entries = if self.is_used() { self.keep(position, delivered) } else { 0 };
+        self.newest.add(position, &delivered.message.gossip, entries);
     }
 
-    /// Appends a delivery to the queues that want it, and returns their number.
+    /// Appends a delivery to the queues that want it, and returns the number of new entries.
     fn keep(&mut self, position: u64, delivered: &Delivered) -> usize {
         let State { queues, readers, end, .. } = &mut *lock(&self.state);
         *end = self.deliveries;
-        queues.push(position, delivered, |subscriber, queue| {
+        queues.push(position, delivered, |subscriber, queue, position| {
             if let Some(reader) = readers.get_mut(&subscriber) {
                 reader.note_unread(queue, position);
                 self.to_wake.extend(reader.waker.take());

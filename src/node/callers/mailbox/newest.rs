@@ -3,13 +3,14 @@
 use std::collections::VecDeque;
 
 use super::queue::ENTRY_BYTES;
+use crate::proto::message::Gossip;
 
 /// Bytes of the deliveries that count as the newest. The message list keeps no more, so a stream
 /// that begins with `old=true` is spared.
 const NEWEST_BYTES: usize = 64 << 20;
 /// Bytes of the deliveries that are counted together.
 const BLOCK_BYTES: usize = 1 << 20;
-/// Approximate bytes that a kept message takes beside its payload, with one entry in a queue.
+/// Approximate bytes that a kept run takes beside its payload, with one entry in a queue.
 const OVERHEAD_BYTES: usize = 200;
 
 /// Consecutive deliveries.
@@ -27,9 +28,11 @@ pub(super) struct Newest {
 }
 
 impl Newest {
-    /// Counts the delivery at a position, which this many `queues` keep.
-    pub(crate) fn add(&mut self, position: u64, payload_bytes: usize, queues: usize) {
-        let bytes = OVERHEAD_BYTES + payload_bytes + queues.saturating_sub(1) * ENTRY_BYTES;
+    /// Counts the delivery at a position, for which the queues have got this many entries.
+    pub(crate) fn add(&mut self, position: u64, gossip: &Gossip, entries: usize) {
+        let runs = entries.clamp(1, gossip.count() as usize);
+        let further_entries = entries.saturating_sub(runs);
+        let bytes = gossip.payload.len() + runs * OVERHEAD_BYTES + further_entries * ENTRY_BYTES;
         self.bytes += bytes;
         match self.blocks.back_mut() {
             Some(last) if last.bytes < BLOCK_BYTES => last.bytes += bytes,

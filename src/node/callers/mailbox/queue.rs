@@ -1,30 +1,50 @@
 //! The kept messages of one selector, and how far its subscribers have read them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::SubscriberId;
-use super::kept::KeptMessage;
+use super::kept::KeptRun;
 use super::selector::Selector;
 
-/// Bytes that a message takes in each queue that has it.
+/// Bytes that a run takes in each queue that has it.
 pub(super) const ENTRY_BYTES: usize = size_of::<Entry>();
 /// Maximum bytes of the read messages of one queue. It is the most that Linux holds for a client
 /// that does not read.
 const MAX_READ_BYTES: u64 = 32 << 20;
 
-/// A message with its *position*, which is the number of its delivery in this run of the peer.
+/// A run with the *position* of its first message, which is the number of that message's delivery
+/// since the peer's start.
 #[derive(Clone)]
-pub struct Positioned {
+pub(super) struct Positioned {
     pub position: u64,
-    pub message: Arc<KeptMessage>,
+    pub run: Arc<KeptRun>,
+}
+
+impl Positioned {
+    /// The position after that of its last message.
+    pub(super) fn end(&self) -> u64 {
+        self.position + self.run.count() as u64
+    }
+
+    /// The run of the messages at these indices.
+    pub(super) fn part(&self, indices: Range<usize>) -> Self {
+        Self { position: self.position + indices.start as u64, run: self.run.part(indices) }
+    }
+
+    /// Number of its messages before a position.
+    pub(super) fn count_before(&self, position: u64) -> usize {
+        (position.saturating_sub(self.position) as usize).min(self.run.count())
+    }
 }
 
 struct Entry {
     item: Positioned,
-    /// Bytes of all earlier entries, including the dropped ones. So the bytes between two entries
-    /// take one subtraction.
+    /// Bytes and messages of all earlier entries, including the dropped ones. So those between two
+    /// entries take one subtraction.
     bytes_before: u64,
+    count_before: u64,
 }
 
 /// Some consecutive messages of a queue.
@@ -82,6 +102,7 @@ impl Queue {
         }
     }
 
+    /// Number of its runs.
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
@@ -94,7 +115,7 @@ impl Queue {
         !self.idle.is_empty() || !self.readers_at.is_empty()
     }
 
-    /// The messages from a position on.
+    /// The runs with the messages from a position on. The first one may have earlier ones too.
     pub(crate) fn from(&self, position: u64) -> impl Iterator<Item = &Positioned> {
         self.entries.range(self.index_of(position)..).map(|entry| &entry.item)
     }
@@ -111,12 +132,15 @@ impl Queue {
         let end = self.entries.partition_point(|entry| entry.bytes_before < bytes_at_end);
 
         let last = self.entries.range(first..end).next_back()?;
-        Some(Stretch { count: (end - first) as u64, end: last.item.position + 1 })
+        let first = &self.entries[first];
+        let read = first.count_before + first.item.count_before(position) as u64;
+        let count = last.count_before + last.item.run.count() as u64 - read;
+        Some(Stretch { count, end: last.item.end() })
     }
 
-    /// The index of the first entry at this position or later.
+    /// The index of the first entry with a message at this position or later.
     fn index_of(&self, position: u64) -> usize {
-        self.entries.partition_point(|entry| entry.item.position < position)
+        self.entries.partition_point(|entry| entry.item.end() <= position)
     }
 
     fn bytes_before(&self, index: usize) -> u64 {
@@ -134,8 +158,11 @@ impl Queue {
 
     fn append(&mut self, item: Positioned) {
         let bytes_before = self.bytes_added;
-        self.bytes_added += (ENTRY_BYTES + item.message.bytes()) as u64;
-        self.entries.push_back(Entry { item, bytes_before });
+        self.bytes_added += (ENTRY_BYTES + item.run.bytes()) as u64;
+
+        let last = self.entries.back();
+        let count_before = last.map_or(0, |last| last.count_before + last.item.run.count() as u64);
+        self.entries.push_back(Entry { item, bytes_before, count_before });
     }
 
     /// Adds the earlier deliveries that were found from a position on, in any order. The queue may
@@ -149,10 +176,15 @@ impl Queue {
 
         items.extend(self.entries.drain(..).map(|entry| entry.item));
         items.sort_by_key(|item| item.position);
-        items.dedup_by_key(|item| item.position);
 
+        // Two runs of one batch may overlap, because they were cut for different queues.
+        let mut end = 0;
         for item in items {
-            self.append(item);
+            let new = item.count_before(end)..item.run.count();
+            if !new.is_empty() {
+                end = item.end();
+                self.append(item.part(new));
+            }
         }
     }
 
@@ -189,8 +221,8 @@ impl Queue {
             && let Some(oldest) = self.entries.pop_front()
         {
             self.read_bytes -= self.bytes_before(0) - oldest.bytes_before;
-            self.filled_from = self.filled_from.max(oldest.item.position + 1);
-            self.dropped_below = self.dropped_below.max(oldest.item.position + 1);
+            self.filled_from = self.filled_from.max(oldest.item.end());
+            self.dropped_below = self.dropped_below.max(oldest.item.end());
         }
 
         // The room of a long backlog is not kept for ever.

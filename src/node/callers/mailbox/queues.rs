@@ -1,13 +1,16 @@
 //! All queues of a mailbox, and the memory that they take.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+#[cfg(feature = "http")]
+use std::ops::Range;
 
-use super::kept::{KeptMessage, Packer};
+use super::kept::Packer;
 use super::queue::{ENTRY_BYTES, Positioned, Queue};
 use super::selector::{QueueId, Selector, SelectorIndex};
 use super::{CUT_PART, SubscriberId};
 use crate::proto::machine::delivery::Delivered;
+#[cfg(feature = "http")]
+use crate::proto::message::topic::split_topic;
 
 /// A queue for each selector that has a subscriber.
 #[derive(Default)]
@@ -74,23 +77,28 @@ impl Queues {
         }
     }
 
-    /// Appends a delivery to each queue that wants it. `now_behind` is called for each subscriber
-    /// that had read all messages of such a queue. Returns the number of those queues.
+    /// Appends the messages of a delivery to each queue that wants them. `now_behind` is called for
+    /// each subscriber that had read all messages of such a queue, with the position of its new
+    /// one. Returns the number of the new entries.
     pub(crate) fn push(
         &mut self,
         position: u64,
         delivered: &Delivered,
-        mut now_behind: impl FnMut(SubscriberId, QueueId),
+        mut now_behind: impl FnMut(SubscriberId, QueueId, u64),
     ) -> usize {
         let entries_before = self.entries;
-        let mut packed = None;
-        for id in self.index.matching(&delivered.message.gossip.payload) {
-            let Some(queue) = self.queues.get_mut(&id) else { continue };
-            let message = Arc::clone(packed.get_or_insert_with(|| self.packer.pack(delivered)));
+        let mut whole = None;
+        let messages = delivered.message.gossip.messages();
+        for (indices, ids) in self.index.runs_of(messages, 0..messages.count()) {
+            let pack = || Positioned { position, run: self.packer.pack(delivered) };
+            let item = whole.get_or_insert_with(pack).part(indices);
 
-            self.entries += 1;
-            for subscriber in queue.push(Positioned { position, message }) {
-                now_behind(subscriber, id);
+            for id in ids {
+                let Some(queue) = self.queues.get_mut(&id) else { continue };
+                self.entries += 1;
+                for subscriber in queue.push(item.clone()) {
+                    now_behind(subscriber, id, item.position);
+                }
             }
         }
         self.entries - entries_before
@@ -125,7 +133,7 @@ impl Queues {
 }
 
 /// The search for earlier deliveries, for a subscriber that does not begin with the next one.
-#[cfg_attr(not(feature = "http"), allow(dead_code))]
+#[cfg(feature = "http")]
 impl Queues {
     /// Adds the deliveries from a position on that were found for a queue. The caller has to add
     /// a subscriber at that position next.
@@ -147,19 +155,20 @@ impl Queues {
         index
     }
 
-    /// The copy of an earlier delivery that some queue has, or else a new one.
-    pub(crate) fn find_or_pack(
-        &mut self,
-        position: u64,
-        delivered: &Delivered,
-    ) -> Arc<KeptMessage> {
-        let matching = self.index.matching(&delivered.message.gossip.payload);
-        let queues = matching.filter_map(|id| self.queues.get(&id));
+    /// The run of all messages of an earlier delivery, which begins at this position.
+    pub(crate) fn pack(&mut self, position: u64, delivered: &Delivered) -> Positioned {
+        Positioned { position, run: self.packer.pack(delivered) }
+    }
+
+    /// The copy of some messages of `whole` that a queue has, or else a new one.
+    pub(crate) fn find_or_copy(&self, whole: &Positioned, indices: Range<usize>) -> Positioned {
+        let position = whole.position + indices.start as u64;
+        let topic = split_topic(whole.run.messages().get(indices.start)).0;
+        let queues = self.index.matching(topic).filter_map(|id| self.queues.get(&id));
         let mut candidates = queues.filter_map(|queue| queue.from(position).next());
 
-        match candidates.find(|item| item.position == position) {
-            Some(item) => Arc::clone(&item.message),
-            None => self.packer.pack(delivered),
-        }
+        let is_same =
+            |item: &&Positioned| item.position == position && item.run.count() == indices.len();
+        candidates.find(is_same).cloned().unwrap_or_else(|| whole.part(indices))
     }
 }

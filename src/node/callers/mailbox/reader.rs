@@ -1,9 +1,12 @@
 //! The messages and gaps that one subscriber has not read yet.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
 use std::task::Waker;
 
 use super::gaps::Gaps;
+use super::kept::KeptRun;
 use super::queue::{Positioned, Queue};
 use super::queues::Queues;
 use super::selector::QueueId;
@@ -21,14 +24,24 @@ const TOO_SLOW_WEIGHT: u64 = 4;
 /// The next thing that a subscriber gets.
 pub enum Mail {
     /// Messages in the order of their delivery. Empty if there is nothing to read.
-    Messages(Vec<Positioned>),
+    Messages(Vec<Piece>),
     /// So many of its messages were left out, because it was too far behind.
     Skipped(u64),
     /// So many messages of unknown topics have not reached this peer.
     Unfetched(u64),
 }
 
-/// The most that a subscriber reads at once. The first message is taken whatever its size.
+/// Consecutive messages of a run.
+pub struct Piece {
+    /// The position of the run's first message.
+    pub position: u64,
+    pub run: Arc<KeptRun>,
+    /// The indices of the messages in the run. There is at least one.
+    pub indices: Range<usize>,
+}
+
+/// The most messages and bytes of payloads that a subscriber reads at once. The first message is
+/// taken whatever its size.
 #[derive(Clone, Copy)]
 pub struct Portion {
     pub messages: usize,
@@ -108,7 +121,7 @@ impl Reader {
 
     /// Enters the subscriber in a queue, at its first message from a position on, or as idle.
     fn go_on_from(&mut self, position: u64, queue_id: QueueId, queue: &mut Queue) {
-        let next = queue.from(position).next().map(|item| item.position);
+        let next = queue.from(position).next().map(|item| item.position.max(position));
         match next {
             Some(next) => {
                 queue.hold(next);
@@ -153,14 +166,14 @@ impl Reader {
         }
 
         let gap = gaps.next_after(self.unfetched).unwrap_or(u64::MAX);
-        let mut batch = Batch { messages: Vec::new(), room: portion };
-        while self.read_run(&mut batch, gap, all) {}
-        Mail::Messages(batch.messages)
+        let mut taken = Taken { pieces: Vec::new(), room: portion };
+        while self.read_queue(&mut taken, gap, all) {}
+        Mail::Messages(taken.pieces)
     }
 
-    /// Adds the next messages of one queue to a batch, up to a message of another queue or the
-    /// position `gap`. Returns whether it has added any.
-    fn read_run(&mut self, batch: &mut Batch, gap: u64, all: &mut Queues) -> bool {
+    /// Takes the next messages of one queue, up to a message of another queue or the position
+    /// `gap`. Returns whether it has taken any.
+    fn read_queue(&mut self, taken: &mut Taken, gap: u64, all: &mut Queues) -> bool {
         let Some(first) = self.unread.values().next().copied() else { return false };
         let Some(queue) = all.get(first.queue) else { return false };
         if first.skipped > 0 {
@@ -170,19 +183,22 @@ impl Reader {
         let other_queue = self.unread.keys().nth(1).copied().unwrap_or(u64::MAX);
         let end = other_queue.min(gap);
 
-        let mut last = None;
-        for item in queue.from(first.next) {
-            if item.position >= end || !batch.add(item) {
+        let mut next = first.next;
+        for item in queue.from(first.next).take_while(|item| item.position < end) {
+            let Some(after) = taken.add(item, next) else { break };
+            next = after;
+            if after < item.end() {
                 break;
             }
-            last = Some(item.position);
         }
-        let Some(last) = last else { return false };
+        if next == first.next {
+            return false;
+        }
 
         self.unread.pop_first();
         all.change(first.queue, &mut |queue| {
             queue.release(first.next);
-            self.go_on_from(last + 1, first.queue, queue);
+            self.go_on_from(next, first.queue, queue);
         });
         true
     }
@@ -252,23 +268,35 @@ impl Unread {
 }
 
 /// The messages of one read so far.
-struct Batch {
-    messages: Vec<Positioned>,
+struct Taken {
+    pieces: Vec<Piece>,
     room: Portion,
 }
 
-impl Batch {
-    /// Adds a message if there is room for it. Returns whether there was.
-    fn add(&mut self, item: &Positioned) -> bool {
-        let bytes = item.message.bytes();
-        let fits = self.messages.is_empty() || bytes <= self.room.bytes;
-        if self.room.messages == 0 || !fits {
-            return false;
+impl Taken {
+    /// Adds the messages of a run from a position on, as far as there is room. Returns the position
+    /// after the last one, or None if there is room for none.
+    fn add(&mut self, item: &Positioned, from: u64) -> Option<u64> {
+        let start = item.count_before(from);
+        let messages = item.run.messages();
+        let mut end = start;
+        while end < messages.count() && self.room.messages > 0 {
+            let bytes = messages.get(end).len();
+            let is_first = self.pieces.is_empty() && end == start;
+            if bytes > self.room.bytes && !is_first {
+                break;
+            }
+
+            self.room.messages -= 1;
+            self.room.bytes = self.room.bytes.saturating_sub(bytes);
+            end += 1;
+        }
+        if end == start {
+            return None;
         }
 
-        self.room.messages -= 1;
-        self.room.bytes = self.room.bytes.saturating_sub(bytes);
-        self.messages.push(item.clone());
-        true
+        let Positioned { position, run } = item.clone();
+        self.pieces.push(Piece { position, run, indices: start..end });
+        Some(position + end as u64)
     }
 }

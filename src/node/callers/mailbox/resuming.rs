@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::list_index::{ListIndex, Listed};
+use super::list_index::{ListIndex, Listed, Outline};
 use super::queue::Positioned;
-use super::selector::{QueueId, Selector};
+use super::selector::{QueueId, Selector, SelectorIndex};
 use super::{Clocks, Mailbox, SWEEP_INTERVAL, State, Subscriber, SubscriberId};
 use crate::proto::base::mutex::lock;
 use crate::proto::base::time::Time;
@@ -139,14 +139,50 @@ impl State {
         let mut found = Found::new();
         for id in ids {
             let Some(queue) = self.queues.get(*id) else { continue };
-            for position in index.find(&queue.selector, from..queue.filled_from, listed) {
-                if let Some(delivered) = (listed.get)(position) {
-                    let message = self.queues.find_or_pack(position, &delivered);
-                    found.entry(*id).or_default().push(Positioned { position, message });
+            let wanted = self.queues.index_of(&[*id]);
+            let mut stretches = index.find(&[&queue.selector], from..queue.filled_from, listed);
+
+            // The stretches of a prefix's topics may follow each other in one batch.
+            stretches.sort_by_key(|stretch| stretch.start);
+            stretches.dedup_by(|next, stretch| {
+                let continues = stretch.end == next.start;
+                if continues {
+                    stretch.end = next.end;
+                }
+                continues
+            });
+
+            // A batch is read once, however many stretches it has.
+            let mut whole: Option<Positioned> = None;
+            for stretch in stretches {
+                for Outline { positions, .. } in listed.outlines(stretch.clone()) {
+                    let first = positions.start;
+                    if whole.as_ref().is_none_or(|whole| whole.position != first) {
+                        whole = (listed.get)(first).map(|all| self.queues.pack(first, &all));
+                    }
+
+                    let Some(whole) = &whole else { continue };
+                    let runs = self.runs_within(whole, &stretch, &wanted);
+                    found.entry(*id).or_default().extend(runs.map(|(_, item)| item));
                 }
             }
         }
         found
+    }
+
+    /// Those messages of `whole` at these positions that the queues in `index` want, each run with
+    /// its queue. No message may match two of them.
+    fn runs_within(
+        &self,
+        whole: &Positioned,
+        positions: &Range<u64>,
+        index: &SelectorIndex,
+    ) -> impl Iterator<Item = (QueueId, Positioned)> {
+        let indices = whole.count_before(positions.start)..whole.count_before(positions.end);
+        let runs = index.runs_of(whole.run.messages(), indices).into_iter();
+        runs.filter_map(|(indices, queues)| {
+            Some((*queues.first()?, self.queues.find_or_copy(whole, indices)))
+        })
     }
 
     /// Searches the queues of a client's `earlier` stream for the deliveries from a position on
@@ -162,8 +198,8 @@ impl State {
         let replaced = earlier.iter().filter(|id| ids.binary_search(id).is_err());
         for queue in replaced.filter_map(|id| self.queues.get(*id)) {
             for item in queue.from(from) {
-                if let Some(id) = index.matching(item.message.whole_payload()).next() {
-                    found.entry(id).or_default().push(item.clone());
+                for (id, item) in self.runs_within(item, &(from..u64::MAX), &index) {
+                    found.entry(id).or_default().push(item);
                 }
             }
         }

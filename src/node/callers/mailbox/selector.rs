@@ -1,16 +1,19 @@
 //! The parts of a subscriber's filter, and the search for those that match a topic.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
 use crate::proto::base::prefixes::at_prefixes_of;
-use crate::proto::message::topic::{TopicFilter, split_topic};
+use crate::proto::message::batch::Packed;
+use crate::proto::message::topic::split_topic;
 
 /// A *selector*: a set of messages by their topics, such as the topic `alerts` or the prefix
 /// `room/`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Selector {
-    #[cfg_attr(not(feature = "http"), allow(dead_code))]
     All,
     WithoutTopic,
     Topic(Arc<str>),
@@ -19,13 +22,33 @@ pub enum Selector {
 }
 
 impl Selector {
-    /// The selectors of a filter. No message matches two of them, because a topic or a prefix is
-    /// left out if a shorter prefix covers it.
-    pub(crate) fn all_of(filter: &TopicFilter) -> Vec<Self> {
-        let covering = |text: &str| at_prefixes_of(&filter.prefixes, text).count();
-        let names = filter.names.iter().filter(|name| covering(name) == 0);
-        let prefixes = filter.prefixes.keys().filter(|prefix| covering(prefix) == 1);
-        names.cloned().map(Self::Topic).chain(prefixes.cloned().map(Self::Prefix)).collect()
+    /// Leaves out the selectors that another one covers, so that no message matches two.
+    pub(crate) fn without_overlaps(mut selectors: Vec<Self>) -> Vec<Self> {
+        if selectors.contains(&Self::All) {
+            return vec![Self::All];
+        }
+        selectors.sort();
+        selectors.dedup();
+
+        let index: SelectorIndex = selectors.iter().collect();
+        let covering = |text: &str| at_prefixes_of(&index.prefixes, text).count();
+        selectors.retain(|selector| match selector {
+            Self::Topic(topic) => covering(topic) == 0,
+            Self::Prefix(prefix) => covering(prefix) == 1,
+            Self::All | Self::WithoutTopic => true,
+        });
+        selectors
+    }
+
+    /// Whether it matches the messages with this topic. That is empty for those without one.
+    #[cfg(feature = "http")]
+    pub(super) fn matches(&self, topic: &str) -> bool {
+        match self {
+            Self::All => true,
+            Self::WithoutTopic => topic.is_empty(),
+            Self::Topic(wanted) => topic == &**wanted,
+            Self::Prefix(prefix) => !topic.is_empty() && topic.starts_with(&**prefix),
+        }
     }
 
     /// Whether it matches each message that the other one matches.
@@ -51,10 +74,12 @@ impl Selector {
 
 /// The number of a queue.
 pub(super) type QueueId = u64;
+/// The queues that want a message. They are seldom more than a few.
+pub(super) type QueueIds = SmallVec<QueueId, 4>;
 
 /// The queue of each selector.
 #[derive(Default)]
-pub(super) struct SelectorIndex {
+pub(crate) struct SelectorIndex {
     all: Option<QueueId>,
     without_topic: Option<QueueId>,
     topics: BTreeMap<Arc<str>, QueueId>,
@@ -81,14 +106,56 @@ impl SelectorIndex {
         }
     }
 
-    /// The queues that want a message. `whole_payload` has its topic in front, if it has one.
-    pub(crate) fn matching<'a>(&'a self, whole_payload: &'a [u8]) -> impl Iterator<Item = QueueId> {
-        let topic = split_topic(whole_payload).map(|(topic, _)| topic);
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all.or(self.without_topic).is_none()
+            && self.topics.is_empty()
+            && self.prefixes.is_empty()
+    }
+
+    /// The queues that want the messages with this topic.
+    pub(crate) fn matching<'a>(&'a self, topic: Option<&'a str>) -> impl Iterator<Item = QueueId> {
         let exact = match topic {
             Some(topic) => self.topics.get(topic).copied(),
             None => self.without_topic,
         };
         let by_prefix = topic.into_iter().flat_map(|topic| at_prefixes_of(&self.prefixes, topic));
         self.all.into_iter().chain(exact).chain(by_prefix.copied())
+    }
+
+    /// Divides the messages at these indices of a batch into the longest runs that the same queues
+    /// want. Returns the indices and the queues of each run that any queue wants.
+    pub(crate) fn runs_of(
+        &self,
+        messages: Packed<'_>,
+        indices: Range<usize>,
+    ) -> Vec<(Range<usize>, QueueIds)> {
+        let mut runs: Vec<(Range<usize>, QueueIds)> = Vec::new();
+        let mut last_topic = None;
+        for index in indices {
+            // Most messages have the topic of the one before, and so need no search.
+            let topic = split_topic(messages.get(index)).0;
+            let queues = (last_topic.replace(topic) != Some(topic))
+                .then(|| self.matching(topic).collect::<QueueIds>());
+
+            let before = runs.last_mut().filter(|(indices, _)| indices.end == index);
+            match (before, queues) {
+                (Some((indices, _)), None) => indices.end += 1,
+                (Some((indices, same)), Some(queues)) if *same == queues => indices.end += 1,
+                (_, Some(queues)) if !queues.is_empty() => runs.push((index..index + 1, queues)),
+                _ => {}
+            }
+        }
+        runs
+    }
+}
+
+/// An index in which all selectors have the same queue.
+impl<'a> FromIterator<&'a Selector> for SelectorIndex {
+    fn from_iter<I: IntoIterator<Item = &'a Selector>>(selectors: I) -> Self {
+        let mut index = Self::default();
+        for selector in selectors {
+            index.get_or_insert(selector, 0);
+        }
+        index
     }
 }

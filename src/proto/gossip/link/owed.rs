@@ -1,9 +1,9 @@
-//! The queue of one link: the messages that this peer owes to the neighbour, and the next batch of
-//! them.
+//! The queue of one link: the messages that this peer owes to the neighbour, and the next offer
+//! of them.
 //!
 //! A message is owed until it is sent, or the neighbour is known to have it. Origins take turns,
 //! and the messages of each leave in the order of their numbers. The exception is a neighbour with
-//! subscribers that want only new messages: while it lacks old ones too, every second batch has the
+//! subscribers that want only new messages: while it lacks old ones too, every second offer has the
 //! new ones.
 
 use std::collections::BTreeMap;
@@ -16,13 +16,13 @@ use crate::proto::base::runs::{BitWindow, count_of, gather, is_sane};
 use crate::proto::base::time::{Backoff, Time};
 use crate::proto::flow::outflow::OfferRoom;
 use crate::proto::flow::{GOSSIP_BYTES, LARGE, WINDOW};
-use crate::proto::gossip::list::MessageList;
+use crate::proto::gossip::list::{MAX_NUMBERS_OF_PEER, MessageList};
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::order::Ordered;
 use crate::proto::message::signal::{Answer, Offer};
 use crate::proto::message::{Runs, Tag};
 
-/// Maximum number of messages in one offer. A link carries one offer in each round trip.
+/// Maximum number of messages in one offer.
 pub(crate) const MAX_OFFERED: usize = 2_048;
 /// Initial and maximum pause after a neighbour has deferred an offer.
 const PAUSE: Backoff =
@@ -40,16 +40,16 @@ pub(crate) enum Debt {
     Repair,
 }
 
-/// The limits of one batch.
+/// The limits of one offer.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct BatchSize {
+pub(crate) struct OfferSize {
     pub count: usize,
     /// Bytes up to which a large message is added, and a small one.
     pub large_bytes: usize,
     pub small_bytes: usize,
 }
 
-/// The messages that fit into a batch.
+/// The messages that fit into an offer.
 struct Selection {
     numbers: Vec<u64>,
     /// Their cost in the list, in bytes.
@@ -83,16 +83,21 @@ pub(crate) struct OwedRange {
     is_due: bool,
     /// The number that was last sent to the neighbour as that of the first new message.
     first_new: u64,
-    /// Whether the last batch had new messages, although older ones were owed.
+    /// Whether the last offer had new messages, although older ones were owed.
     has_skipped_old: bool,
     pub deferred: Option<Deferrals>,
-    /// The time before which no batch leaves.
+    /// The time before which no offer leaves.
     paused_until: Time,
 }
 
 impl OwedRange {
     pub(crate) fn numbers(&self) -> std::ops::Range<u64> {
         self.next..self.end
+    }
+
+    /// Whether its next offer may leave.
+    pub(crate) fn is_ready(&self, now: Time) -> bool {
+        self.paused_until <= now
     }
 
     pub(crate) fn needs_offer(&self) -> bool {
@@ -106,7 +111,7 @@ pub(crate) struct Owed {
     /// Log positions of the messages. Those that the neighbour is known to have no longer count.
     positions: BitWindow,
     origins: BTreeMap<Tag, OwedRange>,
-    /// The origin of the last batch.
+    /// The origin of the last offer.
     last_origin: Tag,
     /// The first log position after the link came up.
     first_due: u64,
@@ -177,14 +182,14 @@ impl Owed {
         self.positions.forget_before(position);
     }
 
-    /// Sets the time of an origin's next batch, unless the neighbour has deferred the last one.
+    /// Sets the time of an origin's next offer, unless the neighbour has deferred the last one.
     pub(crate) fn pause(&mut self, tag: &Tag, until: Time) {
         if let Some(range) = self.origins.get_mut(tag).filter(|range| range.deferred.is_none()) {
             range.paused_until = until;
         }
     }
 
-    /// The time from which a batch may leave. None if nothing is owed.
+    /// The time from which an offer may leave. None if nothing is owed.
     pub(crate) fn ready_at(&self) -> Option<Time> {
         self.origins.values().map(|range| range.paused_until).min()
     }
@@ -199,13 +204,18 @@ impl Owed {
     pub(crate) fn next_origin(&mut self, now: Time, may_offer: bool) -> Option<(Tag, OwedRange)> {
         let (&tag, &range) = self
             .in_turn()
-            .find(|(_, range)| range.paused_until <= now && (may_offer || !range.needs_offer()))?;
+            .find(|(_, range)| range.is_ready(now) && (may_offer || !range.needs_offer()))?;
 
         // Pushes do not take the turn of an origin that waits for its offer.
         if may_offer || self.origins.values().all(|range| !range.needs_offer()) {
             self.last_origin = tag;
         }
         Some((tag, range))
+    }
+
+    /// Notes that an origin has had its turn.
+    pub(crate) fn pass_turn(&mut self, tag: Tag) {
+        self.last_origin = tag;
     }
 
     /// Sets the lowest owed number of an origin. With None, nothing of it is owed any more.
@@ -257,40 +267,40 @@ impl Link {
         position >= self.owed.first_due && self.owes(position)
     }
 
-    /// The limits of a batch over this link, which may exceed the usual window by `room`.
-    pub(crate) fn batch_size(&self, room: OfferRoom) -> BatchSize {
+    /// The limits of an offer over this link, which may exceed the usual window by `room`.
+    pub(crate) fn offer_size(&self, room: OfferRoom) -> OfferSize {
         let large_bytes = WINDOW + room.bytes;
-        BatchSize {
+        OfferSize {
             count: MAX_OFFERED,
             large_bytes,
             small_bytes: large_bytes + room.extra_for_small,
         }
     }
 
-    /// Chooses the next batch of an origin's messages that are [owed](Owed) to the neighbour. None
+    /// Chooses the next offer of an origin's messages that are [owed](Owed) to the neighbour. None
     /// if nothing of the origin is owed any more.
     ///
-    /// The messages stay owed until they are sent or declined. A batch may be empty if it reports
+    /// The messages stay owed until they are sent or declined. An offer may be empty if it reports
     /// dropped messages. If the neighbour has subscribers that want only new messages, it is first
     /// sent the number at which those begin.
-    pub(crate) fn next_batch(
+    pub(crate) fn next_offer(
         &mut self,
         turn: &mut PeerTurn<'_>,
         list: &MessageList,
         tag: Tag,
         room: OfferRoom,
     ) -> Option<Offer> {
-        let size = self.batch_size(room);
+        let size = self.offer_size(room);
         let before = *self.owed.origins.get(&tag)?;
         let index = list.by_tag(&tag).unwrap_or(usize::MAX);
         let select_from = |first| select(list, self.owed_in(list, index, first..before.end), size);
 
-        // Normally the batch has the lowest numbers.
+        // Normally the offer has the lowest numbers.
         let mut selection = select_from(before.next);
         let lowest = selection.numbers.first().copied();
 
         // Subscribers of the neighbour may want only the messages from `new_since` on, and should
-        // not wait for the older ones. So while old messages are owed, every second batch skips
+        // not wait for the older ones. So while old messages are owed, every second offer skips
         // them, and begins at the number `first_new`.
         let first_new = match (self.owed.new_since, lowest) {
             (Some(since), Some(lowest)) => list.first_new_after(index, lowest, since),
@@ -360,9 +370,9 @@ impl Link {
     }
 }
 
-/// Selects as many of the messages at these log positions as fit into a batch. The first one fits
+/// Selects as many of the messages at these log positions as fit into an offer. The first one fits
 /// whatever its length.
-fn select(list: &MessageList, positions: impl Iterator<Item = u64>, size: BatchSize) -> Selection {
+fn select(list: &MessageList, positions: impl Iterator<Item = u64>, size: OfferSize) -> Selection {
     let mut selection = Selection { numbers: Vec::new(), cost: 0 };
     let mut length = 0;
     for entry in positions.filter_map(|position| list.entry(position)) {
@@ -370,7 +380,9 @@ fn select(list: &MessageList, positions: impl Iterator<Item = u64>, size: BatchS
         let is_small = entry.bytes() < LARGE;
         length += if is_small { GOSSIP_BYTES + entry.bytes() } else { entry.cost() };
 
-        let longest = if is_small { size.small_bytes } else { size.large_bytes };
+        // On a fast link, the receiver is the limit for batches as it is for small messages.
+        let longest =
+            if is_small || entry.count() > 1 { size.small_bytes } else { size.large_bytes };
         let is_too_long = selection.cost > 0 && length > longest;
         if is_too_long || Bound::Offered.is_reached(selection.numbers.len(), size.count) {
             break;
@@ -383,8 +395,14 @@ fn select(list: &MessageList, positions: impl Iterator<Item = u64>, size: BatchS
 }
 
 /// Whether an offer has small messages, which would have been pushed over a link with room.
-pub(crate) fn is_batch(offer: &Offer) -> bool {
+pub(crate) fn is_small(offer: &Offer) -> bool {
     offer.bytes < count_of(&offer.runs) * LARGE as u64
+}
+
+/// Whether the runs of a received answer are valid. An answer may decline more numbers than were
+/// offered, and a run may include all numbers of a batch.
+pub(crate) fn fits_answer(runs: &Runs) -> bool {
+    is_sane(runs) && runs.len() <= MAX_OFFERED && count_of(runs) <= MAX_NUMBERS_OF_PEER
 }
 
 /// Whether received runs are valid, and name no more messages than an offer has.

@@ -44,8 +44,11 @@ pub(in crate::proto::gossip) struct NewMessage<'a> {
     pub published: Time,
     /// Length of the payload.
     pub bytes: usize,
-    /// Whether it is small, and has arrived as part of a large batch.
-    pub is_of_batch: bool,
+    pub is_batch: bool,
+    /// Number of its messages.
+    pub count: u64,
+    /// Whether it is small, and was fetched together with many others.
+    pub is_of_bulk: bool,
 }
 
 impl NewMessage<'_> {
@@ -68,10 +71,10 @@ impl NewMessage<'_> {
         let is_backed_up = uplink.is_backed_up(turn.now, link.conn);
 
         // `ahead` is how many earlier messages of this origin are owed to the neighbour. An ordered
-        // message must not pass them. A message that is large, or has arrived in a large batch with
+        // message must not pass them. A message that is large, or was fetched with many others with
         // which it travels on, is offered, because a needless copy would cost more.
         let ahead = self.owed_ahead(uplink, link);
-        let is_bulk = is_large || self.is_of_batch;
+        let is_bulk = is_large || self.is_of_bulk;
 
         // A small unordered message may pass the link's queue, within a little room that is
         // reserved for that.
@@ -109,12 +112,13 @@ impl NewMessage<'_> {
     /// How many earlier messages of the same origin a link owes. `Many` are more than one offer
     /// holds, if they are as long as this one.
     fn owed_ahead(&self, uplink: &Uplink, link: &Link) -> Ahead {
-        let count = link.owed.ahead_of(&self.tag, self.announcement.number);
-        if count == 0 {
+        let span = link.owed.ahead_of(&self.tag, self.announcement.number);
+        if span == 0 {
             return Ahead::Nothing;
         }
 
-        let size = link.batch_size(uplink.offer_room(link.conn));
+        let count = span.div_ceil(self.count);
+        let size = link.offer_size(uplink.offer_room(link.conn));
         let fitting = size.count.min(size.small_bytes / (GOSSIP_BYTES + self.bytes)) as u64;
         if count > fitting { Ahead::Many } else { Ahead::Few }
     }

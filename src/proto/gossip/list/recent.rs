@@ -7,7 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{HeldMessage, MAX_COMPARED_AGE, MessageList, step_before};
+use super::compared::step_before;
+use super::{HeldMessage, MAX_COMPARED_AGE, MessageList};
 use crate::proto::base::time::Time;
 use crate::proto::gossip::index::{IdIndex, PLACEHOLDER};
 use crate::proto::message::id::MessageId;

@@ -1,8 +1,10 @@
 //! Tests of the message list with single messages.
 
 use super::super::origins::{MAX_LIVES, MAX_NON_MEMBERS};
+use super::compared::AGE_STEP;
 use super::*;
-use crate::proto::gossip::reconcile;
+use crate::proto::gossip::{AGE_ERROR, reconcile};
+use crate::proto::message::batch::pack;
 use bytes::Bytes;
 use std::time::Duration;
 
@@ -21,6 +23,7 @@ fn gossip(number: u64, text: &str) -> Gossip {
         age: 0,
         payload: Bytes::copy_from_slice(text.as_bytes()),
         signature: None,
+        batch: None,
     }
 }
 
@@ -303,7 +306,7 @@ fn a_flooding_origin_is_limited_by_its_messages_bytes_and_checks() {
             let offers = numbers.by_ref().take_while(|number| {
                 let gossip = Gossip { number: *number, offset, age, ..said.clone() };
                 match list.offer(now, &gossip, anybody) {
-                    Offer::New(_) if is_checked => list.count_check(now, &gossip, None),
+                    Offer::New(_) if is_checked => list.count_check(now, &gossip),
                     Offer::New(_) => {}
                     Offer::Refused(Rejection::Flood) => return false,
                     other => panic!("{other:?}"),
@@ -467,4 +470,74 @@ proptest::proptest! {
             }
         }
     }
+}
+
+/// A batch of this many messages, whose first one has this number.
+fn batch(number: u64, count: u16, text: &str) -> Gossip {
+    let payload = pack(std::iter::repeat_n(text.as_bytes(), count.into())).into();
+    Gossip { payload, batch: count.try_into().ok(), ..gossip(number, "") }
+}
+
+#[test]
+fn a_forged_batch_keeps_no_honest_message_out() {
+    let mut list = MessageList::default();
+    assert_eq!(list.offer(START, &batch(1, 100, "forged"), anybody), Offer::New(0));
+    for number in 1..=3 {
+        assert_eq!(list.offer(START, &gossip(number, "honest"), anybody), Offer::New(number));
+        assert_eq!(list.offer(START, &gossip(number, "honest"), anybody), Offer::Known(number));
+    }
+}
+
+#[test]
+fn a_publisher_keeps_as_many_messages_in_batches_as_its_bytes_allow() {
+    let mut list = MessageList::default();
+    let text = "x".repeat(64);
+    for nth in 0..200 {
+        let now = START + Duration::from_millis(nth);
+        assert_eq!(
+            list.offer(now, &batch(1 + nth * 1_000, 1_000, &text), anybody),
+            Offer::New(nth)
+        );
+    }
+
+    assert_eq!((list.message_count(), list.take_dropped()), (130_000, 70_000));
+    assert_eq!(list.lowest_held(0), 70_001);
+    assert_eq!(
+        list.offer(START, &gossip(70_000, "x"), anybody),
+        Offer::Refused(Rejection::Dropped)
+    );
+}
+
+#[test]
+fn a_full_list_spares_the_newest_few_of_each_publisher() {
+    let mut list = MessageList::default();
+    let of_port =
+        |port: u16, number| Gossip { origin: ([127, 0, 0, 1], port).into(), ..gossip(number, "x") };
+    list.offer(START, &of_port(7000, 1), anybody);
+    for number in 1..=20 {
+        list.offer(START, &of_port(7001, number), anybody);
+    }
+    for nth in 0..80_000 {
+        let now = START + Duration::from_micros(10 * nth);
+        let flooding = of_port(6000 + (nth % 5) as u16, nth / 5 + 1);
+        assert!(matches!(list.offer(now, &flooding, anybody), Offer::New(_)));
+    }
+
+    let numbers_of = |index| Vec::from_iter(list.held_of(index).map(|held| held.number()));
+    assert_eq!(list.len(), MAX_MESSAGES);
+    assert_eq!((numbers_of(0), numbers_of(1)), (vec![1], Vec::from_iter(13..=20)));
+}
+
+#[test]
+fn spared_messages_leave_most_of_the_list_to_new_ones() {
+    let mut list = MessageList::default();
+    let payload = Bytes::from(vec![0; MAX_PAYLOAD]);
+    for port in 0..100 {
+        let origin = ([127, 0, 0, 1], 7000 + port).into();
+        list.offer(START, &Gossip { origin, payload: payload.clone(), ..gossip(1, "") }, anybody);
+    }
+    for number in 1..=10_000 {
+        list.offer(START, &gossip(number, &"x".repeat(1_000)), anybody);
+    }
+    assert_eq!(list.held_of(100).count(), 10_000);
 }

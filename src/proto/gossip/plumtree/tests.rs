@@ -7,6 +7,7 @@ use rand::rngs::SmallRng;
 use super::*;
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
+use crate::proto::base::protocol_version::VERSION_18;
 use crate::proto::base::runs::count_of;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::flow::{LARGE, LinkKind};
@@ -15,7 +16,7 @@ use crate::proto::gossip::anti_entropy::Repair;
 use crate::proto::gossip::authenticity::KnownMembers;
 use crate::proto::gossip::delivered::Undelivered;
 use crate::proto::gossip::list::MAX_MESSAGES_OF_PEER;
-use crate::proto::gossip::timers::ANNOUNCE_INTERVAL;
+use crate::proto::machine::Remote;
 use crate::proto::machine::delivery::Audience;
 use crate::proto::machine::event::Event;
 use crate::proto::machine::interface::Effect;
@@ -25,7 +26,7 @@ use crate::proto::message::order::{Cargo, MAX_NOTICES, Ordered};
 use crate::proto::message::signal::{Answer, Offer, Signal};
 use crate::proto::message::{AntiEntropy, Broadcast, Envelope, Gossip, Message, Runs};
 
-mod bursts;
+mod batches;
 
 const START: Time = Time::from_millis(1_800_000_000_000);
 /// Two links of the tested peer: the first neighbour reads slowly, the second one does not.
@@ -63,7 +64,8 @@ impl TestPeer {
 
     fn link_up(&mut self, conn: Conn, peer: Addr, kind: LinkKind) {
         self.flow.link_up(conn, kind);
-        self.plumtree.links.add(START, &self.plumtree.list, conn, peer, kind);
+        let link = Remote { conn, addr: peer };
+        self.plumtree.links.add(START, &self.plumtree.list, link, kind, VERSION_18);
     }
 
     fn link_down(&mut self, conn: Conn) {
@@ -111,8 +113,16 @@ impl TestPeer {
     fn hear_of(&mut self, origin: Addr, number: u64, bytes: usize) {
         let payload = vec![8; bytes].into();
         let (incarnation, signature) = (START.millis(), None);
-        let gossip =
-            Gossip { origin, life: incarnation, number, offset: 0, age: 0, payload, signature };
+        let gossip = Gossip {
+            origin,
+            life: incarnation,
+            number,
+            offset: 0,
+            age: 0,
+            payload,
+            signature,
+            batch: None,
+        };
         let heard = self.act(|plumtree, turn, flow| {
             plumtree.on_gossip(
                 turn,
@@ -137,19 +147,6 @@ impl TestPeer {
             Some(Effect::Send { message: Envelope::Flow(Signal::Answer(answer)), .. }) => answer,
             _ => panic!("the offer has no answer"),
         }
-    }
-
-    /// The number of payloads pushed over a link.
-    fn pushed(&self, over: Conn) -> usize {
-        let is_gossip = |message: &Envelope| {
-            matches!(message, Envelope::Base(Message::Broadcast(Broadcast::Gossip(_))))
-        };
-        let is_push = |effect: &&Said| match effect {
-            Effect::Send { conn, message } => *conn == over && is_gossip(message),
-            Effect::SendMany { conns, message } => conns.contains(&over) && is_gossip(message),
-            _ => false,
-        };
-        self.said.iter().filter(is_push).count()
     }
 
     /// How often this limit was reported as exceeded, and the neighbour of the last report.
@@ -314,8 +311,20 @@ fn usually_only_one_of_two_neighbours_announces_a_shared_message() {
             let mut flow = flow::Flow::default();
             flow.link_up(1, LinkKind::Neighbour);
             flow.link_up(3, LinkKind::Neighbour);
-            plumtree.links.add(start, &plumtree.list, 1, addr(9), LinkKind::Neighbour);
-            plumtree.links.add(start, &plumtree.list, 3, addr(1 - number), LinkKind::Neighbour);
+            plumtree.links.add(
+                start,
+                &plumtree.list,
+                Remote { conn: 1, addr: addr(9) },
+                LinkKind::Neighbour,
+                VERSION_18,
+            );
+            plumtree.links.add(
+                start,
+                &plumtree.list,
+                Remote { conn: 3, addr: addr(1 - number) },
+                LinkKind::Neighbour,
+                VERSION_18,
+            );
             plumtree.set_eager(
                 &mut PeerTurn { now: start, ahead: 0, effects: &mut Vec::new() },
                 &mut flow,
@@ -335,6 +344,7 @@ fn usually_only_one_of_two_neighbours_announces_a_shared_message() {
             age: 0,
             payload: number.to_string().into(),
             signature: None,
+            batch: None,
         };
         let mut said = Vec::new();
         for (position, (plumtree, flow, rng)) in peers.iter_mut().enumerate() {
@@ -381,9 +391,13 @@ fn an_answer_to_a_needless_offer_declines_the_later_messages_too() {
     }
     let mut declined = |conn, first, many| peer.answer(conn, vec![(first, many)], 100).declined;
     assert_eq!(declined(new, 1, 10), [(1, 99)]);
-    assert_eq!(declined(new, 101, 10), [(101, 2_048)]);
+    assert_eq!(declined(new, 101, 10), [(101, 2_400)]);
     assert_eq!(declined(new, 2_001, 10), [(2_001, 500)]);
     assert_eq!(declined(new, 95, 10), [(95, 5), (101, 4)]);
+
+    peer.plumtree.links.get_mut(new).unwrap().takes_batches = false;
+    let declined = peer.answer(new, vec![(101, 10)], 100).declined;
+    assert_eq!(declined, [(101, 2_048)], "protocol 17 allows no more");
 }
 
 #[test]
@@ -412,6 +426,7 @@ fn a_message_that_is_evicted_on_arrival_is_passed_on_with_its_own_past() {
             age: 0,
             payload: vec![8; payload_bytes].into(),
             signature: None,
+            batch: None,
         };
         let is_member = |_: &Addr, _: Incarnation| true;
         let received = peer.act(|plumtree, turn, flow| {

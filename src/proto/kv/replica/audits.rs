@@ -3,7 +3,7 @@
 //! A replica whose digest differs from a neighbour's sends a list of its first versions. The
 //! neighbour answers with its list for the same keys, and the next range follows.
 
-use super::{BTreeMap, Conn, DeferredAction, PeerTurn, Replication, Severity};
+use super::{BTreeMap, Conn, DeferredAction, Origin, PeerTurn, Replication, Severity};
 use crate::proto::message::custody::{Custody, Digest, KeyRange, VersionList};
 
 /// Approximate bytes that are reissued for one list, because they go to the disk in one batch. The
@@ -118,7 +118,7 @@ impl Replication {
 
         if !writes.is_empty() {
             turn.note(Severity::Warn, "values reissued", vec![("count", writes.len().to_string())]);
-            self.push_own(turn, writes);
+            self.push_own(turn, writes, Origin::Held);
         }
     }
 }

@@ -14,9 +14,10 @@ use super::{
     Replication, Request, Seen, Severity, StoreConfig, StoreError, Time, Value, VersionVector,
     Write,
 };
-use crate::proto::kv::durability::Uncopied;
+use crate::proto::kv::durability::{Origin, Uncopied};
 use crate::proto::kv::request::{ClientRequest, Copies, Done, MAX_EDITS, Reply, seen_in};
 use crate::proto::kv::session::WriterKnowledge;
+use crate::proto::kv::shown::last_write_of;
 use crate::proto::kv::store::EditResult;
 use crate::proto::kv::store::Listing;
 use crate::proto::kv::write::{Edit, Edited, exported};
@@ -213,11 +214,17 @@ impl Replication {
         self.now = turn.now;
         if !self.store.table.deadlines().is_empty() && self.may_write_unasked() {
             let deletes = self.expiries.delete_before(turn, &mut self.store, &request);
-            self.push_own(turn, deletes);
+            self.push_own(turn, deletes, Origin::Held);
         }
 
         let awaits_copies = request.writes() && copies != Copies::One;
         let reply = self.perform(turn, request, seen);
+        if awaits_copies
+            && self.disk.is_durable(self.disk.last_held_batch())
+            && let Some(last) = last_write_of(&reply)
+        {
+            self.disk.sent_ahead = Some(last.clone());
+        }
         let reply = self.prepare_answer(turn, reply);
 
         let answer = if awaits_copies {
@@ -352,8 +359,7 @@ impl Replication {
 
     /// Makes a client's edits, which the caller has checked, if the version vector, the disk and
     /// the store have room for all of them. `seen` is the client's metadata, and `knowledge`
-    /// decides which versions are replaced. The writes are pushed to the neighbours once they are
-    /// on disk.
+    /// decides which versions are replaced.
     fn write(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -379,7 +385,8 @@ impl Replication {
             turn.over_limit(Limit::StoreBytes, None);
             return Err(StoreError::Full);
         };
-        self.push_own(turn, writes);
+        let origin = if self.holds_writes { Origin::Held } else { Origin::Own };
+        self.push_own(turn, writes, origin);
 
         // Any further version is a sibling that the client has not seen. The answer names such keys
         // in `beside`, so that the client learns of the conflict.
@@ -406,19 +413,24 @@ impl Replication {
 
         // A write that was seen before changes nothing, and is confirmed again.
         if let Some(write) = self.store.apply_relayed(turn.wall(), &key, value, clock) {
-            self.push_own(turn, vec![write]);
+            self.push_own(turn, vec![write], Origin::Held);
         }
         self.disk.shown.add(clock);
         Ok(Done::default())
     }
 
-    /// Persists new writes of this replica as one batch, and pushes them once they are durable.
-    pub(super) fn push_own(&mut self, turn: &mut PeerTurn<'_>, writes: Vec<Arc<Write>>) {
+    /// Persists new writes of this replica as one batch, and queues their push.
+    pub(super) fn push_own(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        writes: Vec<Arc<Write>>,
+        origin: Origin,
+    ) {
         if !writes.is_empty() {
             self.counters.written += writes.len() as u64;
-            let keys = self.persist_applied(turn, &writes);
+            let keys = self.persist_applied(turn, &writes, origin);
             let writes = expiry::exported(writes, turn.now);
-            self.disk.when_durable(turn, DeferredAction::PushWrites(writes));
+            self.disk.when_unheld(turn, DeferredAction::PushWrites(writes));
             self.notify_follower(turn, keys, 0);
         }
     }

@@ -7,6 +7,7 @@ use super::{
     ANNOUNCE_DELAY, Conn, DeferredAction, Downlink, OpenPaths, PeerTurn, Progress, ReplicaTimer,
     Replication, StoreSync, VersionVector,
 };
+use crate::proto::base::protocol_version::ProtocolVersion;
 
 impl Replication {
     /// Begins a round of comparison with a neighbour.
@@ -54,8 +55,13 @@ impl Replication {
     }
 
     /// Begins the offers to a new neighbour. It gets this replica's context, unless it has it.
-    pub(crate) fn offer_to(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        self.feeds.link_up(conn);
+    pub(crate) fn offer_to(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        conn: Conn,
+        version: ProtocolVersion,
+    ) {
+        self.feeds.link_up(conn, version);
         if !self.neighbours.was_ever_asked(conn) {
             self.begin_sync(turn, conn);
         }

@@ -1,7 +1,8 @@
 //! Knows whether this replica's disk has served every run at its address.
 //!
-//! A write leaves only once it is on that disk. So no other member then has further writes of this
-//! address, and this peer alone can answer for a lock that it has lost (`peer::order::grants`).
+//! While this peer holds a lock, a write leaves only once it is on that disk. So no other member
+//! then has further writes of a holder at this address, and this peer alone can answer for a lock
+//! that it has lost (`peer::order::grants`).
 //!
 //! The stored name has the last incarnation that has registered with this disk, and the seeds name
 //! the last one of this address. If the two differ, the disk may be new or a backup. A further
@@ -68,7 +69,7 @@ impl Runs {
         self.has_forgotten_writes = true;
     }
 
-    /// Whether this replica has restarted with all writes of its address.
+    /// Whether this replica has restarted with all writes of the holders at its address.
     pub(crate) fn is_recovered(&self) -> bool {
         self.earlier.is_some() && !self.is_interrupted()
     }

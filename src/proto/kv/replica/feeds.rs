@@ -15,9 +15,11 @@ use super::{
     ANNOUNCE_DELAY, BTreeMap, Conn, DurableQueue, Exchange, FRAME, OpenPaths, PeerTurn, StoreSync,
     Time, Uplink, VersionVector, Write,
 };
+use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_18};
 use crate::proto::flow::outflow::Traffic;
 use crate::proto::flow::scheduler::Candidate;
 use crate::proto::flow::{LARGE, STREAM_BYTES};
+use crate::proto::message::signal::BatchPart;
 
 /// Pause before the next offer to a neighbour that has declined one.
 const DECLINED_PAUSE: Duration = Duration::from_millis(20);
@@ -73,6 +75,10 @@ struct Feed {
     next_offer: Time,
     /// Number of writes that the neighbour had when it last accepted an offer.
     accepted_with: Option<u64>,
+    /// Whether the neighbour's protocol version has the parts of batches (`parts`).
+    knows_parts: bool,
+    /// The parts that the neighbour has named for its next acceptance.
+    held: Vec<BatchPart>,
     /// The queue is empty unless the neighbour wants a stream.
     stream: StreamQueue,
 }
@@ -99,8 +105,8 @@ pub(crate) struct Feeds {
 }
 
 impl Feeds {
-    pub(super) fn link_up(&mut self, conn: Conn) {
-        self.links.entry(conn).or_default();
+    pub(super) fn link_up(&mut self, conn: Conn, version: ProtocolVersion) {
+        self.links.entry(conn).or_default().knows_parts = version >= VERSION_18;
     }
 
     pub(super) fn link_down(&mut self, conn: Conn) {
@@ -119,6 +125,32 @@ impl Feeds {
         if let Some(feed) = self.links.get_mut(&conn) {
             feed.is_owed = true;
         }
+    }
+
+    /// Notes that the links need an offer of a part that has arrived over the link `from`.
+    pub(super) fn owe_parts(&mut self, uplink: &Uplink, from: Conn) {
+        for (conn, feed) in &mut self.links {
+            feed.is_owed |= *conn != from && feed.knows_parts && !uplink.is_stream(*conn);
+        }
+    }
+
+    pub(super) fn knows_parts(&self, conn: Conn) -> bool {
+        self.links.get(&conn).is_some_and(|feed| feed.knows_parts)
+    }
+
+    /// Whether a neighbour is offered parts. A stream carries only whole batches.
+    pub(super) fn takes_parts(&self, uplink: &Uplink, conn: Conn) -> bool {
+        self.knows_parts(conn) && !uplink.is_stream(conn)
+    }
+
+    pub(super) fn set_held(&mut self, conn: Conn, parts: Vec<BatchPart>) {
+        if let Some(feed) = self.links.get_mut(&conn) {
+            feed.held = parts;
+        }
+    }
+
+    pub(super) fn take_held(&mut self, conn: Conn) -> Vec<BatchPart> {
+        self.links.get_mut(&conn).map(|feed| std::mem::take(&mut feed.held)).unwrap_or_default()
     }
 
     /// Whether a neighbour lacks earlier writes, so that no new one is pushed to it.
@@ -146,8 +178,8 @@ impl Feeds {
         }
     }
 
-    /// Passes on writes that are on the disk of their writer: as a push, in a stream, or by a later
-    /// offer. `from` is the link over which they have arrived, and does not get them.
+    /// Passes on writes: as a push, in a stream, or by a later offer. `from` is the link over which
+    /// they have arrived, and does not get them.
     ///
     /// - A distant neighbour may want a [stream](crate::proto::message::signal::Signal::Stream).
     ///   All writes are queued for it here, in order.
@@ -211,8 +243,7 @@ impl Feeds {
         disk: &mut DurableQueue,
         uplink: &mut Uplink,
     ) {
-        // Queued writes leave only once they are on disk. `end_part` counts each part against the
-        // link's room.
+        // `end_part` counts each part against the link's room.
         for (conn, feed) in &mut self.links {
             while feed.has_queue() && disk.is_durable(feed.stream.batch) && uplink.can_stream(*conn)
             {
@@ -233,7 +264,7 @@ impl Feeds {
     }
 
     /// Offers the writes in `context` over a link.
-    pub(crate) fn make_offer(
+    pub(super) fn make_offer(
         &mut self,
         turn: &mut PeerTurn<'_>,
         uplink: &mut Uplink,
@@ -278,13 +309,13 @@ impl Feeds {
         self.links.get_mut(&conn).is_some_and(|feed| std::mem::take(&mut feed.is_offered))
     }
 
-    /// Notes that a neighbour has accepted an offer with its context `theirs`. Returns whether the
+    /// Notes that a neighbour has accepted an offer while it had `count` writes. Returns whether the
     /// last offer was fruitless: the neighbour has no more writes than it had then. Its disk may be
     /// full, so the next offer waits.
-    pub(super) fn note_accepted(&mut self, now: Time, conn: Conn, theirs: &VersionVector) -> bool {
+    pub(super) fn note_accepted(&mut self, now: Time, conn: Conn, count: u64) -> bool {
         let feed = self.links.entry(conn).or_default();
-        let is_fruitless = feed.accepted_with == Some(theirs.total());
-        feed.accepted_with = Some(theirs.total());
+        let is_fruitless = feed.accepted_with == Some(count);
+        feed.accepted_with = Some(count);
         if is_fruitless {
             feed.next_offer = now + FRUITLESS_PAUSE;
         }

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use super::{
-    Breach, Conn, Dot, Flow, Limit, OpenPaths, PeerTurn, Replication, Severity, Write, WriteError,
-    backlog, expiry,
+    Breach, Conn, Dot, Flow, Limit, OpenPaths, Origin, PeerTurn, Replication, Severity, Write,
+    WriteError, backlog, expiry,
 };
 use crate::proto::kv::store::ReceiveResult;
 
@@ -24,6 +24,8 @@ struct ReceivedWrites {
     /// room did not suffice. They go to the backlog after the last write of the message. An invalid
     /// write or a full disk drops them, and anti-entropy has to bring them again.
     released: Vec<Arc<Write>>,
+    /// Whether the last write waits for the end of its batch.
+    ends_within_batch: bool,
     /// Whether a write waits for others that have not arrived.
     has_gap: bool,
     /// Whether a write was invalid.
@@ -58,11 +60,10 @@ impl Replication {
         let received = self.receive_all(turn, conn, writes);
         if !received.applied.is_empty() {
             self.counters.received += received.applied.len() as u64;
-            let keys = self.persist_applied(turn, &received.applied);
+            let keys = self.persist_applied(turn, &received.applied, Origin::Received);
             self.notify_follower(turn, keys, 0);
             self.sources.mark_applied(turn.now, conn);
 
-            // The replica that made the writes has them on disk, so they can be forwarded at once.
             // Repaired writes are forwarded as well, because neighbours further down the tree may
             // lack them. A neighbour that has them drops them.
             let onward = expiry::exported(received.applied, turn.now);
@@ -72,6 +73,9 @@ impl Replication {
         }
         if received.has_invalid {
             return Err(Breach);
+        }
+        if received.ends_within_batch {
+            self.part_grew(turn.now, &flow.uplink, conn);
         }
 
         // A write waits for its causal past. From this replica's context (its version vector) the
@@ -159,7 +163,9 @@ impl Replication {
 
         let dot = write.dot.clone();
         let key = write.key.clone();
-        match self.store.receive_some(write, most, &mut received.released) {
+        let result = self.store.receive_some(write, most, &mut received.released);
+        received.ends_within_batch = matches!(result, Ok(ReceiveResult::Unfinished));
+        match result {
             Ok(ReceiveResult::Applied(writes)) => {
                 self.backlog.count(turn.now, writes.len());
                 // The caller has added the bytes of the received write and its batch. The later
@@ -169,7 +175,9 @@ impl Replication {
                 received.applied.extend(writes);
             }
             // The write counts against the turn's limit when its batch is applied.
-            Ok(ReceiveResult::Unfinished) => self.store.unfinished.note_link(dot.replica, conn),
+            Ok(ReceiveResult::Unfinished) => {
+                self.store.unfinished.note_arrival(dot.replica, conn, turn.now)
+            }
             Ok(ReceiveResult::Known) => self.counters.duplicates += 1,
             // The write is buffered, because a write that it depends on is missing.
             Ok(ReceiveResult::Held) => {

@@ -5,12 +5,14 @@
 
 use std::sync::Arc;
 
+use super::parts::skip_held;
 use super::{
-    Conn, DeferredAction, Downlink, FRAME, PeerTurn, Replication, StoreSync, Time, Uplink,
-    VersionVector, Write, expiry, shortage,
+    Conn, DeferredAction, Downlink, FRAME, PeerTurn, Replication, StoreState, StoreSync, Time,
+    Uplink, VersionVector, Write, expiry, shortage,
 };
 use crate::proto::base::bound::Bound;
 use crate::proto::base::frames::frames;
+use crate::proto::message::signal::BatchPart;
 
 /// Maximum number of writes in one repair, because they are encoded in one turn. The neighbour then
 /// requests the next ones.
@@ -43,10 +45,10 @@ impl Replication {
         }
     }
 
-    /// Sends a neighbour the first writes beyond its context `theirs`, up to about `most` bytes. If
-    /// the log lacks some, offers a snapshot instead.
+    /// Sends a neighbour the first writes beyond its context `theirs` and its `parts`, up to
+    /// about `most` bytes. If the log lacks some, offers a snapshot instead.
     ///
-    /// Normally the writes wait until all is on disk. If the disk has stopped answering, that could
+    /// Normally the writes wait for the held batches. If the disk has stopped answering, that could
     /// take for ever, and this may be their only copy. So they leave at once, except own writes
     /// that are not [confirmed](super::DurableQueue::confirmed). A snapshot would have those, so
     /// none is offered.
@@ -55,6 +57,7 @@ impl Replication {
         turn: &mut PeerTurn<'_>,
         conn: Conn,
         theirs: &VersionVector,
+        parts: &[BatchPart],
         most: usize,
     ) -> Repaired {
         let is_stalled = self.disk.is_stalled();
@@ -67,7 +70,12 @@ impl Replication {
             writes.retain(|write| self.store.is_known_with(&confirmed, &write.dot));
         }
 
-        let Some(length) = repair_length(&writes, most) else {
+        if self.feeds.knows_parts(conn) {
+            writes.extend(self.offered_writes(turn.now, theirs));
+            skip_held(&mut writes, parts);
+        }
+
+        let Some(length) = repair_length(&writes, most, &self.store) else {
             return self.offer_snapshot(turn, conn);
         };
         let has_more = length < writes.len();
@@ -80,7 +88,7 @@ impl Replication {
             if is_stalled {
                 self.disk.send(turn, vec![conn], StoreSync::Writes(frame));
             } else {
-                self.disk.send_when_durable(turn, conn, StoreSync::Writes(frame));
+                self.disk.when_unheld(turn, DeferredAction::Send(conn, StoreSync::Writes(frame)));
             }
         }
         if has_more { Repaired::Partly } else { Repaired::All }
@@ -133,6 +141,7 @@ impl Replication {
         conn: Conn,
         theirs: &VersionVector,
     ) {
+        let parts = self.feeds.take_held(conn);
         if !self.feeds.take_offer(conn) {
             return;
         }
@@ -144,15 +153,18 @@ impl Replication {
         // offer later.
         let Some(frame) = uplink.frame_bytes(turn.now, conn).map(|bytes| FRAME.min(bytes)) else {
             self.feeds.owe(conn);
-            return self.disk.when_durable(turn, DeferredAction::EndOffer(conn));
+            return self.disk.when_unheld(turn, DeferredAction::EndOffer(conn));
         };
 
         // A neighbour that keeps nothing gets only one frame. If a neighbour wants a stream,
         // `queue_lacking` queues all writes and returns true. That queue waits for this replica's
         // disk, so it is not used while the disk is stalled.
-        let is_fruitless = self.feeds.note_accepted(turn.now, conn, theirs);
+        let in_parts =
+            parts.iter().map(|part| part.last.count.saturating_sub(theirs.get(&part.last.replica)));
+        let count = in_parts.fold(theirs.total(), u64::saturating_add);
+        let is_fruitless = self.feeds.note_accepted(turn.now, conn, count);
         let repaired = if is_fruitless {
-            self.send_lacking(turn, conn, theirs, frame)
+            self.send_lacking(turn, conn, theirs, &parts, frame)
         } else if uplink.is_stream(conn)
             && !self.disk.is_stalled()
             && self.queue_lacking(turn.now, conn, theirs)
@@ -160,11 +172,11 @@ impl Replication {
             Repaired::All
         } else {
             // A distant link needs its window under way beyond the frame.
-            self.send_lacking(turn, conn, theirs, frame + uplink.offer_room(conn).bytes)
+            self.send_lacking(turn, conn, theirs, &parts, frame + uplink.offer_room(conn).bytes)
         };
 
         self.feeds.note_served(conn, repaired);
-        self.disk.when_durable(turn, DeferredAction::EndOffer(conn));
+        self.disk.when_unheld(turn, DeferredAction::EndOffer(conn));
     }
 
     /// Begins a stream anew with the writes beyond `theirs`. Returns false, and leaves the stream
@@ -175,8 +187,8 @@ impl Replication {
         let writes = expiry::exported(lacking.unwrap_or_default(), now);
         self.counters.repaired += writes.len() as u64;
 
-        // The log may have writes that are not on disk yet, so the stream waits for the last batch.
-        self.feeds.restart_stream(conn, self.disk.last_batch(), &writes);
+        // The log may have writes that are still held, so the stream waits for those.
+        self.feeds.restart_stream(conn, self.disk.last_held_batch(), &writes);
         is_in_log
     }
 
@@ -199,18 +211,19 @@ impl Replication {
 
 /// The number of the `lacking` writes that one repair of about `most` bytes sends. None if the last
 /// batch is too large for that.
-fn repair_length(lacking: &[Arc<Write>], most: usize) -> Option<usize> {
+fn repair_length(lacking: &[Arc<Write>], most: usize, store: &StoreState) -> Option<usize> {
     // A repair is bounded in its number of writes, because they are encoded in one turn, and in
     // bytes.
     let first = lacking.iter().take(Bound::Repaired.applied_to(lacking.len(), MAX_REPAIRED));
     let fitting: Vec<_> = frames(first, most, |write| write.size()).next().unwrap_or_default();
 
-    // A part of a batch does not raise the neighbour's context, so the next repair would send that
-    // part again.
+    // A batch that is whole here is sent to its end. If repairs paused within it, a receiver would
+    // interleave the batches of many writers, and show each of them late.
     let mut length = fitting.len();
     let mut rest_bytes = 0;
     while let Some([last, next]) = lacking.get(length.saturating_sub(1)..=length)
         && last.more
+        && store.has(&next.dot)
     {
         length += 1;
         rest_bytes += next.size();

@@ -7,11 +7,12 @@
 use std::time::Duration;
 
 use super::{
-    ANNOUNCE_DELAY, BTreeMap, Conn, Dot, Downlink, Exchange, FETCH_TIMEOUT, PeerTurn, ReplicaTimer,
-    Replication, StoreState, Time, VersionVector,
+    ANNOUNCE_DELAY, BTreeMap, Conn, Dot, Downlink, Exchange, FETCH_TIMEOUT, PeerTurn, Replica,
+    ReplicaTimer, Replication, StoreState, Time, VersionVector,
 };
 use crate::proto::flow::downlink::Challenge;
 use crate::proto::flow::transfer::{Terms, Transfer};
+use crate::proto::message::signal::BatchPart;
 
 /// The neighbours that offer writes to this replica, and the fetches from them.
 #[derive(Debug, Default)]
@@ -36,7 +37,13 @@ struct Source {
 pub(crate) struct Supplier {
     /// How long its offers are declined in favour of the tree, as of its last offer.
     pub patience: Option<Duration>,
+    /// Whether its link was part of the broadcast tree at its last offer.
+    pub is_on_tree: bool,
     pub is_stopping: bool,
+    /// Time at which a write that it had pushed was last applied.
+    last_push: Time,
+    /// The parts that it has named for its next offer.
+    pub(super) parts: Vec<BatchPart>,
     /// The time until which its offer may follow this replica's last request for writes.
     offer_due: Time,
     /// The context of its last offer, if that was declined because pushes were arriving.
@@ -54,6 +61,11 @@ impl Sources {
     pub(super) fn link_down(&mut self, conn: Conn) -> bool {
         self.suppliers.remove(&conn);
         self.active.remove(&conn).is_some()
+    }
+
+    /// Whether this replica fetches writes over a link.
+    pub(super) fn is_active(&self, conn: Conn) -> bool {
+        self.active.contains_key(&conn)
     }
 
     /// Whether pushed writes have arrived a moment ago.
@@ -77,13 +89,19 @@ impl Sources {
     /// Notes that writes from a link have been applied. Unless that link is a source, they were
     /// pushed.
     pub(super) fn mark_applied(&mut self, now: Time, conn: Conn) {
-        if !self.active.contains_key(&conn) {
+        if !self.is_active(conn) {
             self.last_push = now;
+            self.supplier(conn).last_push = now;
         }
     }
 }
 
 impl Supplier {
+    /// Whether it pushes writes to this replica. It then offers only those that it will not push.
+    fn pushes(&self, now: Time) -> bool {
+        self.is_on_tree || now.since(self.last_push) < ANNOUNCE_DELAY
+    }
+
     /// Whether an offer with the context `theirs` is declined, because the tree should bring its
     /// writes. That holds until none of the awaited writes has arrived for the time of `patience`.
     /// Begins the wait if there is none.
@@ -136,6 +154,7 @@ impl Replication {
         // A neighbour whose log lacks the writes offers a snapshot instead, which is accepted only
         // in reply to a context.
         self.neighbours.record_context_sent(turn.now, conn);
+        self.send_held_parts(turn, conn);
         turn.send(conn, Exchange::Accept(self.store.context_for(theirs)));
     }
 
@@ -194,13 +213,15 @@ impl Replication {
         let supplier = self.sources.supplier(conn);
         supplier.offer_due = now;
         let expected = supplier.expected.take();
+        let parts = std::mem::take(&mut supplier.parts);
         supplier.awaited.take_if(|awaited| self.store.covers(&awaited.context));
 
         // A peer that holds no replica has no name. Room is awaited while the disk is full.
         let takes_no_writes = self.store.name().is_empty()
             || self.is_stopping
             || self.room.is_awaited(now, &self.disk);
-        if takes_no_writes || self.store.covers(theirs) {
+        let has_all = self.store.covers(theirs) && !self.lacks_part(&parts);
+        if takes_no_writes || has_all {
             return false;
         }
 
@@ -213,9 +234,10 @@ impl Replication {
         }
 
         // Neighbours also push writes unasked, along the broadcast tree. While pushes are arriving,
-        // any neighbour's offer is declined, unless they have failed to bring all of its last offer
-        // (`expected`). A blocked client does not wait for pushes.
-        let is_left_to_pushes = self.sources.is_pushed(now)
+        // the offer of any other neighbour is declined, unless they have failed to bring all of its
+        // last offer (`expected`). A blocked client does not wait for pushes.
+        let is_left_to_pushes = !self.sources.supplier(conn).pushes(now)
+            && self.sources.is_pushed(now)
             && self.blocked.is_empty()
             && expected.is_none_or(|expected| self.store.covers(&expected));
         let supplier = self.sources.supplier(conn);
@@ -286,18 +308,24 @@ impl Replication {
     /// Whether a transfer under way may bring one of these writes. An accepted offer counts once
     /// bytes have arrived, because a replica with a stalled disk also offers writes that only a
     /// snapshot could carry.
-    pub(crate) fn is_fetching(&self, writes: &VersionVector) -> bool {
+    pub(crate) fn is_fetching(&self, now: Time, writes: &VersionVector) -> bool {
         let sources = self.sources.active.values();
         let mut sending = sources.filter(|source| source.transfer.since < source.transfer.progress);
         self.transfers.is_fetching_any()
             || self.merging.is_some()
+            || self.has_growing_part(now, writes)
             || sending.any(|source| self.store.lacks_common(writes, &source.offered))
     }
 
     /// The next missing writes of the transfers that have lasted for `time`, and have made progress
     /// within that time.
     pub(crate) fn slow_fetches(&self, now: Time, time: Duration) -> Vec<Dot> {
-        let mut dots = Vec::new();
+        // A batch may come in many short transfers.
+        let slow_writers = self.store.unfinished.slow_writers(now, time);
+        let next_of =
+            |writer: &Replica| Dot { replica: writer.clone(), count: self.store.count(writer) + 1 };
+        let mut dots: Vec<Dot> = slow_writers.map(next_of).collect();
+
         for Source { offered, transfer } in self.sources.active.values() {
             let has_lasted = now.since(transfer.since) >= time;
             let makes_progress = now.since(transfer.progress) < time;

@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::*;
+use crate::proto::base::protocol_version::HIGHEST;
 use crate::proto::kv::request::{ClientRequest, Copies, KeyError, MAX_EDITS, Reply};
 use crate::proto::kv::store::{MAX_KEY, ReceiveResult};
 use crate::proto::kv::write::Edited;
@@ -39,8 +40,7 @@ fn make_offers(
     let due = replica.feeds.owing_links().filter(|link| link.not_before <= turn.now);
     let conns: Vec<Conn> = due.map(|link| link.conn).filter(|conn| !busy.contains(conn)).collect();
     for conn in conns {
-        let context = replica.disk.deliverable(replica.store.context());
-        replica.feeds.make_offer(turn, &mut flow.uplink, conn, context);
+        replica.make_offer(turn, &mut flow.uplink, conn);
     }
 }
 
@@ -74,7 +74,7 @@ impl TestReplica {
 
     /// Gives a replica its link to the neighbour.
     fn linked(mut replica: Replication, now: Time) -> Self {
-        replica.feeds.link_up(LINK);
+        replica.feeds.link_up(LINK, HIGHEST);
         replica.feeds.mark_checked(LINK);
         Self { replica, flow: Flow::default(), now, effects: Vec::new() }
     }
@@ -282,7 +282,7 @@ fn a_new_link_gets_no_own_write_before_its_first_message() {
     for has_spoken in [false, true] {
         let mut stage = TestReplica::new();
         stage.replica.link_down(LINK);
-        stage.replica.feeds.link_up(LINK);
+        stage.replica.feeds.link_up(LINK, HIGHEST);
         if has_spoken {
             stage.hear(StoreSync::Context { context: VersionVector::new(), answer: false });
         }

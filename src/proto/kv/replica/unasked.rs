@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::expiry::MAX_TOGETHER;
-use super::{PeerTurn, ReplicaTimer, Replication, Time, VersionVector};
+use super::{Origin, PeerTurn, ReplicaTimer, Replication, Time, VersionVector};
 use crate::proto::base::cow_map::Cursor;
 
 impl Replication {
@@ -59,7 +59,7 @@ impl Replication {
         let can_write = self.may_write_unasked();
         if self.expiries.begin_step(turn.now, &self.disk, can_write) {
             let deletes = self.expiries.delete_due(turn, &mut self.store, MAX_TOGETHER);
-            self.push_own(turn, deletes);
+            self.push_own(turn, deletes, Origin::Held);
             self.expiries.end_step(self.disk.last_batch());
         }
 

@@ -18,7 +18,7 @@ use crate::proto::machine::claims::{
     ClaimError, ClaimReply, HeldName, LastHolder, MissingWrites, Work,
 };
 use crate::proto::message::claims::FencingToken;
-use crate::proto::message::last_holders::{NeededWrites, Release};
+use crate::proto::message::last_holders::{NeededWrites, Release, first_on_no_disk};
 use crate::proto::message::order::MAX_PAST;
 use crate::proto::peer::context::Context;
 use crate::proto::peer::event::{Patience, PeerEvent};
@@ -33,6 +33,8 @@ pub(super) struct LocalWrites {
     pub accepted: Option<Dot>,
     /// The first of this peer's own writes that wait for the disk.
     pub unconfirmed: VersionVector,
+    /// The first writes of all replicas that wait for this peer's disk.
+    pub unwritten: VersionVector,
     pub is_disk_stalled: bool,
     /// The latest write that has given up the lost writes of all names.
     pub write_off: Option<Dot>,
@@ -158,6 +160,11 @@ impl Held {
         if has_unconfirmed && local.is_disk_stalled {
             needed.all = true;
         }
+
+        // Another peer may have sent a write before its own sync. If both peers crash now, that
+        // write is on no disk, and must not block the next holder.
+        let confirmed = self.data.inheritance.needed.confirmed();
+        needed.note_unconfirmed(&first_on_no_disk(&local.unwritten, &confirmed));
 
         Release { token: self.token(), needed, is_finished }
     }

@@ -127,6 +127,12 @@ impl PeerClaims {
         })
     }
 
+    /// Whether a program at this peer has a grant that it has not released, even a lost one.
+    pub(crate) fn has_grant(&self) -> bool {
+        self.names.values().any(NameClaims::has_grant)
+            && self.common.flaw != ClaimFlaw::SendsUnsynced
+    }
+
     /// Number of claims that hold their name, and of those that wait.
     pub(crate) fn counts(&self) -> (usize, usize) {
         let held = self.names.values().filter_map(NameClaims::held).count();
@@ -159,6 +165,9 @@ impl PeerClaims {
             local.accepted = replica.disk.shown.accepted().cloned();
         }
         local.unconfirmed.clone_from(replica.disk.first_unconfirmed());
+        if self.common.flaw != ClaimFlaw::TrustsMemory {
+            local.unwritten.clone_from(replica.disk.first_unwritten());
+        }
         local.is_disk_stalled = replica.disk.is_stalled();
 
         // A release names the latest write-off (`kv::write_off`), or the next holder would take the
@@ -168,9 +177,7 @@ impl PeerClaims {
 
     /// Handles writes that have reached the disk. A release may have named them as unconfirmed.
     pub(crate) fn writes_confirmed(&mut self, cx: &mut Context, replica: &Replication) {
-        let Common { local, releases, .. } = &mut self.common;
-        releases.amend(cx, &local.unconfirmed, replica.disk.first_unconfirmed());
-        local.unconfirmed.clone_from(replica.disk.first_unconfirmed());
+        self.common.releases.amend(cx, replica);
     }
 
     /// Notes a time at which this peer was a member, or its replica had writes. Seeds that have

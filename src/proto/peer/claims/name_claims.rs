@@ -173,6 +173,11 @@ impl NameClaims {
         self.held.as_ref().filter(|held| !held.is_lost)
     }
 
+    /// Whether a grant is not released yet. It may be lost.
+    pub(crate) fn has_grant(&self) -> bool {
+        self.held.is_some()
+    }
+
     /// The time up to which the votes for this grant are valid. None once it is released.
     pub(crate) fn votes_valid_until(&self, token: FencingToken) -> Option<Time> {
         let votes = &self.held.as_ref()?.votes;

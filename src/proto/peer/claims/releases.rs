@@ -10,7 +10,7 @@ use super::to_seeds::send;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
-use crate::proto::base::version_vector::VersionVector;
+use crate::proto::kv::replica::Replication;
 use crate::proto::message::claims::{FencingToken, LONGEST_LEASE, MAX_NAMES, REPEAT, ToVoter};
 use crate::proto::message::last_holders::Release;
 use crate::proto::peer::context::Context;
@@ -26,7 +26,7 @@ struct Key {
     token: FencingToken,
 }
 
-/// A release that has named writes of this peer which still wait for the disk.
+/// A release that has named writes which still wait for this peer's disk.
 #[derive(Debug)]
 struct EarlyRelease {
     release: Release,
@@ -80,17 +80,19 @@ impl Releases {
         self.open(cx, key, lease.longest, held);
     }
 
-    /// Repeats each release of which further writes of this peer are on disk now. Their clients
-    /// rely on them from now on, so the next holder must not go on without them.
-    ///
-    /// `before` and `now` are the first own writes that wait for the disk.
-    pub(crate) fn amend(&mut self, cx: &mut Context, before: &VersionVector, now: &VersionVector) {
+    /// Repeats each release of which further writes are on this peer's disk now. Clients rely on
+    /// them from now on, so the next holder must not go on without them.
+    pub(crate) fn amend(&mut self, cx: &mut Context, replica: &Replication) {
         for (name, EarlyRelease { mut release, lease }) in std::mem::take(&mut self.early) {
             let last_sent = release.needed.unconfirmed.clone();
+            for (writer, _) in last_sent.iter() {
+                release.needed.unconfirmed.raise(writer, replica.count_on_disk(writer) + 1);
+            }
+            release.needed.forget_needless_notes();
 
-            // The entries for this peer's own writes are made anew. Those of other writers stay.
-            release.needed.unconfirmed.retain(|replica, _| before.get(replica) == 0);
-            let still_waits = release.needed.note_unconfirmed(now);
+            let unwritten = replica.disk.first_unwritten();
+            let still_waits =
+                release.needed.unconfirmed.iter().any(|(writer, _)| unwritten.get(writer) > 0);
             if still_waits {
                 self.early
                     .insert(Arc::clone(&name), EarlyRelease { release: release.clone(), lease });

@@ -122,7 +122,7 @@ impl DeliveryOrder {
     pub(crate) fn count_incomplete_grant(&mut self, cx: &mut Context, lacks_writes: bool) {
         let silence = "a member that may have writes of the last holder does not answer";
         let reason = if lacks_writes { LACKS_WRITES } else { silence };
-        self.count_incomplete(cx, Kind::Grant, Some(reason));
+        self.count_incomplete(cx, Kind::Grant, 1, Some(reason));
     }
 
     /// Handles the answer of a member that was asked for its writes. `writes` is None if the member

@@ -16,7 +16,7 @@ use crate::proto::kv::store::StoreState;
 use crate::proto::kv::write_off::NO_WRITER;
 use crate::proto::machine::claims::{HeldName, MissingWrites};
 use crate::proto::membership::registry::Status;
-use crate::proto::message::last_holders::NeededWrites;
+use crate::proto::message::last_holders::{NeededWrites, first_on_no_disk};
 use crate::proto::message::order::SHORT_PAST;
 use crate::proto::peer::context::Context;
 use crate::proto::peer::event::{Patience, WonName};
@@ -76,10 +76,12 @@ pub(super) struct Findings {
     pub writes: VersionVector,
     /// For some writers, the first write that waits for their disk.
     pub unconfirmed: VersionVector,
+    /// For some writers, the first write that waits for the disk of any member.
+    pub unwritten: VersionVector,
     /// The members that may run, and have not answered. This peer stands for those that it does not
     /// know yet.
     pub silent: Vec<Addr>,
-    /// The members that have all writes of their own addresses.
+    /// The members that have all writes of the holders at their own addresses.
     pub recovered: Vec<Addr>,
 }
 
@@ -88,6 +90,8 @@ pub(super) struct Findings {
 pub(crate) struct DataWaiter {
     pub held: HeldName,
     needed: NeededWrites,
+    /// The writes that the last release has named as being on a disk.
+    confirmed: VersionVector,
     patience: Patience,
     /// The start of the wait, if all members are asked because the seeds may have missed a holder.
     closes_gap: Option<Time>,
@@ -112,6 +116,7 @@ impl DataWaiter {
         caught_up: Option<&CaughtUp>,
     ) -> Self {
         let WonName { held, mut needed, gap, patience } = won;
+        let confirmed = needed.confirmed();
 
         // An operator may have made a write-off (`kv::write_off`) since the last holder's release.
         // Then the missing writes are not waited for, but each write that a member has is.
@@ -139,15 +144,16 @@ impl DataWaiter {
         needed.past.merge(&given_up.had);
         needed.given_up = given_up.lacks;
 
-        // `unconfirmed` are writes that still waited for their writer's disk at the release. A
-        // write leaves its peer only once it is on that disk, so those that have arrived here are
-        // confirmed.
+        // `unconfirmed` are writes that still waited for a disk at the release. Those that have
+        // arrived here need no wait. If they still wait for this peer's disk at its own release,
+        // that names them as unconfirmed again.
         let NeededWrites { past, unconfirmed, .. } = &mut needed;
         unconfirmed.retain(|replica, _| store.count(replica) < past.get(replica));
 
         Self {
             held,
             needed,
+            confirmed,
             patience,
             closes_gap,
             silent: Vec::new(),
@@ -199,7 +205,8 @@ impl DataWaiter {
         let NeededWrites { past, unconfirmed, all, .. } = &mut self.needed;
         for (replica, first) in unconfirmed.clone().iter() {
             let available = findings.writes.get(replica).max(store.count(replica));
-            if available >= past.get(replica) {
+            let needed = past.get(replica);
+            if available >= needed || first > needed {
                 continue;
             }
 
@@ -242,11 +249,12 @@ impl DataWaiter {
                 .iter()
                 .any(|(replica, count)| is_missing_seal(store, replica, count));
 
-        // `unconfirmed` are writes that still waited for their writer's disk at the last release.
-        // One that a member has is on a disk by now, unless its writer reports otherwise.
+        // `unconfirmed` are writes that still waited for a disk at the last release. One that a
+        // member has is on a disk by now, unless that member reports otherwise.
         let NeededWrites { past, unconfirmed, .. } = &mut self.needed;
         unconfirmed.retain(|replica, _| findings.writes.get(replica) < past.get(replica));
         unconfirmed.merge(&findings.unconfirmed);
+        unconfirmed.merge(&first_on_no_disk(&findings.unwritten, &self.confirmed));
 
         // An unconfirmed write that no member has may never have reached a disk. So it is taken out
         // of the past, and is not waited for.
@@ -264,7 +272,7 @@ impl DataWaiter {
             !findings.recovered.contains(holder) || findings.silent.contains(holder)
         });
 
-        // A writer may have reported unconfirmed writes that the past does not include. Their
+        // A member may have reported unconfirmed writes that the past does not include. Their
         // entries in `unconfirmed` are dropped.
         needed.forget_needless_notes();
 

@@ -44,7 +44,7 @@ impl DeliveryOrder {
     ) {
         let tag = arrival.tag;
         let past = arrival.past.take();
-        self.unchecked_bytes += share_of(arrival.gossip.payload.len());
+        self.unchecked_bytes += share_of(arrival.gossip.weight());
 
         // The message may show at which number this peer's deliveries of its publisher start.
         let is_later_run = self.is_of_later_run(&arrival);
@@ -69,7 +69,7 @@ impl DeliveryOrder {
         }
 
         // Arriving messages push older ones out of the list, and those may still be waiting here.
-        // That is checked only after a batch of bytes.
+        // That is checked only after many bytes.
         if self.unchecked_bytes >= RISK_CHECK_BYTES {
             self.unchecked_bytes = 0;
             self.release_at_risk(cx, sources);
@@ -196,7 +196,8 @@ impl DeliveryOrder {
         // An incomplete message of the history is counted, but causes no warning.
         if flag.is_some() {
             let reason = if lacks_writes { LACKS_WRITES } else { OUT_OF_TURN };
-            self.count_incomplete(cx, Kind::Message, is_owed.then_some(reason));
+            let count = arrival.gossip.count();
+            self.count_incomplete(cx, Kind::Message, count, is_owed.then_some(reason));
         }
 
         let flag = if self.planted_flaw == OrderFlaw::HidesMark { None } else { flag };
@@ -342,7 +343,7 @@ impl DeliveryOrder {
                 incomplete: None,
                 audience: Audience::Since(since),
             });
-            end.passed = number + 1;
+            end.passed = arrival.gossip.end();
 
             // Its second delivery is only for the other subscribers, and is not logged again.
             *audience = Audience::Before(since);

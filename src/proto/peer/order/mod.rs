@@ -208,7 +208,7 @@ impl DeliveryQueue {
 
         // Other peers may wait for the same snapshot at its sender, or for this peer to pass it on.
         // They see no progress of their own, so they get a `Notice` that this slow fetch is moving.
-        if is_store_moving && sources.replica.is_fetching(past) && now.since(*since) >= SLOW {
+        if is_store_moving && sources.replica.is_fetching(now, past) && now.since(*since) >= SLOW {
             for (replica, needed) in past.iter() {
                 let count = store.count(replica);
                 if count < needed {
@@ -342,14 +342,14 @@ impl DeliveryOrder {
         past: &VersionVector,
     ) {
         if !sources.replica.is_on_hold() && !self.has_past(cx, sources, past) {
-            self.count_incomplete(cx, Kind::Tags, None);
+            self.count_incomplete(cx, Kind::Tags, 1, None);
         }
     }
 
-    /// Counts an incomplete delivery, and warns of it if there is a `reason`. A peer that never
+    /// Counts incomplete deliveries, and warns of them if there is a `reason`. A peer that never
     /// waits expects such deliveries, and so does not warn.
-    fn count_incomplete(&mut self, cx: &mut Context, kind: Kind, reason: Option<&str>) {
-        self.incomplete[kind as usize] += 1;
+    fn count_incomplete(&mut self, cx: &mut Context, kind: Kind, count: u64, reason: Option<&str>) {
+        self.incomplete[kind as usize] += count;
         if let Some(reason) = reason
             && !cx.config.delivery_wait.is_zero()
         {
@@ -656,7 +656,7 @@ impl DeliveryOrder {
             }
             Item::Call(call) => {
                 if lacks_writes {
-                    self.count_incomplete(cx, Kind::Request, Some(LACKS_WRITES));
+                    self.count_incomplete(cx, Kind::Request, 1, Some(LACKS_WRITES));
                 }
                 // Only tests plant flaws, to show that the checkers find them.
                 let is_flagged = lacks_writes && self.planted_flaw != OrderFlaw::HidesMark;
@@ -664,7 +664,7 @@ impl DeliveryOrder {
             }
             Item::Tags(tagged) => {
                 if lacks_writes {
-                    self.count_incomplete(cx, Kind::Tags, Some(LACKS_WRITES));
+                    self.count_incomplete(cx, Kind::Tags, 1, Some(LACKS_WRITES));
                 }
                 self.due.push_back(Due::Tags(tagged));
             }
@@ -718,6 +718,6 @@ fn is_at_neighbour(cx: &Context, sources: Sources<'_>, past: &VersionVector) -> 
     let mut reports = senders.filter_map(|(peer, _)| sources.copies.at(peer));
 
     // A neighbour's report may be on the link behind the writes themselves.
-    sources.replica.is_fetching(past)
+    sources.replica.is_fetching(cx.now(), past)
         || reports.any(|theirs| sources.replica.store().lacks_common(past, theirs))
 }

@@ -10,7 +10,7 @@ use super::grants::{DataWaiter, Findings};
 use crate::proto::base::address::Addr;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::time::Time;
-use crate::proto::base::version_vector::VersionVector;
+use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::message::Envelope;
 use crate::proto::message::poll::{MAX_POLLED, PollStep, RelayedPoll};
 use crate::proto::peer::context::Context;
@@ -93,6 +93,13 @@ impl Poll {
             if self.open.contains_key(&peer) && self.findings.unconfirmed.has_room_for(replica) {
                 self.findings.unconfirmed.raise(replica, count);
             }
+        }
+    }
+
+    /// Notes the first write of any replica that waits for the disk of a member. Its answer follows.
+    pub(crate) fn unwritten_reported(&mut self, peer: Addr, first: &Dot) {
+        if self.open.contains_key(&peer) && self.findings.unwritten.has_room_for(&first.replica) {
+            self.findings.unwritten.add(first);
         }
     }
 

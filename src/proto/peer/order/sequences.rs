@@ -176,7 +176,7 @@ impl Sequences {
     /// Notes a delivery. A late message does not move the next number back.
     pub(crate) fn delivered(&mut self, cx: &mut Context, gossip: &Plumtree, message: &Arrival) {
         let tag = message.tag;
-        let after = message.gossip.number.saturating_add(1);
+        let after = message.gossip.end();
         let sequence = self.origins.entry(tag).or_default();
         sequence.next = sequence.next.max(Some(gossip.list().skip_unordered(&tag, after)));
         sequence.has_delivered = true;

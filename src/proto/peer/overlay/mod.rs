@@ -390,11 +390,13 @@ impl Overlay {
         }
     }
 
-    /// Notes that a neighbour has stalled. It is not chosen as the gossip parent until it sends a
-    /// message.
-    pub(crate) fn mark_hanging(&mut self, cx: &mut Context, conn: Conn) {
+    /// Notes that a neighbour has stalled, if nothing has arrived from it `since` a ping. It is not
+    /// chosen as the gossip parent until it sends a message.
+    pub(crate) fn mark_hanging_if_silent(&mut self, cx: &mut Context, conn: Conn, since: Time) {
         let of_link = cx.neighbours.edit().values_mut().find(|neighbour| neighbour.conn == conn);
-        if let Some(neighbour) = of_link {
+        if let Some(neighbour) = of_link
+            && neighbour.last_received < since
+        {
             neighbour.is_hanging = true;
             cx.report(PeerEvent::NeighbourStalled);
         }
@@ -577,7 +579,8 @@ impl Overlay {
 
         let members = cx.members.members().map(|(peer, _)| *peer);
         let fitting: Vec<Addr> = members
-            .filter(|peer| is_elsewhere(peer) && self.has_room_for(cx, detector, peer))
+            .filter(|peer| is_elsewhere(peer) && !cx.is_slow(peer))
+            .filter(|peer| self.has_room_for(cx, detector, peer))
             .collect();
         match fitting.choose(&mut cx.rng) {
             Some(&peer) => cx.link_to(peer),

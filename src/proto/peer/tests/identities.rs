@@ -130,6 +130,7 @@ fn said(network: &Network, number: u64, signer: u8) -> Gossip {
         age: 0,
         payload: Bytes::from_static(b"said"),
         signature: None,
+        batch: None,
     };
     let statement = statement(&network.name, &message_id(&gossip));
     gossip.signature = Some(Box::new(Toy(signer).sign(&statement)));

@@ -48,7 +48,7 @@ impl Mesh {
         for at in 0..mesh.replicas.len() {
             mesh.replicas[at].disk.set_room(DiskRoom::UNLIMITED);
             for conn in mesh.links_of(at) {
-                mesh.replicas[at].feeds.link_up(conn);
+                mesh.replicas[at].feeds.link_up(conn, HIGHEST);
             }
             mesh.turn(at, |it, turn, _, _| it.start(turn, format!("127.0.0.1:{at}@8").into()));
         }
@@ -237,7 +237,7 @@ fn a_long_repair_is_sent_in_parts() {
 
     // The number of writes is bounded even on a link with room for all of them.
     mesh.turn(0, |it, turn, _, _| {
-        let repaired = it.send_lacking(turn, 1, &VersionVector::new(), usize::MAX);
+        let repaired = it.send_lacking(turn, 1, &VersionVector::new(), &[], usize::MAX);
         assert_eq!(repaired, repairs::Repaired::Partly);
     });
     assert_eq!(mesh.replicas[0].counters.repaired, 10_000 + repairs::MAX_REPAIRED as u64);
