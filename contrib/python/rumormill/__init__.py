@@ -1,7 +1,7 @@
-"""A client of a rumormill peer: the store, locks, registrations, members and messages.
+"""A client for a rumormill peer: the store, locks, registrations, members and messages.
 
-docs/python.md is the manual. Times are in seconds, and values are anything that `json` can write, except None.
-`rumormill.aio` has the same calls for asyncio.
+See docs/python.md for the manual. Times are in seconds. A value can be anything that `json` can serialise, except None.
+`rumormill.aio` provides the same API for asyncio.
 """
 
 from ._client import Client, connect

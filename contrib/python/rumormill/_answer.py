@@ -12,7 +12,7 @@ from ._connection import Broken
 # Most bytes of the headers, and of any other line. It ends the reading of a program that sends something else.
 _LONGEST_HEAD = 1 << 16
 _STATUS_LINE = re.compile(rb"HTTP/1\.([01]) +([0-9]{3})(?: .*)?\r?\n")
-_HEAD = re.compile(_STATUS_LINE.pattern + rb"(?:[^\r\n].*\n)*\r?\n")
+_END_OF_HEAD = re.compile(rb"\n\r?\n")
 # The headers that the client uses. Skipping the others halves the time for a head.
 _HEADER = re.compile(
     r"\n(connection|content-length|content-type|etag|max-renewals|retry-after|server|transfer-encoding|via)"
@@ -68,25 +68,28 @@ class Answer:
 
     def _take_head(self) -> bool:
         """Returns False if it needs more bytes."""
-        if not (head := _HEAD.match(self._unread)):
-            if len(self._unread) > _LONGEST_HEAD or (b"\n" in self._unread and not _STATUS_LINE.match(self._unread)):
+        unread = self._unread
+        line, end = _STATUS_LINE.match(unread), _END_OF_HEAD.search(unread)
+        if not line or not end:
+            if len(unread) > _LONGEST_HEAD or (not line and b"\n" in unread):
                 raise Garbled("the answer is no HTTP")
             return False
 
-        text, version, status = head[0], head[1], int(head[2])
-        del self._unread[: len(text)]
+        version, status, length = line[1], int(line[2]), end.end()
+        text = unread[:length].lower().decode("latin-1")
+        del unread[:length]
         # A proxy may send an interim answer first.
         if status < 200:
             return True
 
         self.status = status
-        self.headers = headers = dict(_HEADER.findall(text.lower().decode("latin-1")))
+        self.headers = headers = dict(_HEADER.findall(text))
         self.will_close = version == b"0" or "close" in headers.get("connection", "")
-        length = "0" if status in (204, 304) else headers.get("content-length", "").rstrip()
+        declared = "0" if status in (204, 304) else headers.get("content-length", "").rstrip()
         if "chunked" in headers.get("transfer-encoding", ""):
             self._chunks = self._take_chunks()
-        elif length.isdecimal():
-            self._length = int(length)
+        elif declared.isdecimal():
+            self._length = int(declared)
         else:
             self.will_close = True
         return True

@@ -14,7 +14,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable
 
-from ._data import Gap, Message
+from ._data import BinaryMessage, Gap, Message
 from ._subscription import MessageFeed
 
 # Bytes of all backlogs above which messages are dropped. Half of it is what a peer keeps.
@@ -27,7 +27,11 @@ _PLACE_BYTES = 8
 
 
 def bytes_of(item: Message | Gap) -> int:
-    return _ITEM_BYTES + (sys.getsizeof(item.payload, len(item.payload)) if isinstance(item, Message) else 0)
+    if isinstance(item, Gap):
+        return _ITEM_BYTES
+
+    size = _ITEM_BYTES + sys.getsizeof(item.payload, len(item.payload))
+    return size + len(item.data) if isinstance(item, BinaryMessage) else size
 
 
 class Backlogs:
@@ -38,7 +42,7 @@ class Backlogs:
         self._room, self._measuring = _MOST_BYTES, threading.Lock()
 
     def count(self, size: int, places: int) -> None:
-        """Counts a message of this size that was added to this many queues, and keeps the limit."""
+        """Counts new messages of this total size, which take this many places in queues, and keeps the limit."""
         self._room -= size + _PLACE_BYTES * places
         if self._room < 0:
             with self._measuring:

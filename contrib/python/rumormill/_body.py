@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from json.encoder import encode_basestring
 from typing import Any
 
 _text_of = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":")).encode
@@ -23,16 +24,18 @@ class EncodedList:
 
 
 def encode(value: Any) -> bytes:
+    if type(value) is str:
+        return encode_basestring(value).encode() if len(value) < _LONG_STRING else _encode_long(value)
     if isinstance(value, EncodedList):
         return b"[%b]" % b",".join(value.items)
-
-    if type(value) is str and len(value) >= _LONG_STRING:
-        data = value.encode()
-        for byte, escape in _ESCAPES:
-            data = data.replace(byte, escape)
-        return b"".join([b'"', data, b'"'])
-
     return _text_of(value).encode()
+
+
+def _encode_long(text: str) -> bytes:
+    data = text.encode()
+    for byte, escape in _ESCAPES:
+        data = data.replace(byte, escape)
+    return b"".join([b'"', data, b'"'])
 
 
 def encode_body(fields: Mapping[str, Any]) -> list[bytes]:

@@ -1,4 +1,4 @@
-"""The calls for any number of keys or messages, as steps.
+"""The calls for any number of keys, as steps. `publish_many` works in the same way.
 
 A call encodes all its items first, so an invalid argument fails before anything is sent. It then sends them in *parts*
 that fit the peer's limits, one after another. That keeps their order, and lets an error state how many items are done.
@@ -11,25 +11,22 @@ import itertools
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from ._body import EncodedList, encode
-from ._calls import MOST_WRITES, Ask, check_many, check_topic, delete_of, put_of, ttl_field, write_batch
+from ._calls import MOST_WRITES, Ask, check_many, delete_of, put_of, ttl_field, write_batch
 from ._errors import Error, Uncertain
 from ._steps import Steps
 
-# Most payloads in one request. It is a limit of the peer.
-_MOST_PAYLOADS = 10_000
 # Most bytes of the items in one request. A body may have 1 MiB, and the rest is for the metadata or the topic.
 _PART_BYTES = (1 << 20) - (8 << 10)
 
 
-def _part_at(items: list[bytes], start: int, most: int) -> list[bytes]:
+def part_at(items: list[bytes], start: int, most: int) -> list[bytes]:
     """The items from `start` on that fit into one request. An item that is too long for any part goes alone."""
     candidates = items[start : start + most]
     ends = list(itertools.accumulate(len(item) + len(b",") for item in candidates))
     return candidates[: max(bisect.bisect_right(ends, _PART_BYTES), 1)]
 
 
-def _note_progress(error: Error, done: int, progress: str) -> None:
+def note_progress(error: Error, done: int, progress: str) -> None:
     error.done = done
     error.may_have_taken_effect |= done > 0
     doubt = ", and further ones may be" if isinstance(error, Uncertain) else ""
@@ -40,12 +37,12 @@ def _write_all(ask: Ask, writes: list[bytes], copies: int | None, verb: str) -> 
     """Returns the answer to each part."""
     answers, done = [], 0
     try:
-        while part := _part_at(writes, done, MOST_WRITES):
+        while part := part_at(writes, done, MOST_WRITES):
             # The peer refuses a batch that deletes a key twice.
             answers.append((yield from write_batch(ask, list(dict.fromkeys(part)), copies)))
             done += len(part)
     except Error as error:
-        _note_progress(error, done, f"the first {done} of {len(writes)} keys are {verb}")
+        note_progress(error, done, f"the first {done} of {len(writes)} keys are {verb}")
         raise
     return answers
 
@@ -73,29 +70,5 @@ def delete_prefix(ask: Ask, prefix: str, is_all: bool, copies: int | None) -> St
     try:
         return int((yield from ask("DELETE", "/kvs", query, {}))["deleted"])
     except Error as error:
-        _note_progress(error, error.done, f"{error.done} keys with the prefix {prefix!r} are deleted")
+        note_progress(error, error.done, f"{error.done} keys with the prefix {prefix!r} are deleted")
         raise
-
-
-def _payload_of(payload: str) -> bytes:
-    if not isinstance(payload, str):
-        raise TypeError(f"a payload has to be a string, not {type(payload).__name__}")
-    return encode(payload)
-
-
-def publish_many(ask: Ask, topic: str, payloads: Iterable[str]) -> Steps[list[str]]:
-    check_topic(topic)
-    check_many(payloads, "payloads")
-    items = [_payload_of(payload) for payload in payloads]
-
-    ids: list[str] = []
-    while part := _part_at(items, len(ids), _MOST_PAYLOADS):
-        try:
-            ids += (yield from ask("POST", "/gossip", {}, {"topic": topic, "payloads": EncodedList(part)}))["ids"]
-        except Error as error:
-            # Only the peer's own 504 names the payloads that it has accepted. The others are certainly not published.
-            if error.status != 504 or not error.body.get("ids"):
-                _note_progress(error, len(ids), f"the first {len(ids)} of {len(items)} messages are published")
-                raise
-            ids += error.body["ids"]
-    return ids

@@ -172,8 +172,3 @@ def check_topic(topic: str) -> None:
     if not topic:
         # A peer takes an empty topic as none.
         raise Refused("a topic cannot be empty")
-
-
-def publish(ask: Ask, topic: str, payload: str) -> Steps[str]:
-    check_topic(topic)
-    return str((yield from ask("POST", "/gossip", {}, {"topic": topic, "payload": payload}))["id"])

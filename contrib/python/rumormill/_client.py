@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any, Literal, overload
 
-from . import _bulk, _calls, _fence
+from . import _calls, _fence, _publishing
 from ._connection import Limit
 from ._data import Gap, Member, Message
 from ._errors import Error
@@ -27,23 +27,24 @@ from ._watch import Watch
 
 
 class Client(Store):
-    """A client of the peer that serves HTTP at `address`, as HOST:PORT. Threads may share it.
+    """A client for the peer that serves HTTP at `address` (HOST:PORT). It can be shared between threads.
 
-    It is one session of the store: it sees nothing older than before, and a write replaces only the values that it has
-    seen. A program that stays at one peer and merges no siblings should use `connect` instead.
+    A `Client` is one store session: its reads never go back in time, and its writes replace only the values that it has
+    seen. If your program stays with one peer and does not merge siblings, use `connect` instead.
 
-    A session may count as having seen more than it has read, and its writes then replace those values too. After its
-    first request, `put_many` or `delete_many`, it counts as having seen all that its peer has. After reading a value,
-    it also counts as having seen the earlier writes of the peer that wrote it.
+    A session may be treated as having seen more than it has read, and its writes then replace those values too. After
+    its first request, and after `put_many` or `delete_many`, it is treated as having seen everything its peer has.
+    After it reads a value, it is also treated as having seen the earlier writes of the peer that wrote that value.
 
-    It has not seen what a forked child or `Held.store` writes, nor its own last write of a key if an exception
-    interrupted that or a signal handler made it. Its own requests inside the block of a lock keep their metadata.
+    A session has not seen what a forked child or `Held.store` writes. Nor has it seen its own last write to a key, if
+    an exception interrupted that write or a signal handler made it. Its own requests inside a `lock` block keep their
+    metadata.
 
-    Unlike with `connect`, `values` of a closed watch logs a warning and returns the last values.
+    Unlike with `connect`, reading `values` on a closed watch logs a warning and returns the last values.
 
-    `token` is the content of the peer's --http-token-file. A request that has changed nothing is repeated for up to
-    `retry_for` seconds, which outlasts a restart of the peer. A client can be pickled, as for `multiprocessing`, and
-    the copy opens its own connections.
+    `token` is the contents of the peer's --http-token-file. A request that has changed nothing is retried for up to
+    `retry_for` seconds, which is long enough for the peer to restart. A client can be pickled, for example for
+    `multiprocessing`, and the copy opens its own connections.
     """
 
     # Released programs may read the values of a closed watch.
@@ -92,23 +93,29 @@ class Client(Store):
         self.close()
 
     def watch(self, prefix: str) -> Watch:
-        """Follows the keys with this prefix. Returns once `Watch.values` has them all."""
+        """Watches the keys with this prefix. Returns once `Watch.values` contains all of them."""
         return Watch(self._peer, prefix, self._retry_for, self._KEEPS_LAST_VALUES)
 
     def members(self, tags: Mapping[str, str] | None = None) -> list[Member]:
-        """The present peers that have all these tags."""
+        """Returns the current members that have all of these tags."""
         return run(_calls.members(self._ask_plainly, tags))
 
-    def publish(self, topic: str, payload: str) -> str:
-        """Sends a text to the subscribers of a topic at all peers. Returns the id of the message."""
-        return run(_calls.publish(self._ask_plainly, topic, payload))
+    def publish(self, topic: str, payload: _publishing.Payload, *, unordered: bool = False) -> str:
+        """Publishes a string or bytes to a topic's subscribers on all peers. Returns the message's id.
 
-    def publish_many(self, topic: str, payloads: Iterable[str]) -> list[str]:
-        """Publishes any number of texts in their order, and returns their ids.
-
-        After an error, its `done` first payloads are published. Messages of other publishers may come in between.
+        An `unordered` message does not wait for earlier writes or messages, so it may overtake them.
         """
-        return run(_bulk.publish_many(self._ask_plainly, topic, payloads))
+        return run(_publishing.publish(self._ask_plainly, topic, payload, unordered))
+
+    def publish_many(
+        self, topic: str, payloads: Iterable[_publishing.Payload], *, unordered: bool = False
+    ) -> list[str]:
+        """Publishes any number of strings or bytes in order, and returns their ids.
+
+        If this raises an error, the first `error.done` payloads have been published. Messages from other publishers may
+        be interleaved.
+        """
+        return run(_publishing.publish_many(self._ask_plainly, topic, payloads, unordered))
 
     @overload
     def subscribe(
@@ -123,22 +130,23 @@ class Client(Store):
     def subscribe(
         self, topic: str | Iterable[str] | None = (), *, prefix: str | Iterable[str] = (), gaps: bool = False
     ) -> Subscription[Any]:
-        """Follows the messages that are published once this has returned, with one of these topics or prefixes.
+        """Subscribes to these topics or prefixes. Yields the messages that are published after this call returns.
 
-        `subscribe(None)` follows all messages, also those without a topic, whose `topic` is "".
+        `subscribe(None)` yields all messages, including those without a topic, whose `topic` is "".
 
-        With `gaps`, it also yields a `Gap` as soon as messages may have been missed. While the peer is down it only
-        waits, and the gap comes when the peer is back. Behind a load balancer, a further subscription may move this one
-        to another peer, which is a gap too.
+        With `gaps`, the subscription also yields a `Gap` as soon as messages may have been missed. While the peer is
+        down it just waits, and yields the gap when the peer is back. Behind a load balancer, opening another
+        subscription may move this one to a different peer, which also counts as a gap.
         """
         return Subscription(MessageFeed(self._hubs.get().hub_for, Topics.of(topic, prefix), gaps, self._retry_for))
 
     @contextlib.contextmanager
     def register(self, key: str, value: Any, *, ttl: float = 10) -> Iterator[None]:
-        """Keeps a key for as long as the block runs. If this process dies or hangs, the key ends after `ttl`.
+        """Keeps a key alive while the block runs. If this process dies or hangs, the key expires after `ttl`.
 
-        A thread writes it again and again, so it returns after an outage of the peer. Use a key of this process alone.
-        A peer that was frozen or cut off has missed those writes, so its watchers may see the key vanish and return.
+        A background thread keeps rewriting the key, so it reappears after a peer outage. Use a key that is unique to
+        this process. A peer that was frozen or cut off misses those writes, so its watchers may see the key disappear
+        and come back.
         """
         registration = Registration(self._peer, key, value, ttl)
         run(registration.begin(self._retry_for))
@@ -152,21 +160,21 @@ class Client(Store):
 
     @contextlib.contextmanager
     def lock(self, name: str, *, ttl: float = 10, wait: float | None = None) -> Iterator[Held]:
-        """Holds a lock for as long as the block runs. If this process dies or hangs, the lock ends after `ttl`.
+        """Holds a lock while the block runs. If this process dies or hangs, the lock expires after `ttl`.
 
-        Waits in line for `wait`, and by default for ever, also while the peer or the seeds are down. The end of the
-        block raises `LockLost` if the lock was lost before.
+        Waits in the queue for up to `wait` seconds, or forever by default, even while the peer or the seeds are down.
+        Leaving the block raises `LockLost` if the lock was lost in the meantime.
 
-        Inside the block, the lock fences this client's reads and writes, as it does those of `Held.store`. That covers
-        tasks that are created there, but no other thread. The release first waits up to 2 s for fenced writes that are
-        under way. A write that takes longer may be `Uncertain`.
+        Inside the block, the lock fences this client's reads and writes, like those of `Held.store`. This includes
+        tasks created in the block, but not other threads. The release first waits up to 2 s for fenced writes that are
+        in flight. A write that takes longer may raise `Uncertain`.
 
-        If the peer has stopped, the release fails without an error. The lock then stays taken until its `ttl` ends, and
-        the next holder's `last_holder` is "lost". So it is after an exception such as Ctrl-C at the very moment of
-        entering or leaving the block.
+        If the peer has stopped, the release fails silently. The lock then stays held until its `ttl` expires, and the
+        next holder's `last_holder` is "lost". The same happens if an exception such as Ctrl-C occurs at the exact
+        moment of entering or leaving the block.
 
-        The waiters of one client get the lock in the order of their calls. Only the first of them stands in the
-        network's line, so clients take turns, however many waiters each has.
+        Waiters that share a client get the lock in the order of their calls. Only the first of them is in the network's
+        queue, so clients take turns, no matter how many waiters each has.
         """
         grant = run(take(self._peer, name, ttl, wait))
         try:
@@ -197,8 +205,8 @@ class _Sessionless(Client):
 
 
 def connect(address: str, *, token: str | None = None, retry_for: float = 10) -> Client:
-    """Returns a client without a session: a write replaces all values that the peer has, and requests run side by side.
+    """Returns a client without a session: a write replaces all values that the peer has, and requests run in parallel.
 
-    The arguments are those of `Client`. The first request opens the first connection.
+    Takes the same arguments as `Client`. No connection is opened until the first request.
     """
     return _Sessionless(address, token=token, retry_for=retry_for)

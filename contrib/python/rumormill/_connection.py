@@ -72,6 +72,16 @@ class Shortage(Broken):
     """This process or its machine lacks the means for a connection."""
 
 
+def _raise_unless_blocked(error: OSError) -> None:
+    """Returns if a socket is not ready. Raises an error of the system as `Broken`."""
+    if isinstance(error, BlockingIOError):
+        return
+    # An error without a number is the program's own, such as the TimeoutError of a handler for SIGALRM.
+    if error.errno is None:
+        raise error
+    raise (Shortage if error.errno in _SHORTAGES else Broken)(str(error)) from error
+
+
 class _SystemCall:
     """Skips the rest of its block if the socket is not ready, and turns an error of the system into `Broken`."""
 
@@ -79,11 +89,9 @@ class _SystemCall:
         pass
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> bool | None:
-        if isinstance(error, BlockingIOError):
+        if isinstance(error, OSError):
+            _raise_unless_blocked(error)
             return True
-        # An error without a number is the program's own, such as the TimeoutError of a handler for SIGALRM.
-        if isinstance(error, OSError) and error.errno is not None:
-            raise (Shortage if error.errno in _SHORTAGES else Broken)(str(error)) from error
         return None
 
 
@@ -181,8 +189,10 @@ class Connection:
         sent = 0
         self._check_process()
         # The system takes the first bytes whether or not the peer reads, so they are no progress.
-        with _SystemCall():
+        try:
             sent = self._socket.send(data)
+        except OSError as error:
+            _raise_unless_blocked(error)
         while sent < len(data):
             sent += yield from self._transfer(self._socket.send, memoryview(data)[sent:], to_write=True)
 
@@ -196,8 +206,11 @@ class Connection:
             yield Ready(self._socket, to_write, left)
             self._check_process()
             # An answer that has arrived is read even if the time is over, as after a pause of this process.
-            with _SystemCall():
+            try:
                 result = call(argument)
+            except OSError as error:
+                _raise_unless_blocked(error)
+            else:
                 self.limit.note_progress()
                 return result
             if left <= 0:

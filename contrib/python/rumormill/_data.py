@@ -8,12 +8,12 @@ from typing import Any
 
 @dataclass(frozen=True)
 class Entry:
-    """A key with its value. After concurrent writes `siblings` has all values, and `value` is the latest."""
+    """A key and its value. After concurrent writes, `siblings` holds all values, and `value` is normally the latest."""
 
     key: str
     value: Any
     siblings: list[Any]
-    #: Names these versions in the condition of a write. Only an entry from `read` has it.
+    #: Identifies these versions for a conditional write. Set only on an entry from `read`.
     etag: str | None = field(default=None, compare=False, repr=False)
 
 
@@ -24,7 +24,7 @@ class Change(Entry):
 
 @dataclass(frozen=True)
 class Member:
-    """A peer of the network. `status` is "alive" or "suspect"."""
+    """A peer in the network. `status` is "alive" or "suspect"."""
 
     address: str
     status: str
@@ -33,10 +33,12 @@ class Member:
 
 @dataclass(frozen=True)
 class Message:
-    """A published text.
+    """A published message, either a string or bytes.
 
-    With `incomplete`, earlier writes or messages of its origin have not arrived. With `after_gap`, messages before it
-    may have been missed. Bytes of a payload that are not UTF-8 are replaced.
+    `payload` is always a string, with any invalid UTF-8 replaced. `data` holds the original bytes.
+
+    If `incomplete` is set, earlier writes or messages from the publisher have not arrived. If `after_gap` is set,
+    messages before this one may have been missed.
     """
 
     id: str
@@ -46,6 +48,31 @@ class Message:
     after_gap: bool
     # The id covers the topic, so a message that a program has made without one still compares equal.
     topic: str = field(default="", compare=False)
+
+    @property
+    def data(self) -> bytes:
+        """The payload exactly as it was published. A string is encoded as UTF-8."""
+        return self.payload.encode()
+
+    @property
+    def is_text(self) -> bool:
+        """Whether `data` is valid UTF-8. If not, `payload` contains replacement characters."""
+        return True
+
+
+@dataclass(frozen=True)
+class BinaryMessage(Message):
+    """A message whose payload is not UTF-8. Only it has a field for the bytes, so a string is stored once."""
+
+    _data: bytes = b""
+
+    @property
+    def data(self) -> bytes:
+        return self._data
+
+    @property
+    def is_text(self) -> bool:
+        return False
 
 
 @dataclass(frozen=True)

@@ -14,10 +14,10 @@ WITHOUT_SESSION = "use rumormill.connect(), which has no session"
 
 
 class Error(Exception):
-    """A request has failed. `status`, `code` and `body` are those of the answer, if there was one.
+    """A request failed. `status`, `code` and `body` come from the response, if there was one.
 
-    `may_have_taken_effect` is about the call, also if that has made several requests. Once the error has left the block
-    of a lock, it is about the block.
+    `may_have_taken_effect` applies to the whole call, even if it made several requests. Once the error has propagated
+    out of a `lock` block, it applies to the whole block.
     """
 
     may_have_taken_effect = False
@@ -28,9 +28,9 @@ class Error(Exception):
         super().__init__(text)
         self.status = status
         self.body = body or {}
-        #: The peer's stable name for the cause, such as "store_full". A proxy or a peer of 0.2.0 sends none.
+        #: The peer's stable error code, such as "store_full". A proxy or a 0.2.0 peer sends none.
         self.code: str | None = self.body.get("code")
-        #: The number of keys or messages that a call for many has completed. Of a list, those are the first ones.
+        #: How many keys or messages a bulk call completed. If it was given a list, these are the first ones.
         self.done: int = self.body.get("deleted", 0)
         if self.done:
             self.may_have_taken_effect = True
@@ -41,17 +41,17 @@ class Unavailable(Error):
 
 
 class WritesLost(Unavailable):
-    """No member has a write of the lock's last holders, so waiting helps only if their peer returns with its data."""
+    """No member has a write made by a previous lock holder. Waiting helps only if its peer returns with its data."""
 
 
 class Uncertain(Error):
-    """A write or message was sent and not confirmed. It may have taken effect, so it was not repeated."""
+    """A write or message was sent but not acknowledged. It may have taken effect, so it was not retried."""
 
     may_have_taken_effect = True
 
 
 class Refused(Error):
-    """The peer has refused the request. Nothing has changed, and a repetition would get the same answer."""
+    """The peer rejected the request. Nothing has changed, and a retry would get the same response."""
 
 
 class Conflict(Refused):
@@ -59,19 +59,19 @@ class Conflict(Refused):
 
 
 class ConditionFailed(Refused):
-    """A key is not as the write has expected. `body["key"]` is that key."""
+    """A key did not match the write's `expect` condition. `body["key"]` is that key."""
 
 
 class LockTaken(Refused):
-    """Another program has held the lock for the whole wait. `body["holder"]` is its peer."""
+    """Another program held the lock until the wait timed out. `body["holder"]` is that program's peer."""
 
 
 class LockLost(Refused):
-    """The lock is no longer held, so another program may have it. Writes from before the loss stay."""
+    """The lock is no longer held, so another program may have it. Writes made before the loss remain."""
 
 
 class WrongProcess(Refused):
-    """A forked child has used a lock or a stream of its parent. It has to make its own."""
+    """A forked child used its parent's lock or stream. The child must create its own."""
 
 
 def error_of(answer: Answer, is_write: bool, has_session: bool) -> Error:

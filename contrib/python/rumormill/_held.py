@@ -16,17 +16,17 @@ class HeldFacts:
 
     def __init__(self, grant: Grant) -> None:
         self.name = grant.name
-        #: Greater than the token of each earlier holder. Another system can use it to refuse those.
+        #: The fencing token, greater than that of any earlier holder. Other systems can use it to reject them.
         self.token = grant.token
-        #: "released"; "lost" if the last holder may have left its work half done; None if none is known.
+        #: How the previous holder ended: "released", "lost" (its work may be half done), or None if unknown.
         self.last_holder = grant.last_holder
-        #: Whether the peer may lack writes of the last holders. `store` waits for them.
+        #: Whether the peer may be missing writes of previous holders. `store` waits for them.
         self.incomplete = grant.incomplete
         self._grant = grant
 
     @property
     def lost(self) -> bool:
-        """Whether another program may hold the lock now. It reads the clock, so it is right after a pause too."""
+        """Whether another program may hold the lock now. This reads the clock, so it is correct even after a pause."""
         return self._grant.is_lost()
 
 
@@ -39,17 +39,17 @@ class _FencedStore(Store):
 
 
 class Held(HeldFacts):
-    """A lock that this process holds. A thread renews it."""
+    """A lock that this process holds. A background thread renews it."""
 
     def __init__(self, grant: Grant) -> None:
         super().__init__(grant)
-        #: The store for the holder. Its requests raise `LockLost` once the lock is lost.
+        #: The fenced store for this lock. Its requests raise `LockLost` once the lock is lost.
         self.store: Store = _FencedStore(grant)
 
     def wait(self, seconds: float | None = None) -> bool:
-        """Sleeps for this time, or until the lock is lost. Returns `lost`."""
+        """Sleeps for the given time, or until the lock is lost. Returns `lost`."""
         return run(self._grant.wait(seconds))
 
     def give_up_lost_writes(self) -> None:
-        """Lets `store` go on after `WritesLost`. It gives up no write that a member has."""
+        """Abandons lost writes, so `store` works again after `WritesLost`. Keeps any write that a member has."""
         run(self._grant.give_up_lost_writes())

@@ -18,13 +18,14 @@ from __future__ import annotations
 import contextlib
 import copy
 import functools
-from collections import Counter, deque
+from base64 import b64decode
+from collections import Counter, defaultdict, deque
 from typing import Any
 
 from ._backlogs import Backlogs, bytes_of
 from ._budget import RESERVE, Share
 from ._connection import Connection
-from ._data import Gap, Message
+from ._data import BinaryMessage, Gap, Message
 from ._errors import log
 from ._events import Event
 from ._fanout import Fanout, Ids
@@ -175,7 +176,7 @@ class _Reader:
         hub = self._hub
         self._has_shrunk = self._needs_new_filter = False
         topics = filter_for(Topics.union([feed.topics for feed in self._fanout.feeds]), tuple(self._avoided))
-        query: Query = {"watch": True, "repeats": True, "clock": True, **topics.query()}
+        query: Query = {"watch": True, "repeats": True, "clock": True, "batches": True, **topics.query()}
         with contextlib.closing(self._hubs.peer.events("/gossip", query, hub.last_id, self._opened)) as arrivals:
             for events in arrivals:
                 # A sign of life is a chance to notice a change of the subscriptions too.
@@ -205,29 +206,66 @@ class _Reader:
             for feed in self._fanout.feeds:
                 if feed.has_begun:
                     feed.has_lost_position |= event["data"]["missed"] is None
-                    feed.add(Gap())
+                    feed.add([Gap()])
         elif kind == "synced":
             self._begin(event["data"]["clock"])
-        elif kind is None and "data" in event:
+        elif kind == "batch":
             self._deliver(event["data"])
 
-    def _deliver(self, data: dict[str, Any]) -> None:
-        topic, origin = _shared_text(data.get("topic", "")), _shared_text(data["origin"])
-        followers = self._fanout.feeds_of(topic)
-        if not followers:
-            self._note_unwanted(topic)
+    def _deliver(self, batch: dict[str, Any]) -> None:
+        """Hands the messages of one event to their subscriptions. They have one origin and time, but any topics."""
+        messages, feeds_of = self._select(batch)
+        if not messages:
+            return
 
-        feeds = [feed for feed in followers if feed.is_after_start(origin, data["clock"], data["published"])]
-        message = Message(data["id"], data["message"], origin, data.get("incomplete", False), False, topic)
-        if feeds and self._hubs.ids.add(self._hub, message):
-            for feed in feeds:
-                feed.add(message)
+        # A subscription gets all its messages in one step, in the order of the batch.
+        shares: dict[MessageFeed, list[Message]] = defaultdict(list)
+        bytes_by_topic: dict[str, int] = defaultdict(int)
+        for message in self._hubs.ids.add(self._hub, batch["origin"], batch["published"], messages):
+            bytes_by_topic[message.topic] += bytes_of(message)
+            for feed in feeds_of[message.topic]:
+                shares[feed].append(message)
+        for feed, share in shares.items():
+            feed.add(share)
 
-            size = bytes_of(message)
-            self._hubs.backlogs.count(size, len(feeds))
-            self._hub.received += size
-            if flood := self._traffic.count(topic, size, data["clock"]):
-                self._separate(flood)
+        size = sum(bytes_by_topic.values())
+        self._hubs.backlogs.count(size, sum(map(len, shares.values())))
+        self._hub.received += size
+
+        # A new hub resumes behind this event, so subscriptions move only once they have all of it.
+        if flood := self._traffic.count(bytes_by_topic, batch["clock"]):
+            self._separate(flood)
+
+    def _select(self, batch: dict[str, Any]) -> tuple[list[Message], dict[str, list[MessageFeed]]]:
+        """The messages of a batch that any subscription gets, and those subscriptions for each topic."""
+        origin, incomplete = _shared_text(batch["origin"]), batch.get("incomplete", False)
+        messages: list[Message] = []
+        feeds_of: dict[str, list[MessageFeed]] = {}
+        for item in batch["messages"]:
+            topic = _shared_text(item.get("topic", ""))
+            if topic not in feeds_of:
+                feeds_of[topic] = self._receivers_of(batch, topic)
+
+            if feeds_of[topic]:
+                fields = item["id"], item["message"], origin, incomplete, False, topic
+                is_text = "base64" not in item
+                messages.append(Message(*fields) if is_text else BinaryMessage(*fields, b64decode(item["base64"])))
+            elif not self._fanout.feeds_of(topic):
+                self._note_unwanted(topic)
+        return messages, feeds_of
+
+    def _receivers_of(self, batch: dict[str, Any], topic: str) -> list[MessageFeed]:
+        origin, clock, published = batch["origin"], batch["clock"], batch["published"]
+        feeds = [feed for feed in self._fanout.feeds_of(topic) if feed.is_after_start(origin, clock, published)]
+        if not batch.get("incomplete") or not self._hubs.ids.may_have_evicted(self._hub, origin, published):
+            return feeds
+
+        # A restarted peer flags each message that it may be sending again. Without the id the client cannot check
+        # that, and prefers a gap to a repeat.
+        for feed in feeds:
+            if feed.has_lost_position:
+                feed.note_skipped()
+        return [feed for feed in feeds if not feed.has_lost_position]
 
     def _separate(self, flood: Flood) -> None:
         """Moves the subscriptions that want a flood to a new hub, if there are others."""
@@ -260,12 +298,15 @@ class _Reader:
         self._needs_new_filter = True
 
     def _note_unwanted(self, topic: str) -> None:
-        self._needs_new_filter = self._has_shrunk
+        self._needs_new_filter |= self._has_shrunk
         self._unwanted.append(topic)
         if len(self._unwanted) >= _SAMPLE:
             [(busiest, count)] = Counter(self._unwanted).most_common(1)
             self._unwanted.clear()
             if count * _MOST_AVOIDED >= _SAMPLE:
+                # A batch may hold several samples of one topic, which must not displace the other avoided ones.
+                if busiest in self._avoided:
+                    self._avoided.remove(busiest)
                 self._avoided.append(busiest)
                 self._needs_new_filter = True
 

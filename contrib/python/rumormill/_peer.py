@@ -71,12 +71,13 @@ def _target(path: str, query: Query) -> str:
 
 def retry(attempt: Callable[[], Steps[Result]], retry_for: float) -> Steps[Result]:
     """Repeats an attempt only while it has certainly changed nothing."""
-    end, pauses = now() + retry_for, backoff()
+    end, pauses = now() + retry_for, None
     while True:
         try:
             return (yield from attempt())
         except Unavailable as error:
             end += error._queued
+            pauses = pauses or backoff()
             seconds = next(pauses)
             if isinstance(error, WritesLost) or now() + seconds > end:
                 raise

@@ -28,7 +28,7 @@ class Cancelled(BaseException):
     """The task that runs these steps was cancelled. They have to raise this again."""
 
 
-@dataclass
+@dataclass(slots=True)
 class Ready:
     """A wait of up to `seconds`, until a socket can be read or written."""
 

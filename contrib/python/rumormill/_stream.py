@@ -103,12 +103,12 @@ class FeedOwner(Generic[_Item]):
         weakref.finalize(self, feed.close).atexit = False
 
     def close(self) -> None:
-        """Ends the iteration. Any thread or signal handler may call this. In a forked child it does nothing."""
+        """Stops the iteration. Safe to call from any thread or signal handler. Does nothing in a forked child."""
         self._feed.close()
 
 
 class Stream(FeedOwner[_Item]):
-    """An iterator over a stream of the peer, which connects again for as long as it takes."""
+    """An iterator over one of the peer's streams. It keeps reconnecting for as long as necessary."""
 
     def __init__(self, feed: Feed[_Item]) -> None:
         super().__init__(feed)
@@ -127,10 +127,11 @@ class Stream(FeedOwner[_Item]):
     def next(self, timeout: float) -> _Item | None: ...
 
     def next(self, timeout: float | None = None) -> _Item | None:
-        """The next item, or None if there is none within `timeout`. Raises StopIteration once the stream is closed.
+        """Returns the next item, or None if none arrives within `timeout`. Raises StopIteration once closed.
 
-        If the peer refuses the stream, as after a change of the HTTP token, this raises `Refused`, and may be called
-        again. An exception that interrupts the wait, such as Ctrl-C or `gevent.Timeout`, leaves the stream as it was.
+        If the peer rejects the stream, for example after the HTTP token has changed, this raises `Refused` and can be
+        called again. An exception that interrupts the wait, such as Ctrl-C or `gevent.Timeout`, leaves the stream
+        intact.
         """
         feed, end = self._feed, deadline(timeout)
         while feed.has_news() or feed.wakeup.wait_for(feed.has_news, end):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from ._data import Gap, Message
@@ -81,13 +81,21 @@ class MessageFeed(Feed[Any]):
         first = self._first_published.setdefault(origin, published)
         return not self.has_lost_position or published >= first
 
-    def add(self, item: Message | Gap) -> None:
+    def add(self, items: Sequence[Message] | Sequence[Gap]) -> None:
+        """Adds some messages, or a gap."""
         with self._writing:
-            self._append(item)
+            # Only the first message can follow a gap.
+            self._append(items[0])
+            self.items.extend(items[1:])
             # A reader waits only while there is no item. Its wake-up is slow, and many further items come meanwhile.
-            may_have_waited = len(self.items) <= 1
+            may_have_waited = len(self.items) <= len(items)
         if may_have_waited:
             self.wakeup.notify()
+
+    def note_skipped(self) -> None:
+        """Reports a gap, unless no message has followed the last one."""
+        if not self._after_gap:
+            self.add([Gap()])
 
     def backlog(self) -> list[Message | Gap]:
         """The unread items, oldest first."""
@@ -134,7 +142,7 @@ class MessageFeed(Feed[Any]):
 
 
 class Subscription(Stream[Item]):
-    """Yields each message of its topics that is published after its start, once."""
+    """Yields each message that is published to its topics after it starts, once."""
 
     def __enter__(self) -> Subscription[Item]:
         return self

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Mapping
 from dataclasses import dataclass
 
 from ._topics import Topics
@@ -33,12 +34,13 @@ class Traffic:
     def __init__(self) -> None:
         self._restart(0)
 
-    def count(self, topic: str, size: int, clock: int) -> Flood | None:
-        """Returns the flood that this message completes, if any."""
+    def count(self, bytes_by_topic: Mapping[str, int], clock: int) -> Flood | None:
+        """Returns the flood that the messages of one batch complete, if any."""
         if abs(clock - self._began) > _SECOND:
             self._restart(clock)
-        self._bytes_by_topic[topic] += size
-        self._bytes += size
+        for topic, size in bytes_by_topic.items():
+            self._bytes_by_topic[topic] += size
+            self._bytes += size
         if self._bytes < _FLOOD_BYTES:
             return None
 

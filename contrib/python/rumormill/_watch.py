@@ -244,10 +244,11 @@ class KeyFeed(Feed[Change]):
 
 
 class Watch(Stream[Change]):
-    """Yields each key of a prefix, and then each change of their values. The renewal of a registration is none.
+    """Yields each key under a prefix, and then each change to their values. Renewing a registration is not a change.
 
-    Its start waits for a new peer that fetches the data of the network. Such a peer counts as hanging if it receives
-    less than about 2 kB a second. That takes up to 18 s to notice, or 36 s if the peer had begun to fetch the store.
+    If the peer is new and still fetching the network's data, the watch waits for it before starting. Such a peer is
+    considered hung if it receives less than about 2 kB a second. Detecting that takes up to 18 s, or 36 s if the peer
+    had started to fetch the store.
     """
 
     _feed: KeyFeed
@@ -260,11 +261,11 @@ class Watch(Stream[Change]):
 
     @property
     def values(self) -> dict[str, Any]:
-        """The present value of each key, whether or not the program iterates. The dict does not change afterwards.
+        """The current value of each key, whether or not you iterate. The returned dict never changes.
 
-        While the stream is broken, this waits for up to `retry_for`, and then raises `Unavailable`. Later in a
-        long outage it raises at once. A closed watch raises `Refused`.
+        While the stream is disconnected, this waits for up to `retry_for`, and then raises `Unavailable`. Later in a
+        long outage, it raises immediately. A closed watch raises `Refused`.
 
-        Any thread may read this. Holding on to an old dict makes the next change copy all keys.
+        Any thread can read this. If you keep a reference to an old dict, the next change has to copy all keys.
         """
         return run(self._feed.values())

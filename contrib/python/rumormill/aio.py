@@ -1,7 +1,7 @@
-"""The client for asyncio. It has the calls and errors of `rumormill.connect`, and docs/python.md is their manual.
+"""The asyncio client. It has the same methods and errors as `rumormill.connect`; see docs/python.md.
 
-No call blocks the event loop, and a task may be cancelled at any await. Renewals and the reading of streams have
-threads of their own, so they go on while the loop is busy.
+No call blocks the event loop, and a task can be cancelled at any await. Renewals and stream reads run in their own
+threads, so they continue while the loop is busy.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Generator, Iterable, Mapping
 from functools import partial
 from typing import Any, Generic, Literal, TypeVar, overload
 
-from . import _bulk, _calls, _fence
+from . import _bulk, _calls, _fence, _publishing
 from ._data import Change, Entry, Gap, Member, Message
 from ._held import HeldFacts
 from ._hub import Hubs
@@ -38,21 +38,21 @@ _TURN = 0.001
 
 
 class Store:
-    """The keys of the network, as in `rumormill.Store`."""
+    """The key-value store. See `rumormill.Store`."""
 
     def __init__(self, ask: _calls.Ask) -> None:
         self._ask = ask
 
     async def get(self, key: str, default: Any = None) -> Any:
-        """The value of a key, which is the latest one if it has siblings."""
+        """Returns the value of a key. If the key has siblings, this is normally the latest one."""
         return await run(_calls.get(self._ask, key, default))
 
     async def read(self, key: str) -> Entry | None:
-        """A key with all its values."""
+        """Returns a key with all of its values."""
         return await run(_calls.read(self._ask, key))
 
     async def items(self, prefix: str = "") -> dict[str, Any]:
-        """The value of each key with this prefix, in the order of the keys."""
+        """Returns the value of each key with this prefix, sorted by key."""
         return await run(_calls.items(self._ask, prefix))
 
     async def put(
@@ -64,7 +64,7 @@ class Store:
         copies: int | None = None,
         expect: _calls.Expected = ...,
     ) -> bool:
-        """Writes a value, as `rumormill.Store.put` does. A cancelled write may still take effect."""
+        """Writes a value, like `rumormill.Store.put`. A cancelled write may still take effect."""
         return await run(_calls.put(self._ask, key, value, ttl, copies, expect))
 
     async def delete(self, key: str, *, copies: int | None = None, expect: _calls.Expected = ...) -> bool:
@@ -80,11 +80,11 @@ class Store:
         ttl: float | None = None,
         copies: int | None = None,
     ) -> bool:
-        """Makes all of these changes or none, as `rumormill.Store.batch` does."""
+        """Applies all of these changes or none, like `rumormill.Store.batch`."""
         return await run(_calls.batch(self._ask, put, delete, expect, ttl, copies))
 
     async def put_many(self, values: Mapping[str, Any], *, ttl: float | None = None, copies: int | None = None) -> bool:
-        """Writes any number of keys, as `rumormill.Store.put_many` does. A cancelled call may have written some."""
+        """Writes any number of keys, like `rumormill.Store.put_many`. A cancelled call may have written some."""
         return await run(_bulk.put_many(self._ask, values, ttl, copies))
 
     async def delete_many(self, keys: Iterable[str], *, copies: int | None = None) -> int:
@@ -92,24 +92,24 @@ class Store:
         return await run(_bulk.delete_many(self._ask, keys, copies))
 
     async def delete_prefix(self, prefix: str, *, all: bool = False, copies: int | None = None) -> int:
-        """Deletes the keys with a prefix, and returns their number. An empty prefix needs `all=True`."""
+        """Deletes the keys with this prefix, and returns how many there were. An empty prefix requires `all=True`."""
         return await run(_bulk.delete_prefix(self._ask, prefix, all, copies))
 
 
 class Held(HeldFacts):
-    """A lock that this process holds. A thread renews it."""
+    """A lock that this process holds. A background thread renews it."""
 
     def __init__(self, grant: Grant) -> None:
         super().__init__(grant)
-        #: The store for the holder. Its requests raise `LockLost` once the lock is lost.
+        #: The fenced store for this lock. Its requests raise `LockLost` once the lock is lost.
         self.store = Store(grant.ask)
 
     async def wait(self, seconds: float | None = None) -> bool:
-        """Sleeps for this time, or until the lock is lost. Returns `lost`."""
+        """Sleeps for the given time, or until the lock is lost. Returns `lost`."""
         return await run(self._grant.wait(seconds))
 
     async def give_up_lost_writes(self) -> None:
-        """Lets `store` go on after `WritesLost`. It gives up no write that a member has."""
+        """Abandons lost writes, so `store` works again after `WritesLost`. Keeps any write that a member has."""
         await run(self._grant.give_up_lost_writes())
 
 
@@ -157,17 +157,17 @@ class _Stream(FeedOwner[_Item]):
 
 
 class Watch(_Stream[Change]):
-    """Yields each key of a prefix, and then each change of their values."""
+    """Yields each key under a prefix, and then each change to their values."""
 
     _feed: KeyFeed
 
     async def values(self) -> dict[str, Any]:
-        """The present value of each key, as in `rumormill.Watch.values`. It waits only while the stream is broken."""
+        """The current value of each key, like `rumormill.Watch.values`. Waits only while the stream is disconnected."""
         return await run(self._feed.values())
 
 
 class Subscription(_Stream[Item]):
-    """Yields each message of its topics that is published after its start, once."""
+    """Yields each message that is published to its topics after it starts, once."""
 
 
 class _Opening(Generic[_AnyStream]):
@@ -191,7 +191,7 @@ class _Opening(Generic[_AnyStream]):
 
 
 class Client(Store):
-    """The result of `connect`. Tasks may share it, also those of several event loops."""
+    """The client that `connect` returns. It can be shared between tasks, even across event loops."""
 
     def __init__(self, peer: Peer, retry_for: float) -> None:
         self._ask_plainly = _calls.plainly(peer, retry_for)
@@ -210,20 +210,22 @@ class Client(Store):
         self.close()
 
     def watch(self, prefix: str) -> _Opening[Watch]:
-        """Follows the keys with this prefix. `await` or `async with` gives the watch once it has them all."""
+        """Watches the keys with this prefix. `await` or `async with` returns the watch once it has all of them."""
         return _Opening(Watch(KeyFeed(self._peer, prefix, self._retry_for, keeps_last_values=False)))
 
     async def members(self, tags: Mapping[str, str] | None = None) -> list[Member]:
-        """The present peers that have all these tags."""
+        """Returns the current members that have all of these tags."""
         return await run(_calls.members(self._ask_plainly, tags))
 
-    async def publish(self, topic: str, payload: str) -> str:
-        """Sends a text to the subscribers of a topic at all peers. Returns the id of the message."""
-        return await run(_calls.publish(self._ask_plainly, topic, payload))
+    async def publish(self, topic: str, payload: _publishing.Payload, *, unordered: bool = False) -> str:
+        """Publishes a string or bytes to a topic, like `rumormill.Client.publish`."""
+        return await run(_publishing.publish(self._ask_plainly, topic, payload, unordered))
 
-    async def publish_many(self, topic: str, payloads: Iterable[str]) -> list[str]:
-        """Publishes any number of texts in their order, as `rumormill.Client.publish_many` does."""
-        return await run(_bulk.publish_many(self._ask_plainly, topic, payloads))
+    async def publish_many(
+        self, topic: str, payloads: Iterable[_publishing.Payload], *, unordered: bool = False
+    ) -> list[str]:
+        """Publishes any number of strings or bytes in order, like `rumormill.Client.publish_many`."""
+        return await run(_publishing.publish_many(self._ask_plainly, topic, payloads, unordered))
 
     @overload
     def subscribe(
@@ -238,13 +240,13 @@ class Client(Store):
     def subscribe(
         self, topic: str | Iterable[str] | None = (), *, prefix: str | Iterable[str] = (), gaps: bool = False
     ) -> _Opening[Subscription[Any]]:
-        """Follows messages as `rumormill.Client.subscribe` does, once `await` or `async with` has given the stream."""
+        """Subscribes like `rumormill.Client.subscribe`, starting when `await` or `async with` returns the stream."""
         feed = MessageFeed(self._hubs.get().hub_for, Topics.of(topic, prefix), gaps, self._retry_for)
         return _Opening(Subscription(feed))
 
     @contextlib.asynccontextmanager
     async def register(self, key: str, value: Any, *, ttl: float = 10) -> AsyncIterator[None]:
-        """Keeps a key for as long as the block runs, as `rumormill.Client.register` does."""
+        """Keeps a key alive while the block runs, like `rumormill.Client.register`."""
         registration = Registration(self._peer, key, value, ttl)
         await run(registration.begin(self._retry_for))
         try:
@@ -256,14 +258,15 @@ class Client(Store):
 
     @contextlib.asynccontextmanager
     async def lock(self, name: str, *, ttl: float = 10, wait: float | None = None) -> AsyncIterator[Held]:
-        """Holds a lock for as long as the block runs, as `rumormill.Client.lock` does.
+        """Holds a lock while the block runs, like `rumormill.Client.lock`.
 
-        A cancelled task waits up to 4 s for the peer to confirm that it has left the line or released the lock. If the
-        peer does not, the lock ends with its ttl. So does one that is granted behind a proxy such as nginx just as its
-        wait is cancelled.
+        A cancelled task waits up to 4 s for the peer to confirm that it has left the queue or released the lock. If the
+        peer does not confirm, the lock expires after its ttl. So does a lock that is granted behind a proxy such as
+        nginx just as the wait is cancelled.
 
-        A task that is cancelled during the release itself does not wait, and a thread completes the release. That is
-        always so in a cancel scope of anyio. A `lock(name, wait=0)` right afterwards may then raise `LockTaken`.
+        A task that is cancelled during the release itself does not wait, and a thread completes the release. This is
+        always the case in an anyio cancel scope. Calling `lock(name, wait=0)` right afterwards may then raise
+        `LockTaken`.
         """
         grant = await run(take(self._peer, name, ttl, wait))
         try:
@@ -276,5 +279,5 @@ class Client(Store):
 
 
 def connect(address: str, *, token: str | None = None, retry_for: float = 10) -> Client:
-    """Returns a client, with the arguments of `rumormill.connect`. It needs no running loop, and is not awaited."""
+    """Returns a client. Takes the same arguments as `rumormill.connect`, needs no running loop, and is not awaited."""
     return Client(Peer(address, token), retry_for)

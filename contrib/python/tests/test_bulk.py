@@ -101,7 +101,7 @@ class ManyKeysTest(PeerCase):
             self.assertRaises((ValueError, TypeError), client.put_many, numbered(1001, 1) | mistake)
         self.assertRaisesRegex(TypeError, "one string", client.delete_many, "key")
         self.assertRaisesRegex(TypeError, "one string", client.publish_many, "news", "text")
-        self.assertRaisesRegex(TypeError, "not bytes", client.publish_many, "news", ["text", b"bytes"])
+        self.assertRaisesRegex(TypeError, "not int", client.publish_many, "news", ["text", b"bytes", 1])
         self.assertRaisesRegex(ValueError, "all=True", client.delete_prefix, "")
         self.assertRaises(TypeError, client.delete_prefix, None, all=True)
 

@@ -10,7 +10,6 @@ from collections import Counter
 from typing import Any
 from unittest import mock
 
-import httpx
 import rumormill
 from network import TIMEOUT, NetworkCase, PeerCase, in_thread, until
 from proxy import Proxy
@@ -23,6 +22,10 @@ from rumormill._topics import Topics, filter_for
 
 def unread(subscription: rumormill.Subscription[Any]) -> list[str]:
     return ["gap" if item == Gap() else item.payload for item in iter(lambda: subscription.next(0), None)]
+
+
+def has_payload(batch: dict[str, Any], payload: str) -> bool:
+    return any(item["message"] == payload for item in batch["messages"])
 
 
 @mock.patch("rumormill._hub._FEW_HUBS", 1)
@@ -139,7 +142,7 @@ class StreamsTest(PeerCase):
         """The number of messages that the clients parse from now on, by topic."""
 
         def deliver(reader: _Reader, data: dict[str, Any]) -> None:
-            reads[data.get("topic", "")] += 1
+            reads.update(item.get("topic", "") for item in data["messages"])
             real_deliver(reader, data)
 
         reads, real_deliver = Counter[str](), _Reader._deliver
@@ -148,10 +151,11 @@ class StreamsTest(PeerCase):
         self.addCleanup(patch.stop)
         return reads
 
-    def flood(self, topic: str, count: int = 3000) -> list[str]:
-        payloads = [str(number) for number in range(count)]
-        body = {"topic": topic, "payloads": payloads}
-        httpx.post(f"http://{self.peer.address}/gossip", json=body, trust_env=False, timeout=TIMEOUT).raise_for_status()
+    def flood(self, topic: str, count: int = 3000, batch: int = 3000) -> list[str]:
+        """No event has more than `batch` of the messages."""
+        payloads, publisher = [str(number) for number in range(count)], self.peer.connect()
+        for start in range(0, count, batch):
+            publisher.publish_many(topic, payloads[start : start + batch])
         return payloads
 
     def assert_gets(self, subscription: rumormill.Subscription[Any], payloads: list[str]) -> None:
@@ -188,7 +192,7 @@ class StreamsTest(PeerCase):
     def test_a_busy_topic_leaves_the_filter_of_a_subscription_with_too_many_topics(self) -> None:
         client, reads = self.peer.connect(), self.count_reads()
         with client.subscribe([f"room/{number}" for number in range(1000)], gaps=True) as rooms:
-            self.flood("room/5000")
+            self.flood("room/5000", batch=64)
             sent = [client.publish(f"room/{number}", "text") for number in [500, 50, 999]]
             self.assertEqual([getattr(next(rooms), "id", "gap") for _ in sent], sent)
         self.assertEqual(reads["room/5000"], 256)
@@ -198,7 +202,7 @@ class StreamsTest(PeerCase):
     def test_an_unread_stream_leaves_further_messages_at_the_peer(self) -> None:
         client, reads = self.peer.connect(), self.count_reads()
         with client.subscribe("busy", gaps=True) as slow:
-            payloads = self.flood("busy")
+            payloads = self.flood("busy", batch=5)
             until("it has read ahead", lambda: reads["busy"] > 50)
             with client.subscribe("quiet") as quiet:
                 self.assertEqual(client.publish("quiet", "text"), next(quiet).id)
@@ -208,7 +212,7 @@ class StreamsTest(PeerCase):
     @mock.patch("rumormill._hub._READ_AHEAD_BYTES", 20_000)
     def test_a_stream_that_is_behind_holds_up_no_other_one_and_gets_no_further_topics(self) -> None:
         def deliver(reader: _Reader, data: dict[str, Any]) -> None:
-            if data["message"] == "100":
+            if has_payload(data, "100"):
                 done.wait()
             real_deliver(reader, data)
 
@@ -216,7 +220,7 @@ class StreamsTest(PeerCase):
         self.addCleanup(done.set)
         busy, *quiet = [client.subscribe(topic) for topic in ["busy", *"abcdefg"]]
         with mock.patch.object(_Reader, "_deliver", deliver):
-            self.assert_gets(busy, self.flood("busy")[:100])
+            self.assert_gets(busy, self.flood("busy", batch=100)[:100])
             quiet += [client.subscribe(topic) for topic in "hijklmnop"]
             for topic, subscription in zip("abcdefghijklmnop", quiet, strict=True):
                 self.assertEqual(client.publish(topic, "text"), next(subscription).id)
@@ -225,7 +229,7 @@ class StreamsTest(PeerCase):
     @mock.patch("rumormill._traffic._SECOND", 1 << 60)
     def test_quiet_topics_do_not_wait_behind_a_flood(self) -> None:
         def deliver(reader: _Reader, data: dict[str, Any]) -> None:
-            if data["message"] == "2500":
+            if has_payload(data, "2500"):
                 may_go_on.wait()
             real_deliver(reader, data)
 
@@ -294,6 +298,20 @@ class RestartTest(NetworkCase):
             self.peer.start()
             self.assertEqual(next(busy).id, sent)
 
+    @mock.patch("rumormill._fanout._KEPT_IDS", 500)
+    def test_a_restarted_peer_repeats_no_message_whose_id_was_evicted(self) -> None:
+        client, publisher = self.peer.connect(), self.other.connect()
+        with client.subscribe("news") as news:
+            for _ in range(10):
+                sent = publisher.publish_many("news", ["before"] * 200)
+                self.assertEqual([next(news).id for _ in sent], sent)
+
+            self.peer.kill()
+            publisher.publish("news", "while away")
+            self.peer.start()
+            message = next(news)
+            self.assertEqual([message.payload, message.after_gap], ["while away", True])
+
     def test_an_old_message_that_a_restarted_peer_takes_for_newer_does_not_come(self) -> None:
         def deliver(reader: _Reader, data: dict[str, Any]) -> None:
             # The age of a fetched message lacks its time on links, which is a second here.
@@ -352,6 +370,12 @@ class PartTest(unittest.TestCase):
     @mock.patch("rumormill._fanout._KEPT_IDS", 50)
     def test_a_busy_origin_displaces_only_its_own_ids(self) -> None:
         ids = Ids()
-        messages = [rumormill.Message(str(n), "", "busy" if n else "quiet", False, False) for n in range(200)]
-        self.assertTrue(all(ids.add("stream", message) for message in messages))
-        self.assertEqual([ids.add("stream", messages[number]) for number in [0, 199, 1]], [False, False, True])
+
+        def is_new(number: int) -> bool:
+            message = rumormill.Message(str(number), "", "busy" if number else "quiet", False, False)
+            return ids.add("stream", message.origin, f"{number:03}", [message]) == [message]
+
+        self.assertTrue(all(map(is_new, range(200))))
+        times = [("quiet", "000"), ("busy", "199"), ("busy", "001")]
+        self.assertEqual([ids.may_have_evicted("stream", *time) for time in times], [False, False, True])
+        self.assertEqual([is_new(number) for number in [0, 199, 1]], [False, False, True])
