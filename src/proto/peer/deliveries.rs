@@ -68,7 +68,7 @@ impl PeerMachine {
     /// Passes the messages that have arrived to the order.
     pub(super) fn order_arrivals(&mut self) {
         while let Some(arrival) = self.gossip.deliveries.next_arrival() {
-            self.lag.message_arrived(&self.cx, arrival.gossip.origin, arrival.published());
+            self.lag.message_arrived(&self.cx, &arrival);
             self.with_order(|order, cx, from| order.add_message(cx, from, arrival));
         }
     }

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use super::context::Context;
 use super::copies::KnownCopies;
-use crate::proto::base::address::Addr;
 use crate::proto::base::replica_name::run_of;
 use crate::proto::base::time::{Time, track_since};
 use crate::proto::base::timers::Alarm;
 use crate::proto::base::version_vector::VersionVector;
+use crate::proto::gossip::delivered::Arrival;
 use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::kv::replica::Replication;
 use crate::proto::machine::Conn;
@@ -102,6 +102,19 @@ struct Arrivals {
     total_age: Duration,
 }
 
+impl Arrivals {
+    /// Counts each message of a batch. Otherwise one prompt message would outweigh many late ones.
+    fn add(&mut self, messages: u64, age: Duration) {
+        let messages = u32::try_from(messages).unwrap_or(u32::MAX);
+        self.count = self.count.saturating_add(messages);
+        self.total_age = self.total_age.saturating_add(age.saturating_mul(messages));
+    }
+
+    fn mean_age(&self) -> Duration {
+        self.total_age / self.count.max(1)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Lag {
     next_sample: Alarm,
@@ -152,16 +165,17 @@ impl Lag {
         self.synced = Some(now);
     }
 
-    /// Counts the age of a message that has arrived, unless its delay may have another cause than
-    /// this peer.
-    pub(crate) fn message_arrived(&mut self, cx: &Context, origin: Addr, published: Time) {
+    /// Counts the age of a message or batch that has arrived, unless its delay may have another
+    /// cause than this peer.
+    pub(crate) fn message_arrived(&mut self, cx: &Context, arrival: &Arrival) {
         let now = cx.now();
+        let origin = arrival.gossip.origin;
+        let published = arrival.published();
 
         // A message that is held up at its origin counts against that origin.
         let is_since_sync = self.synced.is_some_and(|at| at <= published);
         if origin != cx.me() && is_since_sync && cx.slow_members.of(now, &origin).unsent.is_zero() {
-            self.arrivals.count += 1;
-            self.arrivals.total_age += now.since(published);
+            self.arrivals.add(arrival.gossip.count(), now.since(published));
         }
 
         self.watch(now);
@@ -238,9 +252,9 @@ impl Lag {
     /// Updates the mean age of arriving messages. Without messages, the last mean counts for a
     /// `REPORT_INTERVAL`, and then becomes zero.
     fn sample_messages(&mut self, now: Time) {
-        let Arrivals { count, total_age } = std::mem::take(&mut self.arrivals);
-        if count > 0 || now.since(self.message_age_at) > REPORT_INTERVAL {
-            self.message_age = total_age / count.max(1);
+        let arrivals = std::mem::take(&mut self.arrivals);
+        if arrivals.count > 0 || now.since(self.message_age_at) > REPORT_INTERVAL {
+            self.message_age = arrivals.mean_age();
             self.message_age_at = now;
         }
     }
@@ -326,5 +340,18 @@ pub(super) fn spread(cx: &mut Context, from: Option<Conn>, report: SlowReport) {
     let is_news = cx.slow_members.add(cx.now(), report);
     if is_news && report.hops < MAX_HOPS {
         cx.flood(from, Envelope::Slow(Box::new(SlowReport { hops: report.hops + 1, ..report })));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_batch_outweighs_one_prompt_message() {
+        let mut arrivals = Arrivals::default();
+        arrivals.add(1, Duration::ZERO);
+        arrivals.add(19, Duration::from_secs(5));
+        assert_eq!(arrivals.mean_age(), Duration::from_millis(4_750));
     }
 }
