@@ -120,7 +120,11 @@ fn of_peer(peer: &PeerMachine, mailbox: &Mailbox, now: Time) -> Sample {
                 "Payloads pushed or sent on request",
                 gossip.payloads_sent,
             ),
-            Counter.metric("gossip_wanted", "Messages requested from other peers", gossip.wants),
+            Counter.metric(
+                "gossip_wanted",
+                "Messages or message batches requested from other peers",
+                gossip.wants,
+            ),
             Counter.metric(
                 "gossip_missed",
                 "Messages missed because other peers dropped them before this peer fetched them",

@@ -321,9 +321,10 @@ impl Plumtree {
         } else {
             self.send_messages(turn, uplink, conn, &lacking, true)
         };
-        self.counters.sync.sent += sent as u64;
+        let messages = self.list.count_at(lacking.iter().copied().take(sent));
+        self.counters.sync.sent += messages;
         let Some(link) = self.links.get_mut(conn) else { return Ok(()) };
-        link.comparison.sent += sent as u64;
+        link.comparison.sent += messages;
         // The ranges that were left out are compared once the offers are served.
         link.owed.resumes_sync |= is_offered && cut;
 
