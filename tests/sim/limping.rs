@@ -184,7 +184,8 @@ impl<'a> Run<'a> {
     fn reaches_other_machine(&self, id: NodeId) -> bool {
         let nodes = &self.net.world.nodes;
         let healthy = self.net.services.audience.iter().map(|other| nodes[*other].addr);
-        let elsewhere: Vec<_> = healthy.filter(|addr| addr.ip() != nodes[id].addr.ip()).collect();
+        let elsewhere: Vec<_> =
+            healthy.filter(|addr| !addr.shares_machine(&nodes[id].addr)).collect();
         let neighbours = nodes[id].peer().unwrap().neighbours();
         elsewhere.is_empty() || elsewhere.iter().any(|addr| neighbours.contains(addr))
     }

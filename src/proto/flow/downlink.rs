@@ -72,8 +72,9 @@ pub(crate) struct Inflow {
     /// The limit of this peer that the neighbour knows of.
     reported_limit: Option<RateLimit>,
     pub round_trip: RoundTrip,
-    /// Time of the last answer to a ping, and of that ping.
-    pub answered: Time,
+    /// Time of the last answer to a ping.
+    answered: Time,
+    /// Time of that ping.
     pub answered_ping: Time,
     /// When the neighbour was last pinged as a rival.
     challenged: Time,

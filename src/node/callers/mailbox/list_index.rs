@@ -94,8 +94,11 @@ impl ListIndex {
     ) -> Stretches {
         let positions = self.cover(positions, listed);
         let mut found = Vec::from_iter(within(&self.unknown, &positions));
+        if positions.is_empty() {
+            return found;
+        }
 
-        for selector in selectors.iter().filter(|_| !positions.is_empty()) {
+        for selector in selectors {
             // The topics of a selector are consecutive keys.
             let first = match selector {
                 Selector::All | Selector::WithoutTopic => Bound::Included(NO_TOPIC),
