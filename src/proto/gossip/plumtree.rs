@@ -48,7 +48,7 @@ use crate::proto::machine::Conn;
 use crate::proto::machine::config::PeerConfig;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::turn::PeerTurn;
-use crate::proto::message::id::message_id;
+use crate::proto::message::id::{MessageIds, message_id};
 use crate::proto::message::{Gossip, Tag};
 
 /// Interval at which messages that are too old are dropped.
@@ -99,10 +99,9 @@ pub(crate) struct Flow {
 /// (`link::standby`), and announces the message to it. Three peers have got three copies.
 ///
 /// Now suppose that B hangs. D gets only C's announcement. It waits three round trips, since the
-/// push may still be on its way, and then requests the message from C. D also pings B, and
-/// chooses another parent if there is no answer. If B answers but pushes
-/// nothing for a while, D makes the link to C eager for some time, so that the next messages arrive
-/// without the wait.
+/// push may still be on its way, and then requests the message from C. D also pings B, and chooses
+/// another parent if there is no answer. If B answers but pushes nothing for a while, D makes the
+/// link to C eager for some time, so that the next messages arrive without the wait.
 ///
 /// # When pushing is not enough
 ///
@@ -443,20 +442,24 @@ impl Plumtree {
     }
 }
 
-/// Logs a copy of a message that crosses the link to a neighbour, which is named under `key`.
+/// Logs a copy that crosses the link to a neighbour, which is named under `key`. Each message of a
+/// batch gets its own line.
 pub(super) fn log_copy(
     turn: &mut PeerTurn<'_>,
     what: &'static str,
     gossip: &Gossip,
     (key, neighbour): (&'static str, Addr),
 ) {
-    let keys = vec![
-        ("id", message_id(gossip).to_string()),
-        (key, neighbour.to_string()),
-        ("origin", gossip.origin.to_string()),
-        ("number", gossip.number.to_string()),
-    ];
-    turn.note(Severity::Debug, what, keys);
+    let ids = MessageIds::of(gossip, message_id(gossip));
+    for (payload, number) in gossip.messages().iter().zip(gossip.number..) {
+        let keys = vec![
+            ("id", ids.id(number, payload).to_string()),
+            (key, neighbour.to_string()),
+            ("origin", gossip.origin.to_string()),
+            ("number", number.to_string()),
+        ];
+        turn.note(Severity::Debug, what, keys);
+    }
 }
 
 #[cfg(test)]

@@ -173,6 +173,24 @@ fn a_batch_has_one_check_and_one_entry_and_its_messages_keep_their_ids() {
 }
 
 #[test]
+fn the_debug_log_names_each_message_of_a_forwarded_batch() {
+    let (batch, ids) = batch_of(3);
+    let (mut relay, _) = peer(2, &[SOURCE, ONWARD]);
+    relay.plumtree.logs_copies = true;
+    relay.take_from_source(batch);
+
+    let lines = relay.said.iter().filter_map(|effect| match effect {
+        Effect::Log(event) => Some(format!("{event:?}")),
+        _ => None,
+    });
+    let forwarded: Vec<String> = lines.filter(|line| line.contains("gossip forwarded")).collect();
+    assert_eq!(forwarded.len(), ids.len());
+    for (line, id) in forwarded.iter().zip(ids) {
+        assert!(line.contains(&id.to_string()), "{line}");
+    }
+}
+
+#[test]
 fn a_batch_that_a_relay_has_changed_is_refused() {
     let (batch, _) = batch_of(3);
     let mut changed = batch.payload.to_vec();
