@@ -65,7 +65,7 @@ impl NewMessage<'_> {
         is_eager: bool,
     ) -> Way {
         let is_own = self.from.is_none();
-        let is_large = self.bytes >= LARGE;
+        let is_large = self.is_large_for(uplink, link.conn);
         let number = self.announcement.number;
         let is_unordered = self.origin.is_some_and(|origin| origin.unordered.contains(&number));
         let is_backed_up = uplink.is_backed_up(turn.now, link.conn);
@@ -107,6 +107,20 @@ impl NewMessage<'_> {
             turn.over_limit(limit, Some(link.peer));
         }
         way
+    }
+
+    /// Whether this message is too long for a push over a link.
+    ///
+    /// An offer costs a round trip, which matters on a long link. So a batch of small messages is
+    /// pushed while the link's window has room for it, as each of them would be by itself. The
+    /// window of a local link is short.
+    fn is_large_for(&self, uplink: &Uplink, conn: Conn) -> bool {
+        if self.bytes < LARGE {
+            return false;
+        }
+
+        let has_large_messages = self.bytes as u64 >= self.count * LARGE as u64;
+        has_large_messages || !uplink.has_room_for(conn, 0, self.bytes)
     }
 
     /// How many earlier messages of the same origin a link owes. `Many` are more than one offer

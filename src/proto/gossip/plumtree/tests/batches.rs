@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
 use crate::proto::base::protocol_version::LOWEST;
+use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::signature::toy::Toy;
 use crate::proto::base::signature::{Signature, Signer, Statement};
 use crate::proto::gossip::publishing::Publication;
@@ -247,6 +248,26 @@ fn only_a_long_batch_lingers_after_a_long_one_and_its_messages_keep_their_ids() 
     publisher.now = publisher.now + MILLISECOND;
     publisher.publish_ordered(&payloads(1));
     assert_eq!(publisher.counts(), [1, 2, 1], "a short message waits for nothing");
+}
+
+#[test]
+fn a_long_batch_of_small_messages_is_pushed_only_over_a_long_link() {
+    for (round_trip, count, bytes, is_pushed) in [
+        (80 * MILLISECOND, 200, 100, true),
+        (80 * MILLISECOND, 2, 10_000, false),
+        (MILLISECOND / 10, 200, 100, false),
+    ] {
+        let (mut publisher, _) = peer(1, &[ONWARD]);
+        let mut measured = RoundTrip::default();
+        measured.set(round_trip);
+        publisher.flow.set_round_trip(ONWARD, measured);
+
+        publisher.publish_ordered(&vec![Bytes::from(vec![0; bytes]); count]);
+        publisher.send_batch();
+        assert_eq!(publisher.counts(), [count as u64]);
+        let pushed = publisher.plumtree.counters.payloads_sent;
+        assert_eq!(pushed > 0, is_pushed, "{count} messages at {round_trip:?}");
+    }
 }
 
 #[test]
