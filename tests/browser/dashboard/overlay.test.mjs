@@ -54,34 +54,31 @@ test('the picture is the overlay, and a death has the reporters and votes of the
           .join()
     );
   });
-  assert.deepEqual(
-    (await tab.graph()).members,
-    peers.map(({ address }) => `${address} alive`).sort(),
-  );
+  await tab.draws(peers.map(({ address }) => `${address} alive`));
 
   await tab.fill('[name=find]', victim.address);
   await tab.page.keyboard.press('Enter');
   await kill(victim);
   await tab.shows('#card h3', 'dead-node committed');
-  assert.ok((await tab.graph()).members.includes(`${victim.address} dead`));
+  await tab.draws(peers.map((peer) => `${peer.address} ${peer === victim ? 'dead' : 'alive'}`));
 
-  const logOf = async (node) => (await ask(node, 'events?watch=false')).lines;
+  const hasLogged = async (node, isWanted) =>
+    (await ask(node, 'events?watch=false')).lines.some(isWanted);
+  const isReport = ({ event }) => event.startsWith(`Dead Node:${victim.address}:`);
   const reporters = [];
-  for (const peer of peers.slice(0, -1)) {
-    const hasReported = (await logOf(peer)).some(({ event }) =>
-      event.startsWith(`Dead Node:${victim.address}:`),
-    );
-    if (hasReported) reporters.push(peer.address);
-  }
+  for (const peer of peers.slice(0, -1))
+    if (await hasLogged(peer, isReport)) reporters.push(peer.address);
   assert.ok(reporters.length >= 2);
   for (const address of reporters) await tab.shows('#reports li', address);
 
-  const death = '#card article:first-of-type li';
+  // A seed may still vote after the decision, so its log is read again for each look at the page.
+  const isVote = ({ event, on, peer }) =>
+    event === 'vote' && on === 'dead-node' && peer === victim.address;
   for (const node of seeds) {
-    const isOnDeath = ({ event, on, peer }) =>
-      event === 'vote' && on === 'dead-node' && peer === victim.address;
-    const hasVoted = (await logOf(node)).some(isOnDeath);
-    await tab.shows(death, `${node.address} ${hasVoted ? '✓ accepts: probe' : 'had not voted'}`);
+    await tab.until('#card article:first-of-type li', async (votes) => {
+      const vote = (await hasLogged(node, isVote)) ? '✓ accepts: probe' : 'had not voted';
+      return votes.some((text) => text.includes(`${node.address} ${vote}`));
+    });
   }
 
   // This is the picture of README.md.

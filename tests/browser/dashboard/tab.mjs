@@ -1,4 +1,7 @@
 // A tab with the dashboard, as a user operates it. Screenshots go to `target/browser`.
+//
+// The page requests each path at its own times, so one part of it may be newer than another. A test
+// therefore waits for each part that it checks.
 
 import assert from 'node:assert/strict';
 import { mkdirSync, readFileSync } from 'node:fs';
@@ -233,5 +236,17 @@ export class Tab {
       return heat === 0 && dots.length > 0 && { members, links, loose };
     };
     return until('the graph stands still', () => this.page.evaluate(read));
+  }
+
+  /** Waits until the graph has exactly these members, each as `ADDRESS STATUS`. */
+  async draws(wanted) {
+    let members;
+    const look = async () => {
+      ({ members } = await this.graph());
+      return members.join() === wanted.toSorted().join();
+    };
+    await until('the members of the graph', look).catch(({ message }) => {
+      assert.fail(`${message}, which has ${members}`);
+    });
   }
 }
