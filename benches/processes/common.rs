@@ -1,4 +1,4 @@
-//! What several measurements need.
+//! Helpers that several measurements share.
 
 use std::net::SocketAddr;
 use std::time::{SystemTime, UNIX_EPOCH};

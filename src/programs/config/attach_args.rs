@@ -188,7 +188,7 @@ pub(crate) enum Command {
         /// The token that claim printed; a prompt remembers it
         #[arg(value_name = "TOKEN")]
         token: Option<u64>,
-        /// Revoke the lock from whoever holds it
+        /// Revoke the lock from its current holder
         #[arg(long, conflicts_with = "token")]
         force: bool,
     },

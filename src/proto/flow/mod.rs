@@ -113,6 +113,11 @@ pub(crate) const MAX_UNCONFIRMED: usize = 4_096;
 /// Maximum number of origins whose messages are offered together.
 pub(crate) const MAX_OFFERS: usize = 256;
 
+/// Whether `count` messages with this many bytes in all are shorter than `LARGE` on average.
+pub(crate) fn are_small(count: u64, bytes: u64) -> bool {
+    bytes < count * LARGE as u64
+}
+
 /// Bytes a second.
 fn rate_of(bytes: u64, time: Duration) -> u64 {
     u64::try_from(u128::from(bytes) * 1_000_000 / time.as_micros().max(1)).unwrap_or(u64::MAX)

@@ -16,7 +16,7 @@ use crate::proto::base::time::Time;
 use crate::proto::flow::outflow::{OfferRoom, Traffic};
 use crate::proto::flow::scheduler::Candidate;
 use crate::proto::flow::uplink::Uplink;
-use crate::proto::flow::{GOSSIP_BYTES, LARGE, MAX_OFFERS, STREAM_BYTES};
+use crate::proto::flow::{GOSSIP_BYTES, LARGE, MAX_OFFERS, STREAM_BYTES, are_small};
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::order::{Cargo, MAX_HOPS, MAX_NOTICES, Notice, Ordered};
@@ -245,7 +245,7 @@ impl Plumtree {
             // Large messages are offered to one neighbour after another, and so have their own turn.
             let owed = self.list.held_between(&tag, range.numbers());
             let length = length_on_link(owed);
-            if length > left || length >= owed.count.max(1) * LARGE {
+            if length > left || !are_small(owed.count.max(1) as u64, length as u64) {
                 return;
             }
 

@@ -387,7 +387,7 @@ impl PeerMachine {
         let (mut turn, clocks) = cx.turn_with_clocks();
         turn.note(Severity::Warn, "was asleep", vec![("for", format!("{}ms", late.as_millis()))]);
 
-        // What this peer has measured across the sleep proves nothing about other nodes.
+        // Measurements that span the sleep prove nothing about other nodes.
         clocks.pause_after_sleep(now);
         self.detector.mark_awake(now);
         self.order.mark_awake(now);

@@ -17,7 +17,7 @@ pub const SETTLING: Duration = Duration::from_millis(1_500);
 /// Bytes that a stream keeps. A peer keeps as many of one publisher.
 const KEPT_BYTES: u64 = 16 << 20;
 
-/// What the servers do beside passing messages on.
+/// The work of the servers besides forwarding messages.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
     /// They encrypt, keep and acknowledge nothing.

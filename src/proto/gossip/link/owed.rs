@@ -15,7 +15,7 @@ use crate::proto::base::bound::Bound;
 use crate::proto::base::runs::{BitWindow, count_of, gather, is_sane};
 use crate::proto::base::time::{Backoff, Time};
 use crate::proto::flow::outflow::OfferRoom;
-use crate::proto::flow::{GOSSIP_BYTES, LARGE, WINDOW};
+use crate::proto::flow::{GOSSIP_BYTES, LARGE, WINDOW, are_small};
 use crate::proto::gossip::list::{MAX_NUMBERS_OF_PEER, MessageList};
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::order::Ordered;
@@ -396,7 +396,7 @@ fn select(list: &MessageList, positions: impl Iterator<Item = u64>, size: OfferS
 
 /// Whether an offer has small messages, which would have been pushed over a link with room.
 pub(crate) fn is_small(offer: &Offer) -> bool {
-    offer.bytes < count_of(&offer.runs) * LARGE as u64
+    are_small(count_of(&offer.runs), offer.bytes)
 }
 
 /// Whether the runs of a received answer are valid. An answer may decline more numbers than were

@@ -5,7 +5,7 @@ use super::{Announcement, Link};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::Time;
 use crate::proto::flow::uplink::Uplink;
-use crate::proto::flow::{GOSSIP_BYTES, LARGE};
+use crate::proto::flow::{GOSSIP_BYTES, LARGE, are_small};
 use crate::proto::gossip::list::share_of;
 use crate::proto::gossip::origins::OriginState;
 use crate::proto::machine::Conn;
@@ -119,8 +119,7 @@ impl NewMessage<'_> {
             return false;
         }
 
-        let has_large_messages = self.bytes as u64 >= self.count * LARGE as u64;
-        has_large_messages || !uplink.has_room_for(conn, 0, self.bytes)
+        !are_small(self.count, self.bytes as u64) || !uplink.has_room_for(conn, 0, self.bytes)
     }
 
     /// How many earlier messages of the same origin a link owes. `Many` are more than one offer
