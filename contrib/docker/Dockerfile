@@ -1,4 +1,4 @@
-# docker build -f contrib/docker/Dockerfile -t rumormill:0.2.0 .
+# docker build -f contrib/docker/Dockerfile -t rumormill:0.3.0 .
 FROM rust:1.100-slim-bookworm AS build
 WORKDIR /src
 COPY . .

@@ -1,6 +1,6 @@
 # Three seeds and any number of peers (docs/operating.md). From the root of the sources:
 #
-#   docker build -f contrib/docker/Dockerfile -t rumormill:0.2.0 .
+#   docker build -f contrib/docker/Dockerfile -t rumormill:0.3.0 .
 #   docker compose -f contrib/docker/compose.yaml up --detach --wait --scale peer=5
 #
 # The dashboard is at http://127.0.0.1:8000. There is no key and no token, so each container in this network and
@@ -8,7 +8,7 @@
 name: rumormill
 
 x-node: &node
-  image: rumormill:0.2.0
+  image: rumormill:0.3.0
   restart: unless-stopped
   environment:
     RUMORMILL_ADVERTISE: auto

@@ -5,7 +5,7 @@
 #
 # Then the image. Load it on each node of the cluster, or push it to a registry and add that to its name:
 #
-#   docker build -f contrib/docker/Dockerfile -t rumormill:0.2.0 .
+#   docker build -f contrib/docker/Dockerfile -t rumormill:0.3.0 .
 #
 # Pods get new addresses. Seeds are found by name, and a peer is known by the identity in its volume.
 # In an IPv6 pod, --advertise makes 0.0.0.0 stand for the addresses of both families.
@@ -71,7 +71,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: seed
-          image: rumormill:0.2.0
+          image: rumormill:0.3.0
           imagePullPolicy: IfNotPresent
           args: [seed, 0.0.0.0, "5000", /config/config.txt, --advertise, $(IP)]
           env:
@@ -166,7 +166,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: peer
-          image: rumormill:0.2.0
+          image: rumormill:0.3.0
           imagePullPolicy: IfNotPresent
           args: [peer, 0.0.0.0, "6000", /config/config.txt, --advertise, $(IP), --gossip-count, "0"]
           env:
