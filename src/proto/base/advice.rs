@@ -78,8 +78,8 @@ advice! {
         "no quorum of the seeds in force answers: start the old seeds once with this CONFIG, or remove the data directory to begin afresh; --force-new-network keeps the members",
         "no quorum of the seeds in force answers: start the old seeds once with this seed list, or remove the data directory to begin afresh; forces_new_network keeps the members";
     LIST_NOT_SHARED:
-        "to change the seeds, give a quorum of the seeds in force this CONFIG and SIGHUP; otherwise write the seeds in force into this CONFIG",
-        "to change the seeds, pass this list to set_seeds() at a quorum of the seeds in force; otherwise pass the seeds in force here";
+        "to change the seeds, give this CONFIG and SIGHUP to a quorum of the seeds in force, and to the seeds that stay; otherwise write the seeds in force into this CONFIG",
+        "to change the seeds, pass this list to set_seeds() at a quorum of the seeds in force, and at the seeds that stay; otherwise pass the seeds in force here";
     MAKE_SEED_AGAIN:
         "to make it a seed again, write its CONFIG anew with the seeds in force and itself (alone it would found a second network); also give those seeds that CONFIG and SIGHUP",
         "to make it a seed again, start it with the seeds in force and itself (alone it would found a second network); also pass that list to set_seeds() at those seeds";

@@ -78,10 +78,21 @@ impl Goals {
             .collect()
     }
 
-    /// Whether a quorum of the seeds in force has this seed's CONFIG.
-    pub(crate) fn is_config_shared(&self, cx: &SeedContext<'_>) -> bool {
+    /// The seeds of the next step towards this seed's CONFIG, if enough seeds have that CONFIG to
+    /// accept the step. That takes a quorum of the list in force, and one of the next list.
+    pub(crate) fn shared_step(&self, cx: &SeedContext<'_>) -> Option<Vec<Addr>> {
         let network = cx.electorate.network();
-        self.sharing(cx, |intent| intent.config == network.configured()).len() >= network.quorum()
+        if !course_of(cx).is_reachable() {
+            return None;
+        }
+
+        let sharing = self.sharing(cx, |intent| intent.config == network.configured());
+        let next = next_step(cx, &sharing);
+
+        // A new seed accepts its own addition.
+        let would_accept = |seed: &&Addr| sharing.contains(seed) || !network.seeds().contains(seed);
+        let has_next_quorum = next.iter().filter(would_accept).count() > next.len() / 2;
+        (sharing.len() >= network.quorum() && has_next_quorum).then_some(next)
     }
 
     /// The seeds of the list to propose next, if there is one.
@@ -91,8 +102,7 @@ impl Goals {
             return Some(cx.electorate.seeds().to_vec());
         }
 
-        let may_step = course_of(cx).is_reachable() && self.is_config_shared(cx);
-        may_step.then(|| next_step(cx))
+        self.shared_step(cx)
     }
 
     /// Whether this seed may propose a list that gives some seeds new identities, as after the loss
@@ -137,8 +147,9 @@ impl Goals {
 /// Returns the seeds in force with one added or one removed, as a step towards CONFIG.
 ///
 /// Seeds are added first, so that there are never too few. Absent seeds are added last and removed
-/// first, and this one is removed last.
-fn next_step(cx: &SeedContext<'_>) -> Vec<Addr> {
+/// first. The seeds that are `sharing` this CONFIG have to accept the later steps, so they are
+/// removed after the others, and this one last.
+fn next_step(cx: &SeedContext<'_>, sharing: &[Addr]) -> Vec<Addr> {
     let me = cx.electorate.me();
     let network = cx.electorate.network();
     let Difference { added, removed } = network.list().difference(network.configured());
@@ -149,7 +160,8 @@ fn next_step(cx: &SeedContext<'_>) -> Vec<Addr> {
     match added.into_iter().min_by_key(|seed| !runs(seed)) {
         Some(seed) => next.push(seed),
         None => {
-            let first = removed.into_iter().min_by_key(|seed| (*seed == me, runs(seed)));
+            let rank = |seed: &Addr| (*seed == me, runs(seed), sharing.contains(seed));
+            let first = removed.into_iter().min_by_key(rank);
             next.retain(|seed| Some(*seed) != first);
         }
     }

@@ -243,8 +243,8 @@ impl SeedListChanges {
         let now = cx.turn.now;
         let course = course_of(cx);
 
-        // A change needs the same CONFIG at a quorum.
-        let is_shared = self.agreement.goals.is_config_shared(cx);
+        // A change needs the same CONFIG at a quorum of the old list and of the new one.
+        let is_shared = self.agreement.goals.shared_step(cx).is_some();
         let is_unshared = course.is_reachable() && !is_shared && !lacks_quorum(cx);
         track_since(&mut self.unshared_since, is_unshared, now);
 

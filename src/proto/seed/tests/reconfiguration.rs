@@ -63,6 +63,44 @@ fn one_seed_with_a_truncated_config_removes_no_seed_and_blocks_no_later_change()
 }
 
 #[test]
+fn a_removal_that_the_remaining_seeds_do_not_want_blocks_no_later_change() {
+    for signed in [false, true] {
+        let mut cluster = three(signed);
+        for id in [0, 2] {
+            cluster.configure(id, &[0, 1], 5);
+        }
+        cluster.pass(10 * SECOND);
+        assert_eq!(in_force(&cluster, 0), (1, vec![0, 1, 2]), "{signed}");
+        assert_eq!(count_logged(&cluster, 0, "seed list refused"), 1, "{signed}");
+
+        cluster.configure(2, &[0, 1, 2, 3], 6);
+        add_fourth(&mut cluster, 6);
+        cluster.pass(3 * SECOND);
+        assert_eq!(in_force(&cluster, 1), (2, vec![0, 1, 2, 3]), "{signed}");
+    }
+}
+
+#[test]
+fn seeds_without_the_new_config_are_removed_before_those_whose_accept_is_needed() {
+    for (staying, reloaded) in [
+        ([0, 1, 2], [0, 1, 3]),
+        ([2, 3, 4], [0, 3, 4]),
+        ([0, 3, 4], [0, 1, 3]),
+        ([0, 2, 4], [1, 2, 4]),
+    ] {
+        let mut cluster = Cluster::of(5);
+        (0..5).for_each(|id| cluster.start(id));
+        cluster.pass(2 * SECOND);
+
+        for id in reloaded {
+            cluster.configure(id, &staying, 5);
+        }
+        cluster.pass(10 * SECOND);
+        assert_eq!(in_force(&cluster, staying[0].into()), (3, staying.to_vec()));
+    }
+}
+
+#[test]
 fn a_new_seed_catches_up_and_counts_for_the_quorum() {
     let mut cluster = three(false);
     add_fourth(&mut cluster, 1);
