@@ -66,12 +66,15 @@ pub(crate) async fn export(
     let entries = open.view.entries(&listing);
     let key_lines = entries.map(move |entry| lines_of(entry, now));
 
+    // The last line has no room for the prefix, because clients look for it in the last 64 bytes.
     let mut begin = json!({ "keys": keys });
+    let mut end = begin.clone();
     if !prefix.is_empty() {
         begin["prefix"] = prefix.into();
+        end["partial"] = true.into();
     }
     let first = is_framed.then(|| frame_line(BEGIN, &begin));
-    let last = is_framed.then(|| frame_line(END, &json!({ "keys": keys })));
+    let last = is_framed.then(|| frame_line(END, &end));
     let lines = first.into_iter().chain(key_lines).chain(last);
     let mut response = in_pieces(LINES_IN_UTF8, lines, open);
     response.headers_mut().insert(KEYS, keys.into());

@@ -24,6 +24,7 @@ use crate::proto::peer::PeerMachine;
 
 const CUT: &str = r#"the export is cut off: it lacks keys or its last line, {"end":{"keys":N}}; use a whole copy"#;
 const ADDED: &str = "the export has more keys than its last line counts; if you have edited it, correct that number";
+const NO_PREFIX: &str = "this export has only the keys with a prefix, and lacks the first line, which names it; to prune, use a whole copy";
 
 /// The query of an import.
 #[derive(Default)]
@@ -239,15 +240,20 @@ impl<'a> Import<'a> {
                     }
                     self.frame = Frame { has_begun: true, ..Frame::default() };
                 }
-                Ok(ImportLine::End(keys)) if self.frame.is_whole(keys) => {
+                Ok(ImportLine::End { is_partial: true, .. })
+                    if self.pruning.is_some() && !self.frame.has_begun =>
+                {
+                    return self.abort(number, NO_PREFIX).await;
+                }
+                Ok(ImportLine::End { keys, .. }) if self.frame.is_whole(keys) => {
                     self.frame = Frame::default();
                 }
-                Ok(ImportLine::End(keys)) if self.frame.keys > keys => {
+                Ok(ImportLine::End { keys, .. }) if self.frame.keys > keys => {
                     return self.abort(number, ADDED).await;
                 }
                 // A frame within a frame, or an end that does not fit, shows that lines are
                 // missing.
-                Ok(ImportLine::Begin { .. } | ImportLine::End(_)) => {
+                Ok(ImportLine::Begin { .. } | ImportLine::End { .. }) => {
                     return self.abort(number, CUT).await;
                 }
             }

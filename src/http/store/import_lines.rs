@@ -35,8 +35,11 @@ pub(crate) enum ImportLine {
     Begin {
         prefix: String,
     },
-    /// Its last line, with the number of keys.
-    End(u64),
+    /// Its last line, with the number of keys. `is_partial` if the first line has a prefix.
+    End {
+        keys: u64,
+        is_partial: bool,
+    },
     Blank,
 }
 
@@ -181,8 +184,10 @@ fn parse(line: &[u8]) -> Result<ImportLine, String> {
             Ok(ImportLine::Begin { prefix })
         }
         Some(end) => {
-            let keys = fields.tree(end)?.get("keys").and_then(Value::as_u64);
-            keys.map(ImportLine::End).ok_or_else(|| format!("{end} has no number of keys"))
+            let frame = fields.tree(end)?;
+            let keys =
+                frame["keys"].as_u64().ok_or_else(|| format!("{end} has no number of keys"))?;
+            Ok(ImportLine::End { keys, is_partial: frame["partial"] == true })
         }
     }
 }

@@ -153,6 +153,7 @@ fn only_a_whole_file_prunes_and_only_within_its_prefix() {
         (&(lines(["a/1"], 1) + "{\"key\": \"a/2\"}"), "--prefix a/", "line 2"),
         (&tree.replacen('\n', &format!("\n{}", lines(["a/1"], 1)), 1), "--prefix a/", "more keys"),
         (&tree, "", "only the keys with the prefix \"a/\""),
+        (tree.split_once('\n').unwrap().1, "", "lacks the first line"),
         (&tree, "--prefix b/", "only the keys with the prefix \"a/\""),
         (&lines(["1"], 1), "--prefix a/", "no key with the prefix"),
         (&whole, "--prefix staging/", "is not put in front"),
