@@ -705,7 +705,7 @@ fn several_changes_wait_for_a_quorum_with_that_config() {
         site.pass(secs(20));
         assert_eq!(site.world.seed_list_in_force().unwrap().seeds.len(), 3);
         assert_eq!(count(&site, "founding a new network"), 0);
-        assert!(count(&site, "give a quorum of the seeds in force this CONFIG") > 0);
+        assert!(count(&site, "give this CONFIG and SIGHUP to a quorum") > 0);
         for id in [1, 2] {
             site.write_config(id);
             site.world.hangup(id);
