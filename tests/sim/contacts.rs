@@ -118,6 +118,9 @@ impl Hosts {
         let id = self.start_with_two_addresses(place, &[place]);
         self.pass(3);
         self.put(id, key);
+
+        // A newcomer has to wait only for a write that is acknowledged, which takes a sync.
+        self.pass(1);
         id
     }
 

@@ -149,8 +149,10 @@ fn messages_get_around_a_hung_hub_from_the_first_one_on() {
         let gap = Duration::from_millis(if number % 2 == 0 { 10 } else { 500 });
         let mut world = World::new(number);
         world.watch = Some(Box::default());
-        let (_, peers) = join(&mut world, 3, 30);
+
+        // Each detour waits for some round trips, so the peers have to measure this latency.
         world.conditions.latency = Delay::exactly(Duration::from_micros(500));
+        let (_, peers) = join(&mut world, 3, 30);
         world.run_for(Duration::from_secs(10));
 
         world.hang(peers[hung]);
@@ -166,7 +168,7 @@ fn messages_get_around_a_hung_hub_from_the_first_one_on() {
         let took: Vec<Duration> = messages
             .map(|spread| spread.took.get(peers.len() - 2).copied().unwrap_or(Duration::MAX))
             .collect();
-        let is_quick = took.iter().all(|took| *took < Duration::from_millis(50));
+        let is_quick = took.iter().all(|took| *took < Duration::from_millis(30));
         assert!(took.len() == 20 && is_quick, "{number}: {took:?}");
     }
 }
