@@ -483,6 +483,24 @@ fn the_first_tags_of_a_starting_peer_may_come_before_their_writes() {
     assert!(run_checked(1_007, Rule::Seeds, Flaw::None, false).violations.is_empty());
 }
 
+/// In this run the only peer with the data loses its disk, and stays down.
+#[test]
+fn peers_wait_for_a_disk_of_whose_loss_they_cannot_know() {
+    assert!(run_checked(167, Rule::Seeds, Flaw::None, false).violations.is_empty());
+}
+
+/// In this run a lock is granted before any peer has had a key on its disk.
+#[test]
+fn the_first_replica_after_a_store_without_keys_makes_a_write_off() {
+    assert!(run_checked(181, Rule::Seeds, Flaw::None, false).violations.is_empty());
+}
+
+/// In this run two peers of the old version return behind a partition, while a batch is published.
+#[test]
+fn an_old_peer_reports_a_batch_whose_publisher_did_not_know_of_it() {
+    assert!(run_checked(76, Rule::Peers, Flaw::None, false).violations.is_empty());
+}
+
 #[test]
 fn networks_without_seeds_keep_invariants_and_heal_after_faults() {
     check_runs(Rule::Peers, 16, 160);

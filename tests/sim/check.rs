@@ -172,6 +172,9 @@ pub struct Checks {
     /// The identities of large messages, by origin, incarnation and number.
     identities: HashMap<(Addr, Incarnation, u64), (Gossip, MessageId)>,
     pub published: BTreeMap<MessageId, Publication>,
+    /// For a publisher and a member, the time of the first message that it published while it
+    /// listed that member.
+    pub known_to_publishers: BTreeMap<(Addr, (Addr, Incarnation)), Time>,
     pub delivered: HashMap<ProcessId, BTreeSet<MessageId>>,
     /// When each process was first registered.
     pub registered: HashMap<ProcessId, Time>,
@@ -200,6 +203,7 @@ impl Checks {
             has_lacked_room: false,
             identities: HashMap::new(),
             published: BTreeMap::new(),
+            known_to_publishers: BTreeMap::new(),
             delivered: HashMap::new(),
             registered: HashMap::new(),
             stores: Stores::default(),
@@ -584,6 +588,12 @@ impl Checks {
                 Publication { at: turn.now, origin: gossip.origin, number: gossip.number };
             if gossip.origin != addr || self.published.insert(delivery.id, publication).is_some() {
                 self.violate(5, addr, format!("publishes {} again", message()));
+            }
+
+            let members = turn.node.peer().into_iter().flat_map(|peer| peer.members().members());
+            for (member, record) in members {
+                let pair = (addr, (*member, record.incarnation));
+                self.known_to_publishers.entry(pair).or_insert(turn.now);
             }
         } else if !self.published.contains_key(&delivery.id) {
             self.violate(5, addr, format!("delivers {}, which nobody published", message()));

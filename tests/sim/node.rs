@@ -175,6 +175,8 @@ pub struct Node {
     pub disks_lost: u32,
     /// The time at which its disk was last replaced.
     pub disk_lost_at: Option<Time>,
+    /// Whether it has lost a disk with keys since its last run. No other node can know that.
+    pub has_lost_keys: bool,
     /// The machine, or `None` while the node is down.
     pub body: Option<Body>,
     /// Further machines that get the same inputs, until a snapshot takes them.
@@ -212,6 +214,7 @@ impl Node {
             state: State::Down,
             life: 0,
             disks_lost: 0,
+            has_lost_keys: false,
             disk_lost_at: None,
             body: None,
             twins: Vec::new(),

@@ -7,7 +7,7 @@ use rumormill::internals::proto::base::address::{Addr, Incarnation};
 use rumormill::internals::proto::kv::store::StoreState;
 use rumormill::internals::proto::seed::SeedMachine;
 
-use super::check::{ProcessId, Violation};
+use super::check::{ProcessId, Publication, Violation};
 use super::node::{Kind, NodeId};
 use super::overlay;
 use super::workload::missed;
@@ -138,13 +138,16 @@ fn expected_members(world: &World) -> BTreeMap<Addr, Incarnation> {
     expected
 }
 
-/// Whether no running peer is synced, and a peer that stays down has keys on its disk. With seeds the
-/// others then have to wait for it.
+/// Whether no running peer is synced, and a peer that stays down had keys on its disk when it stopped.
+/// With seeds the others then have to wait for it.
 fn is_data_absent(world: &World) -> bool {
     let mut running = world.nodes.iter().filter_map(|node| node.peer());
     let mut disks = world.replica_disks.iter();
     running.all(|peer| peer.has_seeds() && !peer.was_ever_synced())
-        && disks.any(|(id, disk)| world.nodes[*id].peer().is_none() && disk.kept.bytes() > 0)
+        && disks.any(|(id, disk)| {
+            let node = &world.nodes[*id];
+            node.peer().is_none() && (disk.kept.bytes() > 0 || node.has_lost_keys)
+        })
 }
 
 /// Checks that each peer is ready.
@@ -183,6 +186,17 @@ fn stores(world: &World, found: &mut Vec<Violation>) {
     }
 }
 
+/// Whether a peer speaks only the old version, and the publisher did not know of it yet. The
+/// publisher may then have sent a batch, which that peer cannot get (docs/design/upgrades.md).
+fn is_unknown_and_old(world: &World, id: NodeId, publication: &Publication) -> bool {
+    let node = &world.nodes[id];
+    let (Some(checks), Some(peer)) = (&world.checks, node.peer()) else { return false };
+
+    let member = (node.addr, peer.incarnation());
+    let known_since = checks.known_to_publishers.get(&(publication.origin, member));
+    world.is_old(id) && known_since.is_none_or(|since| publication.at < *since)
+}
+
 /// Checks that a message that any running peer has delivered is on all peers that were members when
 /// it was published.
 ///
@@ -206,7 +220,8 @@ fn messages(world: &World, excused: &BTreeSet<NodeId>, found: &mut Vec<Violation
                 continue;
             }
 
-            let is_excused = excused.contains(&process.node);
+            let is_excused = excused.contains(&process.node)
+                || is_unknown_and_old(world, process.node, publication);
 
             // If the publisher lost its identity since, a peer may be unable to check the message.
             let may_miss =

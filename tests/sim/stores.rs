@@ -114,6 +114,14 @@ impl ReplicaDisk {
     }
 }
 
+/// True if a replica of that name can have made the write. A write-off has the name of no replica,
+/// and no effect.
+fn can_be_new(write: &Write, name: &str) -> bool {
+    let has_no_effect = write.value.is_none() && write.replaces.is_empty();
+    let is_write_off = write.dot.replica.starts_with("0.0.0.0:0@") && has_no_effect;
+    is_by(&write.dot, name) || is_sealed_at(write, name) || is_write_off
+}
+
 /// True if a replica of that name made the write or the anchor.
 fn is_by(dot: &Dot, name: &str) -> bool {
     *dot.replica == *name || run_of(&dot.replica).is_some_and(|run| Some(run) == run_of(name))
@@ -202,7 +210,7 @@ impl Stores {
             match self.writes.get(&write.dot) {
                 Some(known) if known == write => {}
                 Some(known) => return Some(format!("{write:?} has the dot of {known:?}")),
-                None if is_by(&write.dot, store.name()) || is_sealed_at(write, store.name()) => {
+                None if can_be_new(write, store.name()) => {
                     if write.is_seal() {
                         self.sealers.insert(write.dot.clone(), store.name().clone());
                     }

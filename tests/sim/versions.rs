@@ -24,7 +24,7 @@ pub fn old_nodes(number: u64) -> u64 {
 
 impl World {
     /// Whether a node speaks only the old version. Only a world with checks draws such nodes.
-    fn is_old(&self, node: NodeId) -> bool {
+    pub(super) fn is_old(&self, node: NodeId) -> bool {
         self.is_all_old || (self.checks.is_some() && has_node(self.old_nodes, node))
     }
 

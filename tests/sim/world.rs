@@ -488,7 +488,10 @@ impl World {
         assert!(self.nodes[id].state == State::Down, "nobody takes the disk out of a running peer");
         self.note(id, || "== loses its disk".to_owned());
         self.tally.one("replicas lost");
-        self.replica_disks.entry(id).or_default().lose();
+
+        let disk = self.replica_disks.entry(id).or_default();
+        self.nodes[id].has_lost_keys |= disk.kept.bytes() > 0;
+        disk.lose();
         self.peer_files.remove(&id);
         self.another_disk(id);
     }
