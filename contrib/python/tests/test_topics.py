@@ -139,12 +139,14 @@ class BacklogTest(PeerCase):
 
 class StreamsTest(PeerCase):
     def count_reads(self) -> Counter[str]:
-        """The number of messages that the clients parse from now on, by topic."""
+        """The number of messages that the clients parse from now on, by topic. They hold `delivering` meanwhile."""
 
         def deliver(reader: _Reader, data: dict[str, Any]) -> None:
-            reads.update(item.get("topic", "") for item in data["messages"])
-            real_deliver(reader, data)
+            with self.delivering:
+                reads.update(item.get("topic", "") for item in data["messages"])
+                real_deliver(reader, data)
 
+        self.delivering = threading.Lock()
         reads, real_deliver = Counter[str](), _Reader._deliver
         patch = mock.patch.object(_Reader, "_deliver", deliver)
         patch.start()
@@ -178,6 +180,9 @@ class StreamsTest(PeerCase):
             payloads = self.flood("live", 1000)
             for viewer in viewers:
                 self.assert_gets(viewer, payloads)
+
+            # The viewers may move to a new stream after the last message. One that began meanwhile would stay behind.
+            until("the move is over", lambda: not self.delivering.locked())
         self.assertEqual([reads, unread(quiet[0])], [{"live": 4000}, []])
 
     def test_no_topic_is_read_beside_a_thousand_followed_ones(self) -> None:
