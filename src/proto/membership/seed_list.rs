@@ -63,6 +63,11 @@ impl Difference {
     }
 }
 
+/// The smallest number of seeds that is more than half of these.
+pub(crate) fn majority_of(seeds: usize) -> usize {
+    seeds / 2 + 1
+}
+
 impl SeedList {
     /// The first list of a network.
     pub fn first(seeds: impl IntoIterator<Item = Addr>) -> Self {
@@ -83,7 +88,7 @@ impl SeedList {
 
     /// ⌊n/2⌋+1 of its n seeds, reachable or not.
     pub fn quorum(&self) -> usize {
-        self.seeds.len() / 2 + 1
+        majority_of(self.seeds.len())
     }
 
     pub fn contains(&self, seed: &Addr) -> bool {

@@ -29,7 +29,7 @@ use crate::proto::machine::config::SeedConfig;
 use crate::proto::machine::network::Network;
 use crate::proto::membership::change::Change;
 use crate::proto::membership::registry::{Record, Status, hash_addr};
-use crate::proto::membership::seed_list::{SeedList, names_of};
+use crate::proto::membership::seed_list::{SeedList, majority_of, names_of};
 use crate::proto::message::{Hello, Purpose, Refused, Role};
 
 /// Maximum number of records that wait for more seeds to vouch for them. Only a very large network
@@ -170,7 +170,7 @@ impl Electorate {
     /// of counting reachable seeds alone.
     pub(crate) fn quorum(&self, reachable: usize) -> usize {
         match self.config.flaw() {
-            Flaw::ReachableQuorum => reachable / 2 + 1,
+            Flaw::ReachableQuorum => majority_of(reachable),
             _ => self.network().quorum(),
         }
     }

@@ -12,7 +12,7 @@ use super::context::SeedContext;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 use crate::proto::machine::network::Course;
-use crate::proto::membership::seed_list::Difference;
+use crate::proto::membership::seed_list::{Difference, majority_of};
 use crate::proto::message::seed_lists::{Intent, ListNews};
 
 /// Time for which an intent counts. A seed repeats it with each comparison.
@@ -91,7 +91,7 @@ impl Goals {
 
         // A new seed accepts its own addition.
         let would_accept = |seed: &&Addr| sharing.contains(seed) || !network.seeds().contains(seed);
-        let has_next_quorum = next.iter().filter(would_accept).count() > next.len() / 2;
+        let has_next_quorum = next.iter().filter(would_accept).count() >= majority_of(next.len());
         (sharing.len() >= network.quorum() && has_next_quorum).then_some(next)
     }
 
