@@ -66,7 +66,7 @@ pub(crate) async fn export(
     let entries = open.view.entries(&listing);
     let key_lines = entries.map(move |entry| lines_of(entry, now));
 
-    // The last line has no room for the prefix, because clients look for it in the last 64 bytes.
+    // Clients look for the closing line in the last 64 bytes, so it has no room for the prefix.
     let mut begin = json!({ "keys": keys });
     let mut end = begin.clone();
     if !prefix.is_empty() {

@@ -128,14 +128,17 @@ fn a_seed_that_is_removed_stops_and_the_others_go_on() {
     assert_eq!(cluster.stopped, [2]);
     cluster.kill(2);
     assert_eq!(in_force(&cluster, 1), (2, vec![0, 1]));
+
     cluster.register(1, peer_addr(2));
     assert!(cluster.seed(0).registry().alive(&peer_addr(2)).is_some(), "with both of two");
+
     // The machine of the removed seed starts it again with the same CONFIG.
     cluster.start(2);
     cluster.pass(SECOND);
     cluster.kill(2);
     assert_eq!(cluster.stopped, [2, 2]);
     assert_eq!(in_force(&cluster, 0), (2, vec![0, 1]));
+
     // An operator has written its CONFIG again, so it waits for the others to add it. That survives
     // a restart, even if no other seed was running.
     (0..2).for_each(|id| cluster.kill(id));
@@ -218,11 +221,13 @@ fn new_seeds_abandon_their_own_network_for_a_forced_one() {
     for signed in [false, true] {
         let mut cluster = three(signed);
         (0..3).for_each(|id| cluster.kill(id));
+
         let config = network(&[0, 3, 4]);
         [3, 4].into_iter().for_each(|id| cluster.start_with(id, config.clone(), 9));
         cluster.pass(3 * SECOND);
         assert!(cluster.seed(3).is_voting(), "they cannot know of the seed that has its disk");
         cluster.register(3, peer_addr(2));
+
         cluster.start_by(0, config, 9, true);
         cluster.pass(5 * SECOND);
         for id in [0, 3, 4] {
@@ -231,6 +236,7 @@ fn new_seeds_abandon_their_own_network_for_a_forced_one() {
             assert!(seed.is_voting(), "{id} votes, {signed}");
             assert!(seed.registry().alive(&peer_addr(1)).is_some(), "{id} has the registry");
         }
+
         cluster.network = network(&[0, 3, 4]);
         cluster.register(4, peer_addr(3));
         assert!(cluster.seed(0).registry().alive(&peer_addr(3)).is_some());
