@@ -681,16 +681,24 @@ fn without_a_quorum_of_the_newest_list_the_operator_decides() {
     });
 }
 
+fn grow_from_one_seed(number: u64) {
+    let mut site = Site::new(number, false, &[0]);
+    site.stop_seeds();
+    site.seeds = (0..if number % 4 < 2 { 3 } else { 7 }).collect();
+    site.seeds.clone().into_iter().for_each(|id| site.write_config(id));
+    site.start_seeds(site.seeds.clone());
+    site.heals("an edit of CONFIG");
+}
+
 #[test]
 fn one_seed_becomes_three_or_seven_in_any_order_of_their_starts() {
-    for_all(numbers(8, 200), |number| {
-        let mut site = Site::new(number, false, &[0]);
-        site.stop_seeds();
-        site.seeds = (0..if number % 4 < 2 { 3 } else { 7 }).collect();
-        site.seeds.clone().into_iter().for_each(|id| site.write_config(id));
-        site.start_seeds(site.seeds.clone());
-        site.heals("an edit of CONFIG");
-    });
+    for_all(numbers(8, 200), grow_from_one_seed);
+}
+
+/// In this run the last seed receives the first lists of both networks within one disk write.
+#[test]
+fn a_seed_that_starts_between_two_networks_joins_the_earlier_one() {
+    grow_from_one_seed(74);
 }
 
 #[test]

@@ -167,13 +167,14 @@ pub(super) fn lists_received(
 ) {
     let network = cx.electorate.network();
 
-    // Two different first lists mean two networks: that seed was empty when it connected, and has
-    // founded another network since. Disconnect, because the handshake of the next connection
+    // Two different first lists mean two networks. One of the two seeds had no list when they
+    // connected, and has got one since. Disconnect, because the handshake of the next connection
     // detects and handles that. `EmptyVoter` is a defect that only tests plant.
+    let in_force = (!network.is_assumed()).then(|| network.list());
+    let own_first = in_force.into_iter().chain(cx.writes.lists()).find(|list| list.number == 1);
     if let [theirs] = &lists[..]
         && theirs.number == 1
-        && network.told_number() == 1
-        && theirs.seeds != network.seeds()
+        && own_first.is_some_and(|ours| ours.seeds != theirs.seeds)
         && cx.electorate.flaw() != Flaw::EmptyVoter
     {
         return cx.connections.disconnect(&mut cx.turn, &seed);
@@ -360,5 +361,20 @@ mod tests {
             let is_write = |effect: &_| matches!(effect, Effect::Persist { .. });
             assert_eq!(fixture.effects.iter().any(is_write), is_stored);
         }
+    }
+
+    #[test]
+    fn the_first_list_of_another_network_does_not_replace_one_that_is_being_written() {
+        let mut fixture = Fixture::new(2);
+        let seeds = fixture.electorate.seeds().to_vec();
+
+        for (sender, theirs) in [(seeds[0], &seeds[..1]), (seeds[1], &seeds[..])] {
+            let lists = vec![SeedList::first(theirs.iter().copied())];
+            let mut cx = fixture.context(Time::default());
+            lists_received(&mut cx, &Bootstrap::default(), sender, lists);
+        }
+
+        let written: Vec<&[Addr]> = fixture.writes.lists().map(|list| &list.seeds[..]).collect();
+        assert_eq!(written, [&seeds[..1]]);
     }
 }

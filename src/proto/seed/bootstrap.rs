@@ -205,10 +205,11 @@ impl Bootstrap {
     /// votes now.
     #[must_use]
     pub(crate) fn advance(&mut self, cx: &mut SeedContext<'_>) -> Option<BootstrapStage> {
-        // If other seeds have a list in force, this seed has to receive that list first. With only
-        // its CONFIG it would found a second network.
-        let lacks_list =
-            cx.electorate.network().is_assumed() && cx.connections.is_list_in_force_elsewhere();
+        // If other seeds have a list in force, this seed has to receive and write that list first.
+        // With only its CONFIG it would found a second network.
+        let has_list_ahead =
+            cx.connections.is_list_in_force_elsewhere() || cx.writes.lists().next().is_some();
+        let lacks_list = cx.electorate.network().is_assumed() && has_list_ahead;
         // An empty seed also waits while another seed has a newer list. Otherwise it would fetch
         // the registry from the seeds of an old list, which may lack the latest records.
         let own_list = Some(cx.electorate.network().told_number());
@@ -498,10 +499,23 @@ fn has_read_all_changes(others: &[SeedStage], max_unread: usize) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::proto::seed::tests::fixture::{Fixture, seed};
     use BootstrapStage::{Founding, Fresh, Voting};
 
     fn other(reported: Option<BootstrapStage>, compared: Option<BootstrapStage>) -> SeedStage {
         SeedStage { reported, compared, founders: Vec::new() }
+    }
+
+    #[test]
+    fn a_seed_founds_no_network_while_it_writes_a_received_list() {
+        let mut fixture = Fixture::new(1);
+        fixture.voting.stage = Fresh;
+        fixture.voting.may_vote = false;
+        let cx = &mut fixture.context(Time::default());
+        assert_eq!(Bootstrap::default().advance(cx), Some(Founding));
+
+        cx.persist(vec![PendingWrite::Lists(vec![SeedList::first([seed(1)])])]);
+        assert_eq!(Bootstrap::default().advance(cx), None);
     }
 
     #[test]

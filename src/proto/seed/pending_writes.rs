@@ -156,6 +156,14 @@ impl PendingWrites {
         self.batches.remove(&batch).unwrap_or_default()
     }
 
+    /// The seed lists that are being written. They come into force once they are durable.
+    pub(crate) fn lists(&self) -> impl Iterator<Item = &SeedList> {
+        self.batches.values().flatten().flat_map(|write| match write {
+            PendingWrite::Lists(lists) => &lists[..],
+            _ => &[],
+        })
+    }
+
     /// Whether a quorum has the record of a peer on disk.
     pub(crate) fn is_settled(&self, peer: &Addr, quorum: usize) -> bool {
         let is_own_disk_enough = quorum <= 1;

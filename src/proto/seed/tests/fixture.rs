@@ -23,7 +23,7 @@ pub(in super::super) struct Fixture {
     pub effects: Vec<EffectOf<SeedMachine>>,
     pub events: Vec<SeedEvent>,
     connections: SeedConnections,
-    writes: PendingWrites,
+    pub writes: PendingWrites,
     log: SeedLog,
     pub voting: Voting,
 }
