@@ -172,5 +172,6 @@ impl OpenBatch {
 /// Counts the first payloads that fit into a batch which has this many messages and bytes.
 fn fitting(payloads: &[Bytes], count: usize, bytes: usize, longest: usize) -> usize {
     let Some(free_bytes) = longest.checked_sub(bytes) else { return 0 };
-    count_within(payloads, Bound::Batch.of(MAX_BATCH).saturating_sub(count), free_bytes)
+    let most = Bound::Batch.applied_to(count + payloads.len(), MAX_BATCH);
+    count_within(payloads, most.saturating_sub(count), free_bytes)
 }
