@@ -514,6 +514,12 @@ fn networks_with_changing_seeds_keep_invariants_and_heal_after_faults() {
     check_runs(Rule::Changing, 16, 160);
 }
 
+/// In this run a peer returns without its disk, and leaves again before the seeds have a quorum.
+#[test]
+fn peers_wait_for_a_disk_whose_loss_no_quorum_has_seen() {
+    assert!(run_checked(131, Rule::Changing, Flaw::None, false).violations.is_empty());
+}
+
 /// In this run a starting peer waits for a hung seed, which then crashes behind a partition.
 #[test]
 fn a_starting_peer_does_not_wait_in_the_queue_of_a_seed_that_has_vanished() {

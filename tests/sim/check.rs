@@ -172,6 +172,8 @@ pub struct Checks {
     /// The identities of large messages, by origin, incarnation and number.
     identities: HashMap<(Addr, Incarnation, u64), (Gossip, MessageId)>,
     pub published: BTreeMap<MessageId, Publication>,
+    /// The messages that have travelled in a batch.
+    pub batched: HashSet<MessageId>,
     /// For a publisher and a member, the time of the first message that it published while it
     /// listed that member.
     pub known_to_publishers: BTreeMap<(Addr, (Addr, Incarnation)), Time>,
@@ -203,6 +205,7 @@ impl Checks {
             has_lacked_room: false,
             identities: HashMap::new(),
             published: BTreeMap::new(),
+            batched: HashSet::new(),
             known_to_publishers: BTreeMap::new(),
             delivered: HashMap::new(),
             registered: HashMap::new(),
@@ -284,10 +287,17 @@ impl Checks {
         let before_turn = self.running.get(&node.addr).copied();
         self.check_incarnation(node);
 
+        let begins_store = effects.iter().any(|effect| {
+            matches!(effect, Effect::Log(Event::Note { what: "store begins empty", .. }))
+        });
+
         // One turn may answer several clients. Each answer is judged by all writes of the turn.
         if let Some(peer) = node.peer()
-            && let Some(what) =
-                self.stores.check_changes(peer.replica().store(), &store_changes(effects))
+            && let Some(what) = self.stores.check_changes(
+                peer.replica().store(),
+                &store_changes(effects),
+                begins_store,
+            )
         {
             self.violate(7, node.addr, what);
         }

@@ -175,7 +175,7 @@ pub struct Node {
     pub disks_lost: u32,
     /// The time at which its disk was last replaced.
     pub disk_lost_at: Option<Time>,
-    /// Whether it has lost a disk with keys since its last run. No other node can know that.
+    /// Whether it has lost a disk with keys since it last registered. No other node can know that.
     pub has_lost_keys: bool,
     /// The machine, or `None` while the node is down.
     pub body: Option<Body>,

@@ -221,7 +221,8 @@ fn messages(world: &World, excused: &BTreeSet<NodeId>, found: &mut Vec<Violation
             }
 
             let is_excused = excused.contains(&process.node)
-                || is_unknown_and_old(world, process.node, publication);
+                || (checks.batched.contains(id)
+                    && is_unknown_and_old(world, process.node, publication));
 
             // If the publisher lost its identity since, a peer may be unable to check the message.
             let may_miss =

@@ -114,12 +114,11 @@ impl ReplicaDisk {
     }
 }
 
-/// True if a replica of that name can have made the write. A write-off has the name of no replica,
-/// and no effect.
-fn can_be_new(write: &Write, name: &str) -> bool {
-    let has_no_effect = write.value.is_none() && write.replaces.is_empty();
-    let is_write_off = write.dot.replica.starts_with("0.0.0.0:0@") && has_no_effect;
-    is_by(&write.dot, name) || is_sealed_at(write, name) || is_write_off
+/// True if this replica can have made the write. A write-off has the name of no replica, and is
+/// made only in the turn that `begins_store`.
+fn can_be_new(write: &Write, store: &StoreState, begins_store: bool) -> bool {
+    let is_write_off = begins_store && store.write_off().as_ref() == Some(&write.dot);
+    is_by(&write.dot, store.name()) || is_sealed_at(write, store.name()) || is_write_off
 }
 
 /// True if a replica of that name made the write or the anchor.
@@ -200,17 +199,22 @@ pub struct Stores {
 /// The writes, and the values of the replicas.
 impl Stores {
     /// Checks and records the writes of one turn, before they go to the disk. `store` has applied
-    /// them already.
+    /// them already. `begins_store` is set if the turn has started a new, empty store.
     ///
     /// A replica may store a write that it has just made, or an exact copy of a known one. Returns
     /// the violation if it stores any other.
-    pub fn check_changes(&mut self, store: &StoreState, changes: &[StoreChange]) -> Option<String> {
+    pub fn check_changes(
+        &mut self,
+        store: &StoreState,
+        changes: &[StoreChange],
+        begins_store: bool,
+    ) -> Option<String> {
         for (index, change) in changes.iter().enumerate() {
             let StoreChange::Write(write) = change else { continue };
             match self.writes.get(&write.dot) {
                 Some(known) if known == write => {}
                 Some(known) => return Some(format!("{write:?} has the dot of {known:?}")),
-                None if can_be_new(write, store.name()) => {
+                None if can_be_new(write, store, begins_store) => {
                     if write.is_seal() {
                         self.sealers.insert(write.dot.clone(), store.name().clone());
                     }

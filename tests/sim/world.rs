@@ -439,6 +439,7 @@ impl World {
             ahead: node.ahead,
             disks_lost: node.disks_lost,
             disk_lost_at: node.disk_lost_at,
+            has_lost_keys: node.has_lost_keys,
             state: State::Up,
             body: Some(body),
             twins,
@@ -648,7 +649,7 @@ impl World {
         }
         let mut effects = std::mem::take(&mut self.effects);
         body.handle(clock, input, &mut effects);
-        take_batches_apart(&mut effects);
+        take_batches_apart(&mut effects, self.checks.as_deref_mut());
         self.observe_turn(id, &effects);
 
         // An effect may end the process. The later ones then do not happen.
@@ -762,6 +763,9 @@ impl World {
     /// Passes a peer's reply to the simulated programs and to the test.
     fn pass_on_reply(&mut self, id: NodeId, reply: &ToHost) {
         let process = self.process(id);
+        if matches!(reply, ToHost::Registered) {
+            self.nodes[id].has_lost_keys = false;
+        }
 
         // The test does not get the answers to the requests of these clients.
         if let Some(clients) = &mut self.clients {
@@ -961,7 +965,7 @@ pub fn unordered(token: u64, payload: impl Into<bytes::Bytes>) -> PeerCommand {
 }
 
 /// Replaces the delivery of each batch by those of its messages, as subscribers get them.
-fn take_batches_apart(effects: &mut Vec<Effect>) {
+fn take_batches_apart(effects: &mut Vec<Effect>, mut checks: Option<&mut Checks>) {
     let is_batch = |effect: &Effect| matches!(effect, Effect::Reply(ToHost::Delivered(it)) if it.message.gossip.batch.is_some());
     if !effects.iter().any(is_batch) {
         return;
@@ -970,10 +974,12 @@ fn take_batches_apart(effects: &mut Vec<Effect>) {
     for effect in std::mem::take(effects) {
         match &effect {
             Effect::Reply(ToHost::Delivered(batch)) if is_batch(&effect) => {
-                let messages =
-                    batch.message.messages().map(|message| Delivered { message, ..*batch });
-                effects
-                    .extend(messages.map(|delivered| Effect::Reply(ToHost::Delivered(delivered))));
+                for message in batch.message.messages() {
+                    if let Some(checks) = &mut checks {
+                        checks.batched.insert(message.id);
+                    }
+                    effects.push(Effect::Reply(ToHost::Delivered(Delivered { message, ..*batch })));
+                }
             }
             _ => effects.push(effect),
         }

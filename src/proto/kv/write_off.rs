@@ -30,7 +30,7 @@ impl StoreState {
     /// A *write-off* is a write without an effect, with which an operator gives up the lost writes
     /// of all locks at once, as after a restore. The first replica of an empty store makes one too,
     /// if the earlier store has left no key on any disk.
-    pub(crate) fn write_off(&self) -> Option<Dot> {
+    pub fn write_off(&self) -> Option<Dot> {
         Some(Dot { replica: format_name(NO_WRITER, self.time_of_write_off()?).into(), count: 1 })
     }
 
