@@ -3,7 +3,7 @@
 //! A report ends with the run of its member. Writes that only one member reports, and that do not
 //! arrive, hold up no replica that has other data to rely on.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::contacts::Contacts;
 use super::reports::{PATIENCE, Report, ReportKind, Reports, STALL, share_missing_write};
@@ -13,6 +13,7 @@ use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::replica::Replication;
 use crate::proto::kv::store::StoreState;
+use crate::proto::machine::Conn;
 use crate::proto::machine::event::Severity;
 use crate::proto::membership::registry::Status;
 use crate::proto::peer::context::Context;
@@ -22,6 +23,8 @@ pub(super) struct Fetch {
     pub reports: Reports,
     /// The members that have last reported that their disks take no writes.
     blocked: BTreeSet<Addr>,
+    /// The neighbours that have last reported that they are synced, each with its link at the time.
+    synced: BTreeMap<Addr, Conn>,
     /// The writes of runs that ended before these had arrived.
     abandoned: VersionVector,
 }
@@ -34,6 +37,31 @@ impl Fetch {
         } else {
             self.blocked.remove(&peer);
         }
+    }
+
+    /// Notes whether a member is synced. That holds for as long as its link lasts.
+    pub(crate) fn set_synced(&mut self, cx: &Context, peer: Addr, is_synced: bool) {
+        match cx.neighbours.get(&peer) {
+            Some(neighbour) if is_synced => self.synced.insert(peer, neighbour.conn),
+            _ => self.synced.remove(&peer),
+        };
+    }
+
+    /// Takes a neighbour's announcement of all its `writes` as a report.
+    ///
+    /// Its earlier report may have ended or been taken back. A neighbour does not repeat that it is
+    /// synced, and one that has announced its writes is not asked.
+    pub(crate) fn announced(
+        &mut self,
+        cx: &Context,
+        store: &StoreState,
+        peer: Addr,
+        writes: &VersionVector,
+    ) {
+        let link = cx.neighbours.get(&peer);
+        let is_synced = link.is_some_and(|link| self.synced.get(&peer) == Some(&link.conn));
+        let kind = if is_synced { ReportKind::Synced } else { ReportKind::Answered };
+        self.reports.add(cx, store, peer, kind, writes);
     }
 
     /// Counts the missing writes anew, and updates which `contacts` still have to answer.

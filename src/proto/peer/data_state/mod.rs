@@ -287,6 +287,7 @@ impl DataState {
 
         let Some(starting) = self.starting_mut() else { return };
         starting.questions.set_unsynced(peer, *state == ReplicaState::Fetching);
+        starting.fetch.set_synced(cx, peer, matches!(state, ReplicaState::Synced(_)));
 
         // A member without a replica has answered in full, since it has no writes.
         let nothing = VersionVector::new();
@@ -356,7 +357,7 @@ impl DataState {
     ) {
         match &mut self.phase {
             Phase::Starting(starting) if is_whole => {
-                starting.fetch.reports.add(cx, replica.store(), peer, ReportKind::Answered, writes);
+                starting.fetch.announced(cx, replica.store(), peer, writes);
             }
             Phase::Unstarted | Phase::Starting(_) => {}
             Phase::Synced(progress) => {
