@@ -346,9 +346,11 @@ impl SeedLists {
         let is_served = has_quorum && (cx.own.is_registered() || is_list_settled);
 
         if is_served {
-            // A CONFIG that is only outdated is not tried again. A list that was kept for the
-            // return from a trial is no longer needed.
-            self.tries_config &= config_requests_change;
+            // A CONFIG that is only outdated is not tried again. Without a list of the seeds, this
+            // peer cannot know that it is. A list that was kept for the return from a trial is no
+            // longer needed.
+            let may_be_newer = network.is_assumed() && network.seeds() != network.configured();
+            self.tries_config &= config_requests_change || may_be_newer;
             cx.config.network_mut().forget_lists_aside();
         } else if self.tries_config && now >= self.trial_ends {
             self.begin_next_trial(cx, connections);
