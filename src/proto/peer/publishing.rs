@@ -83,12 +83,12 @@ impl PeerMachine {
 
     /// Whether all members are known to speak protocol 18.
     pub(super) fn are_all_upgraded(&self) -> bool {
-        // A peer that has never had a neighbour knows that only if it is the only member. A peer
-        // that is still joining may merely seem to be.
+        // Until a neighbour has reported, this peer knows that only if it is the only member. A peer
+        // that is still joining, or has just got its first link, may merely seem to be.
         if self.needs.is_informed() {
             !self.needs.has(Need::SingleMessages)
         } else {
-            self.is_only_member() && self.is_ready()
+            self.is_only_member() && self.is_ready() && self.cx.neighbours.is_empty()
         }
     }
 
