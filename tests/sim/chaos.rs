@@ -489,6 +489,12 @@ fn peers_wait_for_a_disk_of_whose_loss_they_cannot_know() {
     assert!(run_checked(167, Rule::Seeds, Flaw::None, false).violations.is_empty());
 }
 
+/// In this run a member leaves while a new peer fetches its writes. A synced neighbour has them.
+#[test]
+fn a_new_peer_with_a_synced_neighbour_waits_for_no_absent_disk() {
+    assert!(run_checked(701, Rule::Seeds, Flaw::None, false).violations.is_empty());
+}
+
 /// In this run a lock is granted before any peer has had a key on its disk.
 #[test]
 fn the_first_replica_after_a_store_without_keys_makes_a_write_off() {
@@ -499,6 +505,12 @@ fn the_first_replica_after_a_store_without_keys_makes_a_write_off() {
 #[test]
 fn an_old_peer_reports_a_batch_whose_publisher_did_not_know_of_it() {
     assert!(run_checked(76, Rule::Peers, Flaw::None, false).violations.is_empty());
+}
+
+/// In this run a restarted peer publishes before its only neighbour, an old one, has sent anything.
+#[test]
+fn a_peer_with_an_old_neighbour_sends_no_batch() {
+    assert!(run_checked(597, Rule::Peers, Flaw::None, false).violations.is_empty());
 }
 
 #[test]
@@ -518,6 +530,12 @@ fn networks_with_changing_seeds_keep_invariants_and_heal_after_faults() {
 #[test]
 fn peers_wait_for_a_disk_whose_loss_no_quorum_has_seen() {
     assert!(run_checked(131, Rule::Changing, Flaw::None, false).violations.is_empty());
+}
+
+/// In this run a peer reloads CONFIG just before it loses a seed, and has verified no seed list yet.
+#[test]
+fn a_peer_without_a_verified_list_tries_its_new_config() {
+    assert!(run_checked(474, Rule::Changing, Flaw::None, false).violations.is_empty());
 }
 
 /// In this run a starting peer waits for a hung seed, which then crashes behind a partition.

@@ -135,6 +135,7 @@ const LARGE: usize = 4_096;
 #[derive(Clone, Copy, Debug)]
 pub struct Publication {
     pub at: Time,
+    pub by: ProcessId,
     pub origin: Addr,
     pub number: u64,
 }
@@ -174,9 +175,8 @@ pub struct Checks {
     pub published: BTreeMap<MessageId, Publication>,
     /// The messages that have travelled in a batch.
     pub batched: HashSet<MessageId>,
-    /// For a publisher and a member, the time of the first message that it published while it
-    /// listed that member.
-    pub known_to_publishers: BTreeMap<(Addr, (Addr, Incarnation)), Time>,
+    /// When each process first had a link with each incarnation of a member.
+    pub linked: BTreeMap<(ProcessId, (Addr, Incarnation)), Time>,
     pub delivered: HashMap<ProcessId, BTreeSet<MessageId>>,
     /// When each process was first registered.
     pub registered: HashMap<ProcessId, Time>,
@@ -206,7 +206,7 @@ impl Checks {
             identities: HashMap::new(),
             published: BTreeMap::new(),
             batched: HashSet::new(),
-            known_to_publishers: BTreeMap::new(),
+            linked: BTreeMap::new(),
             delivered: HashMap::new(),
             registered: HashMap::new(),
             stores: Stores::default(),
@@ -456,6 +456,10 @@ impl Checks {
                 self.check_accept(turn, Transition { kind, peer, incarnation });
             }
             Event::Vote { .. } => tally.one("votes against"),
+            Event::NeighbourUp { peer, .. } if let Some(running) = self.running.get(&peer) => {
+                let pair = (turn.process(), (peer, running.incarnation));
+                self.linked.entry(pair).or_insert(turn.now);
+            }
             Event::OverLimit { limit: Limit::Early, .. } => self.has_lacked_room = true,
             Event::RegistrationCommitted { peer, incarnation, votes, of } => {
                 let join = Transition { kind: ChangeKind::Join, peer, incarnation };
@@ -594,16 +598,14 @@ impl Checks {
         // A delivery that has come from no neighbour is the publication itself.
         if delivery.from.is_none() {
             tally.one("published");
-            let publication =
-                Publication { at: turn.now, origin: gossip.origin, number: gossip.number };
+            let publication = Publication {
+                at: turn.now,
+                by: turn.process(),
+                origin: gossip.origin,
+                number: gossip.number,
+            };
             if gossip.origin != addr || self.published.insert(delivery.id, publication).is_some() {
                 self.violate(5, addr, format!("publishes {} again", message()));
-            }
-
-            let members = turn.node.peer().into_iter().flat_map(|peer| peer.members().members());
-            for (member, record) in members {
-                let pair = (addr, (*member, record.incarnation));
-                self.known_to_publishers.entry(pair).or_insert(turn.now);
             }
         } else if !self.published.contains_key(&delivery.id) {
             self.violate(5, addr, format!("delivers {}, which nobody published", message()));

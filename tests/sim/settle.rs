@@ -2,6 +2,7 @@
 //! (docs/design/invariants.md), and a connected overlay.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use rumormill::internals::proto::base::address::{Addr, Incarnation};
 use rumormill::internals::proto::kv::store::StoreState;
@@ -186,15 +187,28 @@ fn stores(world: &World, found: &mut Vec<Violation>) {
     }
 }
 
-/// Whether a peer speaks only the old version, and the publisher did not know of it yet. The
-/// publisher may then have sent a batch, which that peer cannot get (docs/design/upgrades.md).
-fn is_unknown_and_old(world: &World, id: NodeId, publication: &Publication) -> bool {
+/// Whether a message cannot reach a peer, because it or a later one has travelled in a batch
+/// (docs/design/upgrades.md). A publisher may send batches until it has met a peer of the old
+/// version.
+fn is_behind_batch(world: &World, id: NodeId, publication: &Publication) -> bool {
+    /// The longest time for which a batch stays open.
+    const LINGER: Duration = Duration::from_millis(20);
+
     let node = &world.nodes[id];
     let (Some(checks), Some(peer)) = (&world.checks, node.peer()) else { return false };
+    let linked = checks.linked.get(&(publication.by, (node.addr, peer.incarnation())));
 
-    let member = (node.addr, peer.incarnation());
-    let known_since = checks.known_to_publishers.get(&(publication.origin, member));
-    world.is_old(id) && known_since.is_none_or(|since| publication.at < *since)
+    // A simulated peer of the old version has today's machine, which makes batches while it seems
+    // to be alone. None of its links carries them.
+    let has_old_end = world.is_old(id) || world.is_old(publication.by.node);
+
+    let mut batched = checks.batched.iter().filter_map(|id| checks.published.get(id));
+    has_old_end
+        && batched.any(|batch| {
+            batch.by == publication.by
+                && batch.at >= publication.at
+                && linked.is_none_or(|since| batch.at < *since + LINGER)
+        })
 }
 
 /// Checks that a message that any running peer has delivered is on all peers that were members when
@@ -221,8 +235,7 @@ fn messages(world: &World, excused: &BTreeSet<NodeId>, found: &mut Vec<Violation
             }
 
             let is_excused = excused.contains(&process.node)
-                || (checks.batched.contains(id)
-                    && is_unknown_and_old(world, process.node, publication));
+                || is_behind_batch(world, process.node, publication);
 
             // If the publisher lost its identity since, a peer may be unable to check the message.
             let may_miss =
