@@ -170,9 +170,14 @@ pub(super) fn lists_received(
     // Two different first lists mean two networks. One of the two seeds had no list when they
     // connected, and has got one since. Disconnect, because the handshake of the next connection
     // detects and handles that. `EmptyVoter` is a defect that only tests plant.
-    let in_force = (!network.is_assumed()).then(|| network.list());
-    let own_first = in_force.into_iter().chain(cx.writes.lists()).find(|list| list.number == 1);
-    if let [theirs] = &lists[..]
+    //
+    // A longer history is compared further below, but only with lists that are in force here.
+    let own_first = if network.told_number() == 1 && lists.len() == 1 {
+        Some(network.list())
+    } else {
+        cx.writes.lists().find(|list| list.number == 1)
+    };
+    if let Some(theirs) = lists.first()
         && theirs.number == 1
         && own_first.is_some_and(|ours| ours.seeds != theirs.seeds)
         && cx.electorate.flaw() != Flaw::EmptyVoter
@@ -368,10 +373,13 @@ mod tests {
         let mut fixture = Fixture::new(2);
         let seeds = fixture.electorate.seeds().to_vec();
 
-        for (sender, theirs) in [(seeds[0], &seeds[..1]), (seeds[1], &seeds[..])] {
-            let lists = vec![SeedList::first(theirs.iter().copied())];
+        let ours = SeedList::first([seeds[0]]);
+        let theirs = SeedList::first(seeds.clone());
+        let their_next = SeedList { number: 2, ..SeedList::first([seeds[1]]) };
+
+        for lists in [vec![ours], vec![theirs.clone()], vec![theirs, their_next]] {
             let mut cx = fixture.context(Time::default());
-            lists_received(&mut cx, &Bootstrap::default(), sender, lists);
+            lists_received(&mut cx, &Bootstrap::default(), seeds[1], lists);
         }
 
         let written: Vec<&[Addr]> = fixture.writes.lists().map(|list| &list.seeds[..]).collect();
