@@ -23,8 +23,9 @@ pub(super) struct Fetch {
     pub reports: Reports,
     /// The members that have last reported that their disks take no writes.
     blocked: BTreeSet<Addr>,
-    /// The neighbours that have last reported that they are synced, each with its link at the time.
-    synced: BTreeMap<Addr, Conn>,
+    /// The neighbours that have reported that they are synced, each with its link and its writes at
+    /// the time.
+    synced: BTreeMap<Addr, (Conn, VersionVector)>,
     /// The writes of runs that ended before these had arrived.
     abandoned: VersionVector,
 }
@@ -39,12 +40,11 @@ impl Fetch {
         }
     }
 
-    /// Notes whether a member is synced. That holds for as long as its link lasts.
-    pub(crate) fn set_synced(&mut self, cx: &Context, peer: Addr, is_synced: bool) {
-        match cx.neighbours.get(&peer) {
-            Some(neighbour) if is_synced => self.synced.insert(peer, neighbour.conn),
-            _ => self.synced.remove(&peer),
-        };
+    /// Notes that a neighbour is synced with these `writes`. That holds while its link lasts.
+    pub(crate) fn set_synced(&mut self, cx: &Context, peer: Addr, writes: &VersionVector) {
+        if let Some(neighbour) = cx.neighbours.get(&peer) {
+            self.synced.insert(peer, (neighbour.conn, writes.clone()));
+        }
     }
 
     /// Takes a neighbour's announcement of all its `writes` as a report.
@@ -58,10 +58,15 @@ impl Fetch {
         peer: Addr,
         writes: &VersionVector,
     ) {
-        let link = cx.neighbours.get(&peer);
-        let is_synced = link.is_some_and(|link| self.synced.get(&peer) == Some(&link.conn));
-        let kind = if is_synced { ReportKind::Synced } else { ReportKind::Answered };
-        self.reports.add(cx, store, peer, kind, writes);
+        let link = cx.neighbours.get(&peer).map(|neighbour| neighbour.conn);
+        match self.synced.get_mut(&peer) {
+            // An announcement waits for its sender's disk, so it may be older than that state.
+            Some((conn, known)) if link == Some(*conn) => {
+                known.merge(writes);
+                self.reports.add(cx, store, peer, ReportKind::Synced, known);
+            }
+            _ => self.reports.add(cx, store, peer, ReportKind::Answered, writes),
+        }
     }
 
     /// Counts the missing writes anew, and updates which `contacts` still have to answer.
@@ -198,5 +203,25 @@ impl Fetch {
         };
         let keys = vec![("count", count.to_string()), ("advice", advice)];
         cx.turn().note(Severity::Warn, "writes not fetched", keys);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::peer::overlay::tests::{addr, context};
+
+    #[test]
+    fn an_announcement_of_a_synced_neighbour_counts_with_the_writes_of_its_state() {
+        let cx = context(2, 1, &[(0, true)]);
+        let store = StoreState::new("127.0.0.1:6001@1".into());
+        let writes = [("127.0.0.1:6000@1".into(), 3)].into_iter().collect();
+        let mut fetch = Fetch::default();
+        fetch.set_synced(&cx, addr(0), &writes);
+
+        fetch.announced(&cx, &store, addr(0), &VersionVector::new());
+
+        let report = fetch.reports.get(&addr(0)).unwrap();
+        assert_eq!((report.kind, report.missing), (ReportKind::Synced, 3));
     }
 }

@@ -287,7 +287,9 @@ impl DataState {
 
         let Some(starting) = self.starting_mut() else { return };
         starting.questions.set_unsynced(peer, *state == ReplicaState::Fetching);
-        starting.fetch.set_synced(cx, peer, matches!(state, ReplicaState::Synced(_)));
+        if let ReplicaState::Synced(writes) = state {
+            starting.fetch.set_synced(cx, peer, writes);
+        }
 
         // A member without a replica has answered in full, since it has no writes.
         let nothing = VersionVector::new();

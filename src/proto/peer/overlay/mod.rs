@@ -815,7 +815,7 @@ fn log_foreign(cx: &mut Context, peer: Addr, reason: Refused) {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use rand::SeedableRng;
     use rand::rngs::SmallRng;
 
@@ -824,13 +824,13 @@ mod tests {
     use crate::proto::machine::network::Network;
     use crate::proto::membership::registry::Record;
 
-    fn addr(number: u16) -> Addr {
+    pub(crate) fn addr(number: u16) -> Addr {
         ([127, 0, 0, 1], 6000 + number).into()
     }
 
     /// Peer `me` of `count` members that joined in the order of their numbers. It has neighbours by
     /// number, each with whether `me` opened the link.
-    fn context(count: u16, me: u16, neighbours: &[(u16, bool)]) -> Context {
+    pub(crate) fn context(count: u16, me: u16, neighbours: &[(u16, bool)]) -> Context {
         let config = PeerConfig::new(addr(me), Network::without_seeds("test"));
         let mut cx = Context::new(config, SmallRng::seed_from_u64(1));
         for number in 0..count {
