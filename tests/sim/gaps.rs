@@ -152,6 +152,25 @@ fn a_peer_that_was_away_gets_the_only_message_of_a_publisher_beside_a_flood() {
 }
 
 #[test]
+fn an_old_peer_gets_the_messages_of_publishers_that_are_not_its_neighbours() {
+    let mut load = Workload::new(8, 3, 12);
+    let publishers = load.peers.clone();
+    let old = load.world.nodes.len();
+    load.world.old_nodes = 1 << old;
+    assert_eq!(load.add_peer(), old);
+    load.run_for(10 * SECOND);
+    assert!(load.world.nodes[old].peer().unwrap().neighbours().len() < publishers.len() / 2);
+
+    // Messages that follow each other so closely would go into batches.
+    for id in publishers {
+        load.offer(id, &Job::Publish(100), 10, Duration::ZERO);
+    }
+    load.run_for(10 * SECOND);
+
+    assert_eq!((load.accepted.len(), load.undelivered(&[old])), (120, 0));
+}
+
+#[test]
 fn an_old_peer_that_is_declared_dead_gets_all_messages_when_it_returns() {
     let mut load = Workload::new(8, 3, 3);
     let old = load.world.nodes.len();

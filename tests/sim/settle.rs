@@ -191,7 +191,7 @@ fn stores(world: &World, found: &mut Vec<Violation>) {
 /// (docs/design/upgrades.md). A publisher may send batches until it has met a peer of the old
 /// version.
 fn is_behind_batch(world: &World, id: NodeId, publication: &Publication) -> bool {
-    /// The longest time for which a batch stays open.
+    /// A little more than the longest time for which a batch stays open.
     const LINGER: Duration = Duration::from_millis(20);
 
     let node = &world.nodes[id];
