@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import sys
 import threading
 import unittest
 import urllib.request
@@ -14,6 +15,7 @@ import rumormill
 from network import TIMEOUT, NetworkCase, PeerCase, in_thread, until
 from proxy import Proxy
 from rumormill import Gap, aio
+from rumormill._backlogs import _ITEM_BYTES
 from rumormill._fanout import Ids
 from rumormill._hub import _Reader
 from rumormill._subscription import MessageFeed
@@ -208,10 +210,15 @@ class StreamsTest(PeerCase):
         client, reads = self.peer.connect(), self.count_reads()
         with client.subscribe("busy", gaps=True) as slow:
             payloads = self.flood("busy", batch=5)
-            until("it has read ahead", lambda: reads["busy"] > 50)
+
+            # It pauses after the batch that reaches the limit. The size of a string depends on Python's version.
+            sizes = itertools.accumulate(_ITEM_BYTES + sys.getsizeof(payload) for payload in payloads)
+            ahead = next(count for count, size in enumerate(sizes, 1) if size >= 20_000)
+            until("it has read ahead", lambda: reads["busy"] >= ahead)
+
             with client.subscribe("quiet") as quiet:
                 self.assertEqual(client.publish("quiet", "text"), next(quiet).id)
-            self.assertLess(reads["busy"], 60)
+            self.assertLess(reads["busy"], ahead + 5)
             self.assert_gets(slow, payloads)
 
     @mock.patch("rumormill._hub._READ_AHEAD_BYTES", 20_000)
