@@ -114,10 +114,12 @@ impl ReplicaDisk {
     }
 }
 
-/// True if this replica can have made the write. A write-off has the name of no replica, and is
-/// made only in the turn that `begins_store`.
+/// True if this replica can have made the write. A write-off has the name of no replica and no
+/// effect, and is made only in the turn that `begins_store`.
 fn can_be_new(write: &Write, store: &StoreState, begins_store: bool) -> bool {
-    let is_write_off = begins_store && store.write_off().as_ref() == Some(&write.dot);
+    let has_no_effect = write.value.is_none() && write.replaces.is_empty();
+    let is_write_off =
+        begins_store && has_no_effect && store.write_off().as_ref() == Some(&write.dot);
     is_by(&write.dot, store.name()) || is_sealed_at(write, store.name()) || is_write_off
 }
 
